@@ -195,7 +195,7 @@ async fn run(config: NodeConfig) -> anyhow::Result<()> {
     let signal = tokio::select! {
         _ = terminate.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",
-        // After a failure, the log or the state cannot be trusted, so the server must not serve requests from it.
+        // After a failure, the Raft log or the state cannot be trusted, so the server must stop serving requests.
         _ = failure.wait_for(Option::is_some) => FAILURE,
     };
     tracing::info!(signal, "stopping");
@@ -307,8 +307,8 @@ impl Server {
         vec![self.group.probe(), Probe::new("service", serves)]
     }
 
-    /// Stops the service first, so that long polls return, and the group after it, so that in-flight requests can
-    /// complete.
+    /// Stops the service first, so that long polls return. Stops the Raft group afterwards, so that in-flight requests
+    /// can complete.
     async fn stop(self) {
         self.service.shutdown().await;
         self.endpoint.shutdown(STOP_GRACE).await;
@@ -317,7 +317,8 @@ impl Server {
     }
 }
 
-/// Returns a function that lists the other members of the group, or the configured servers while none is known.
+/// Returns a function that lists the other members of the group. While the members are not known, the function lists
+/// the configured servers.
 fn other_servers(
     group: Arc<OnceLock<Weak<MetadataGroup>>>,
     configured: Vec<SocketAddr>,

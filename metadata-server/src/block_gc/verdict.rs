@@ -7,7 +7,7 @@ use super::Watermark;
 /// The decision of `apply` for one block of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The replicas that the sender counted exist and will not be deleted.
+    /// The replicas that the commit relies on exist and will not be deleted.
     Accept,
     /// The replicas may have been deleted, or may be deleted soon. Nothing was changed. The sender must put the block
     /// again with this generation or a newer one, and then repeat the commit.
@@ -19,9 +19,9 @@ pub enum Verdict {
 
 /// Decides whether a commit may reference a block.
 ///
-/// `put` is the lowest generation among the replicas that the sender counts. `condemned` is the generation in the
-/// block's deletion record, if it has one. The record remains until it is closed, even after a commit has referenced
-/// the block again. `is_referenced` is true if any file currently references the block.
+/// `put` is the lowest generation among the replicas that the commit relies on. `condemned` is the generation in the
+/// block's deletion record, if the block has such a record. The record remains until the leader closes it, even after a
+/// commit has referenced the block again. `is_referenced` is true if any file currently references the block.
 pub fn may_refer(
     watermark: &Watermark,
     condemned: Option<Generation>,
@@ -29,10 +29,11 @@ pub fn may_refer(
     put: Generation,
 ) -> Verdict {
     let stays = match condemned {
-        // Deletes for this generation are in progress. They do not affect replicas that were put since it began.
+        // The block's older replicas are being deleted. Replicas that were put in generation `condemned` or later are
+        // not affected.
         Some(condemned) => put >= condemned,
-        // A referenced block was checked earlier, and cannot have been condemned since. Any other block that was put
-        // below the floor may have been condemned and deleted, with no record left.
+        // A referenced block was checked by the commit that added the reference, and cannot have been condemned since.
+        // An unreferenced block that was put in a generation below `floor` may have been deleted, with no record left.
         None => is_referenced || put >= watermark.floor,
     };
     if stays { Verdict::Accept } else { Verdict::PutAgain { generation: watermark.generation } }

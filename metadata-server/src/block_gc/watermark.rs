@@ -3,7 +3,9 @@
 
 use cairn_proto::ids::Generation;
 
-/// The progress of garbage collection: the newest generation that has begun, and the newest that was closed.
+/// The progress of garbage collection. A generation is a number that increases whenever blocks are condemned (marked
+/// for deletion). The watermark holds the newest generation, and the newest generation whose deletion records were
+/// closed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Watermark {
     /// The newest generation. The leader sends it to all chunk servers.
@@ -24,9 +26,9 @@ impl Watermark {
         Some(self.generation)
     }
 
-    /// Closes a record, either because every owner has confirmed that it has no replica below that generation, or
-    /// because a file references the block again. From then on, the floor provides the protection that the record
-    /// provided.
+    /// Closes the deletion record of a block that was condemned in generation `condemned`. Either every owner has
+    /// confirmed that it has no older replica, or a file references the block again. From then on, `floor` takes the
+    /// place of the record in keeping commits from relying on deleted replicas.
     pub fn close(&mut self, condemned: Generation) {
         self.floor = self.floor.max(condemned);
     }

@@ -91,7 +91,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
 
 /// Initializes the cluster if necessary, and builds the leader's in-memory state from the replicated state.
 async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError> {
-    // No earlier leader can renew a lease after this time.
+    // No previous leader can renew a lease after the time `began`.
     let began = context.clock.monotonic();
     let options = &context.options;
     let (cluster, partitions, replicas) = (options.cluster, options.partitions, options.replicas);

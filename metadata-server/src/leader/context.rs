@@ -29,11 +29,11 @@ pub(crate) struct Context {
     pub(crate) options: ServiceOptions,
     pub(crate) table: TableCache,
     pub(crate) access_lists: AccessLists,
-    /// The certificates that are reported to administrators. A simulated server has none.
+    /// The certificates that are reported to administrators. A simulated server has no certificates.
     pub(crate) certificates: OnceLock<KnownCertificates>,
     /// The audit log, if one is configured.
     pub(crate) audit: OnceLock<AuditTrail>,
-    /// The data directory, whose free space is reported to administrators. A simulated server has none.
+    /// The data directory, whose free space is reported to administrators. It is not set in a simulated server.
     pub(crate) data: OnceLock<DataDirectory>,
     /// The joining CA, if one is configured.
     pub(crate) joining: OnceLock<JoiningAuthority>,

@@ -1,5 +1,6 @@
-//! The leader's in-memory state for one term. None of it is replicated, and none needs to be. A new leader restarts all
-//! timers, finds the pending repairs in the replicated state, and learns everything else from the next reports.
+//! The leader's in-memory state for one term. This state does not need to be replicated. A new leader restarts all
+//! timers, finds the pending repairs in the replicated state, and learns everything else from the next reports of chunk
+//! servers and clients.
 
 use std::sync::Arc;
 
@@ -43,7 +44,7 @@ pub(crate) struct Leader {
     pub(crate) access: Access,
     /// Serializes the changes to the access list.
     pub(crate) keys: KeyChanges,
-    /// The release that each client runs.
+    /// The software version that each client runs.
     pub(crate) client_releases: ClientReleases,
     /// The time of each session's last request.
     pub(crate) sessions: SessionActivity,
@@ -67,7 +68,7 @@ pub(crate) struct Leader {
     pub(crate) conversion: ConversionProgress,
     /// Counts the replicas of blocks.
     pub(crate) replica_counter: ReplicaCounter,
-    /// A task holds this lock while it changes rows of the partition table, or needs them to stay unchanged.
+    /// A task holds this lock while it changes rows of the partition table, or while the rows must not change.
     pub(crate) table_changes: Mutex<()>,
     /// Wakes the placement worker when the set of disks may have changed.
     pub(crate) disks_changed: Notify,
@@ -124,7 +125,7 @@ impl Leader {
     /// Waits until this server is no longer the leader.
     pub(crate) async fn ended(&self) {
         let mut closed = self.closed.subscribe();
-        // The sender lives in self, so the wait ends only with `true`.
+        // `self` owns the sender, so the channel cannot close, and the wait ends only when the value is `true`.
         let _ = closed.wait_for(|closed| *closed).await;
     }
 }
@@ -150,7 +151,7 @@ impl CurrentLeader {
         })
     }
 
-    /// Returns an error if this server leads a group that the chunk servers have left.
+    /// Returns an error if this server is the leader and the chunk servers follow a newer metadata group.
     pub(crate) fn check_not_superseded(&self) -> Result<(), ServiceError> {
         self.leader.read().as_ref().map_or(Ok(()), |leader| leader.second_group.check_not_superseded())
     }

@@ -30,15 +30,15 @@ pub struct ServiceTimings {
     pub leases: LeaseRules,
     /// A chunk server is shown as down if it sends no report for this long.
     pub chunk_timeout: Duration,
-    /// If there are fewer chunk servers than replicas, the first table is created once no further server has registered
-    /// for this long.
+    /// If there are fewer chunk servers than replicas, the first partition table is created once no further server has
+    /// registered for this long.
     pub first_table_grace: Duration,
-    /// The time within which every client fetches a new partition table. A move does not finish earlier.
+    /// The time within which every client fetches a new partition table. A partition move takes at least this long.
     pub table_spread: Duration,
     /// The time after which an unfinished repair task is sent again.
     pub repair_retry: Duration,
-    /// If a chunk server sends no report for this long, other servers take over its partitions, provided that there are
-    /// enough of them.
+    /// If a chunk server sends no report for this long, other servers take over its partitions, provided that enough
+    /// other servers exist.
     pub chunk_lost: Duration,
     /// The interval at which each disk is compared with the blocks that files reference.
     pub inventory_interval: Duration,

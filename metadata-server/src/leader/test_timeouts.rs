@@ -10,7 +10,7 @@ use crate::lease::LeaseRules;
 /// servers of a cluster need the same value, because a new leader waits for the leases of the previous one to expire.
 pub const TEST_TIMEOUTS: &str = "CAIRN_TEST_TIMEOUTS";
 
-/// Why the value of [`TEST_TIMEOUTS`] is refused.
+/// The reason why the value of [`TEST_TIMEOUTS`] is rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TestTimeoutsError {
     /// An entry has the wrong form.
@@ -32,7 +32,7 @@ pub enum TestTimeoutsError {
     SessionTooShort {
         /// The session timeout.
         session: Duration,
-        /// The duration of exclusive leases as the leader counts it.
+        /// The duration of exclusive leases, including the leader's safety margin.
         lease: Duration,
     },
 }

@@ -9,7 +9,7 @@ use cairn_proto::ids::{InodeId, SessionId};
 
 use super::rules::LeaseRules;
 
-/// The minimum number of entries at which expired ones are swept.
+/// The minimum number of entries at which the expired entries are removed.
 const SWEEP_MIN: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -21,7 +21,7 @@ pub(super) struct Contention {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Heat {
-    /// The times of the most recent recalls. The list is no longer than the count that makes an inode contended.
+    /// The times of the most recent recalls. The list has at most `LeaseRules::hot_recalls` elements.
     recalls: Vec<Duration>,
     contended_until: Option<Duration>,
     last_change: Option<(SessionId, Duration)>,

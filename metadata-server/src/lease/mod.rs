@@ -4,11 +4,11 @@
 //!
 //! The module is pure: it does not depend on tokio, a clock, randomness or the iteration order of a hash map. The
 //! caller passes the time as `now` (the leader's CLOCK_BOOTTIME). Actions that the caller must take are returned or
-//! collected as [`Output`]s. The table tracks only shared leases. Exclusive leases are in the replicated state, and the
-//! caller passes in their holders.
+//! collected as [`Output`]s. The lease table tracks only shared leases. Exclusive leases are in the replicated state,
+//! and the caller passes in their holders.
 //!
-//! The table is not durable. A new leader starts with an empty table, and delays mutations until every session has
-//! checked in or the leases of earlier leaders have expired.
+//! The table is not durable, so a new leader starts with an empty table. The new leader delays mutations until every
+//! session has checked in (confirmed the new lease epoch), or until the leases from previous leaders have expired.
 
 mod background_changes;
 mod contention;

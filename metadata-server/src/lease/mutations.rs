@@ -11,8 +11,8 @@ use super::pending_mutation::{MutationId, Need, PendingMutation, Readiness};
 use super::table::{LeaseTable, Output};
 
 impl LeaseTable {
-    /// Returns whether a mutation may acquire the exclusive lease on an inode for its sender. It may not while another
-    /// request is waiting for the inode, or while the inode is contended.
+    /// Returns whether a mutation may acquire the exclusive lease on an inode for its sender. Returns false while
+    /// another request is waiting for the inode, or while the inode is contended.
     pub fn may_take_exclusive(&self, change: MutationId, inode: InodeId, now: Duration) -> bool {
         let Some(sender) = self.pending.get(&change).map(|change| change.sender) else { return false };
         let recalled = self.holders.of(sender, inode).recalls > 0;
@@ -33,7 +33,7 @@ impl LeaseTable {
         self.begin(SessionId(u64::MAX))
     }
 
-    /// Makes the clients drop what they have cached about the inodes. The leader does not wait for their responses.
+    /// Makes the clients drop their cached data about the inodes. The leader does not wait for the clients' responses.
     pub fn recall_shared(&mut self, inodes: &BTreeSet<InodeId>, now: Duration) {
         let need =
             |inode| Need { inode, change: true, last_name: false, open: false, suspended: false, exclusive: None };
@@ -42,7 +42,8 @@ impl LeaseTable {
         self.abandon(id);
     }
 
-    /// Returns whether another mutation also fences the inode. That mutation may acquire the exclusive lease.
+    /// Returns whether another mutation also has a mutation fence on the inode. The other mutation may acquire the
+    /// exclusive lease.
     pub fn shares_fence(&self, id: MutationId, inode: InodeId) -> bool {
         let own = self.pending.get(&id).is_some_and(|change| change.fenced.contains(&inode));
         self.mutation_fences.get(&inode).copied().unwrap_or(0) > u32::from(own)
@@ -54,7 +55,8 @@ impl LeaseTable {
         self.holders.on(inode).any(|(holder, on)| holder != session && on.open)
     }
 
-    /// Sets the fences and issues the recalls that the mutation needs. The caller may add more needs later.
+    /// Sets the mutation fences and issues the recalls for the inodes in `needs`. The caller may call this again with
+    /// more inodes.
     pub fn need(&mut self, id: MutationId, needs: &[Need], now: Duration) {
         let Some(mut change) = self.pending.remove(&id) else { return };
         for need in needs {
@@ -86,8 +88,9 @@ impl LeaseTable {
         self.recall_from(holders, id, change, need, now);
     }
 
-    /// Records that the session may have these files open although it has no lease on them. A mutation that removes the
-    /// last link to one of the files first asks the session, even if that mutation is already waiting.
+    /// Records that the session may have these files open without holding a lease on them. Before a mutation removes
+    /// the last link to such a file, the leader asks the session whether the file is open. This also applies to
+    /// mutations that are already waiting.
     pub fn record_open(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) {
         if inodes.is_empty() || !self.sessions.contains_key(&session) {
             return;
@@ -118,9 +121,9 @@ impl LeaseTable {
         let mut conflict = false;
         for session in holders {
             let own = session == change.sender;
-            // A sender that holds the exclusive lease suspends its cache entry, and its lease is not recalled. A flush
-            // consists of commits by the holder. Those commits must not wait for a recall, because the recall waits for
-            // the flush.
+            // If the sender holds the exclusive lease, the sender suspends its own cache entry, and the lease is not
+            // recalled. The reason is that the lease holder flushes its data with commits. Those commits must not wait
+            // for a recall, because the recall waits for the flush.
             if own && (need.suspended || !need.change || need.exclusive == Some(session)) {
                 continue;
             }
@@ -148,7 +151,8 @@ impl LeaseTable {
         }
     }
 
-    /// Returns whether the mutation may be proposed. Revokes the expired leases of the sessions that it waits for.
+    /// Returns whether the mutation may be proposed. If the mutation waits for a session whose leases have expired,
+    /// revokes those leases.
     pub fn poll(&mut self, id: MutationId, now: Duration) -> Readiness {
         let Some(change) = self.pending.get(&id) else { return Readiness::Wait { until: None } };
         if now < self.settled && !self.unchecked.is_empty() && !change.fenced.is_empty() {
@@ -172,8 +176,8 @@ impl LeaseTable {
         Readiness::Ready { keep_open: keep_open.into_iter().collect() }
     }
 
-    /// Returns None if the recall no longer needs a response. Otherwise returns the deadline for the response, if it is
-    /// known.
+    /// Returns None if the recall no longer needs a response. Otherwise returns `Some` with the deadline for the
+    /// response, if a deadline is known.
     fn limit(&mut self, session: SessionId, ticket: u64, now: Duration) -> Option<Option<Duration>> {
         let known = self.sessions.get_mut(&session)?;
         let recall = known.recalls.get(ticket)?;
@@ -195,12 +199,12 @@ impl LeaseTable {
         None
     }
 
-    /// Completes a mutation that was applied and modified the inodes in `changed`. Removes its fences, and grants its
-    /// sender leases on these inodes where possible. Returns the inodes that were granted, which the caller reads
-    /// afterwards.
+    /// Completes a mutation that was applied and modified the inodes in `changed`. Removes the mutation's fences, and
+    /// grants the sender leases on these inodes where possible. Returns the inodes on which a lease was granted, which
+    /// the caller reads afterwards.
     ///
-    /// The sender keeps its earlier leases until they are recalled, because its kernel may still use what it cached
-    /// under them, such as other directory entries.
+    /// The sender keeps its existing leases until they are recalled, because the sender's kernel may still use data
+    /// that is cached under these leases, such as other directory entries.
     pub fn finish(&mut self, id: MutationId, changed: &[InodeId], now: Duration) -> Vec<InodeId> {
         let Some(sender) = self.pending.get(&id).map(|change| change.sender) else { return Vec::new() };
         self.abandon(id);

@@ -14,14 +14,15 @@ pub struct MutationId(pub u64);
 pub struct Need {
     /// The inode.
     pub inode: InodeId,
-    /// If true, the inode is modified: it gets a mutation fence, and shared leases on it are recalled. If false, the
-    /// inode is only read, which requires that no other session holds it exclusively.
+    /// If true, the inode is modified: it gets a mutation fence, and its shared leases are recalled. If false, the
+    /// inode is only read, which requires that no other session holds an exclusive lease on the inode.
     pub change: bool,
     /// The session that holds the exclusive lease according to the replicated state.
     pub exclusive: Option<SessionId>,
-    /// The mutation removes the last link to the inode, so the recall asks each session whether it has the file open.
+    /// The mutation removes the last link to the inode, so the recall asks whether the session has the file open.
     pub last_name: bool,
-    /// The sender has suspended its cache entry, so its own leases on the inode need not be recalled.
+    /// The sender has stopped using its cache entry for the inode during the mutation, so the sender's own leases need
+    /// not be recalled.
     pub suspended: bool,
     /// The sender has reported that it has the file open.
     pub open: bool,
@@ -32,7 +33,8 @@ pub struct Need {
 pub enum Readiness {
     /// No other session holds a conflicting lease, so the caller can propose the mutation now.
     Ready {
-        /// The sessions that have, or may have, the file open whose last link the mutation removes.
+        /// If the mutation removes the last link to a file, these are the sessions that have, or may have, the file
+        /// open.
         keep_open: Vec<SessionId>,
     },
     /// The caller must poll again on `Output::Wake`, and at the time `until` if it is set.
@@ -46,13 +48,13 @@ pub enum Readiness {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingMutation {
     pub(super) sender: SessionId,
-    /// The inodes that the mutation fences.
+    /// The inodes on which the mutation blocks new leases.
     pub(super) fenced: BTreeSet<InodeId>,
     /// The tickets of the recalls that the mutation waits for, each with the session that must respond.
     pub(super) awaits: BTreeMap<u64, SessionId>,
-    /// The mutation's needs for the files whose last link it removes.
+    /// The [`Need`] for each file whose last link the mutation removes.
     pub(super) last_names: BTreeMap<InodeId, Need>,
-    /// The sessions that reported such a file as open.
+    /// The sessions that reported a file in `last_names` as open.
     pub(super) openers: BTreeSet<SessionId>,
 }
 

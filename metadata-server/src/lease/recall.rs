@@ -36,7 +36,7 @@ impl Recalls {
         self.inode_of.insert(ticket, inode);
     }
 
-    /// Returns the ticket of an existing recall of the inode that requests at least as much as the arguments.
+    /// Returns the ticket of an outstanding recall of the inode that makes a new recall with these flags unnecessary.
     pub(super) fn covering(&self, inode: InodeId, exclusive: bool, last_name: bool) -> Option<u64> {
         let suffices = |recall: &Recall| recall.exclusive >= exclusive && recall.last_name >= last_name;
         let of_inode = self.open.range((inode, 0)..=(inode, u64::MAX));

@@ -11,7 +11,7 @@ use super::table::LeaseTable;
 pub struct SessionLeases {
     /// The current lease epoch of the session.
     pub epoch: LeaseGeneration,
-    /// Whether the client has confirmed that epoch.
+    /// Whether the client has confirmed the current lease epoch.
     pub checked_in: bool,
     /// The time at which the session's shared leases expire, on the leader's clock.
     pub expiry: Duration,

@@ -12,11 +12,11 @@ pub struct LeaseRules {
     pub shared: Duration,
     /// The time for which a client may use exclusive leases after it sent its last keep-alive.
     pub exclusive: Duration,
-    /// The time after a recall for which a client can keep its exclusive leases by reporting that it is still sending
-    /// file data, even if none of the data has arrived.
+    /// The maximum time after a recall for which a client can keep its exclusive leases by reporting that it is still
+    /// sending file data. The client keeps the leases during this time even if none of the data arrives.
     pub sending: Duration,
-    /// If a client does not acknowledge a shared recall within this time, the leader stops renewing its leases. They
-    /// then expire even though the client still sends keep-alives.
+    /// If a client does not acknowledge a shared recall within this time, the leader stops renewing the client's
+    /// leases. The leases then expire even though the client still sends keep-alives.
     pub recall_timeout: Duration,
     /// The interval at which an unacknowledged recall is sent again.
     pub redeliver: Duration,

@@ -16,9 +16,9 @@ const COUNT_MAX: u32 = (1 << COUNT_BITS) - 1;
 pub(super) struct Session {
     /// A counter that starts at 1 and increases each time the session's shared leases are revoked.
     count: u32,
-    /// The client has confirmed this leader's epoch, so the table knows all of its shared leases.
+    /// The client has confirmed this leader's lease epoch, so the table knows all of the client's shared leases.
     pub(super) checked_in: bool,
-    /// The time after which the client uses no shared lease of this or an older epoch.
+    /// The time after which the client no longer uses any shared lease from the current epoch or an older epoch.
     pub(super) expiry: Duration,
     /// The time after which the client uses no exclusive lease.
     pub(super) exclusive_expiry: Duration,
@@ -60,8 +60,8 @@ impl Session {
         self.checked_in = false;
     }
 
-    /// Returns whether leases may be granted to the session. They may not if it is fenced, or if the epoch counter is
-    /// exhausted, because the next epoch would then equal this one.
+    /// Returns whether leases may be granted to the session. Returns false if the session is being ended. Also returns
+    /// false if the epoch counter is exhausted, because the leases could then not be revoked by starting a new epoch.
     pub(super) fn may_hold(&self) -> bool {
         !self.fenced && self.count < COUNT_MAX
     }
@@ -72,11 +72,11 @@ impl Session {
     }
 
     /// Renews shared and exclusive leases for a keep-alive that arrived at `received`. Returns how long the client may
-    /// use exclusive leases after it sent the keep-alive.
+    /// use exclusive leases, measured from the time at which the keep-alive was sent.
     pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules) -> Duration {
         self.checked_in = true;
         self.expiry = self.expiry.max(received + LeaseRules::counted(rules.shared));
-        // If the session makes no progress on a recall, its lease is extended only to the time at which it may be
+        // If the session makes no progress on a recall, its exclusive leases are extended only until the session may be
         // evicted.
         let limit = self.stuck_since().map(|since| (since + rules.exclusive).saturating_sub(received));
         let exclusive = limit.map_or(rules.exclusive, |limit| limit.min(rules.exclusive));

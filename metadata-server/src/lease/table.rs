@@ -1,9 +1,13 @@
 //! [`LeaseTable`] tracks the leases during one leader's term.
 //!
-//! The invariant is as follows. If a client may serve an inode from its cache, then the table records its session as a
-//! holder, or the session has an unacknowledged recall for the inode, or the session has not checked in and its leases
-//! have not expired. A mutation is proposed only when none of these conditions holds for the inodes that it affects.
-//! The mutation fences on those inodes remain until the outcome is applied.
+//! The invariant is that a client may serve an inode from its cache only if one of these conditions holds:
+//!
+//! - The table records the client's session as a holder of a lease on the inode.
+//! - The session has an unacknowledged recall for the inode.
+//! - The session has not checked in (confirmed the current lease epoch), and its leases have not expired.
+//!
+//! A mutation is proposed only when none of these conditions holds for the inodes that the mutation affects. The
+//! mutation fences on those inodes remain until the outcome is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,12 +26,12 @@ use super::session::Session;
 /// An action that the caller must take. See [`LeaseTable::drain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Output {
-    /// The session has new recalls, or was renewed, fenced or ended. Its waiting polls and keep-alives must check
-    /// again.
+    /// The session has new recalls, was renewed, is being ended, or has ended. The session's waiting polls and
+    /// keep-alives must check the table again.
     Notify(SessionId),
     /// The mutation must poll again.
     Wake(MutationId),
-    /// The session has made no progress on an exclusive recall for too long, and the caller must end it.
+    /// The session has made no progress on an exclusive recall for too long, and the caller must end the session.
     Evict(SessionId),
     /// The session did not respond in time, and all its shared leases were revoked.
     GaveUp(SessionId),
@@ -49,8 +53,8 @@ pub enum Renewal {
         /// The epoch that the client must adopt.
         epoch: LeaseGeneration,
     },
-    /// The client has not acknowledged a recall in time. The caller must try again when the client acknowledges it, or
-    /// at the time `until`.
+    /// The client has not acknowledged a recall in time. The caller must process the keep-alive again when the client
+    /// acknowledges the recall, or at the time `until`.
     Overdue {
         /// The time at which the session's shared leases expire.
         until: Duration,
@@ -76,10 +80,10 @@ pub struct LeaseTable {
     /// The time at which all shared leases from earlier leaders have expired.
     pub(super) settled: Duration,
     pub(super) sessions: BTreeMap<SessionId, Session>,
-    /// Sessions that have not checked in.
+    /// The sessions that have not confirmed their current lease epoch.
     pub(super) unchecked: BTreeSet<SessionId>,
     pub(super) holders: Holders,
-    /// The number of pending mutations that fence each inode.
+    /// For each inode, the number of pending mutations that block new leases on it.
     pub(super) mutation_fences: BTreeMap<InodeId, u32>,
     pub(super) pending: BTreeMap<MutationId, PendingMutation>,
     pub(super) contention: Contention,
@@ -146,7 +150,7 @@ impl LeaseTable {
     }
 
     /// Handles a keep-alive that arrived at `received` and carries `epoch`. The caller must have confirmed that the
-    /// session exists in the replicated state, and that this server was still the leader after `received`.
+    /// session exists in the replicated state, and that this server was still the leader after the keep-alive arrived.
     pub fn keep_alive(
         &mut self,
         session: SessionId,
@@ -207,8 +211,9 @@ impl LeaseTable {
         }
     }
 
-    /// Records that the client is still sending the data that recalls are waiting for. This counts as progress for
-    /// `LeaseRules::sending` after the oldest exclusive recall. After that, only data that arrives counts.
+    /// Records that the client is still sending the data that recalls are waiting for. This report counts as progress
+    /// until `LeaseRules::sending` has passed since the oldest exclusive recall. Afterwards, only data that actually
+    /// arrives counts as progress.
     pub fn is_sending(&mut self, session: SessionId, now: Duration) {
         let oldest = self.sessions.get(&session).and_then(|known| known.recalls.oldest(true));
         if oldest.is_some_and(|issued| now < issued + self.rules.sending) {
@@ -216,9 +221,9 @@ impl LeaseTable {
         }
     }
 
-    /// Grants the session shared leases. The caller must do this before it reads the data for the response. Returns the
-    /// inodes that are not granted. An inode is not granted if it has a mutation fence, is contended or is being
-    /// recalled from this session, or if the session has too many leases.
+    /// Grants the session shared leases on the inodes. The caller must call this before it reads the data for the
+    /// response. Returns the inodes on which no lease was granted. No lease is granted if the inode has a mutation
+    /// fence, is contended or is being recalled from this session, or if the session has too many leases.
     pub fn grant(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
         let is_rejected = |inode: &&InodeId| !self.try_grant(session, **inode, now);
         inodes.iter().filter(is_rejected).copied().collect()
@@ -238,7 +243,8 @@ impl LeaseTable {
     }
 
     /// Removes the leases that the session returns, which were granted under `epoch`. A delayed duplicate of the
-    /// request is ignored: it has another epoch, or a `number` that is not higher than that of the last return.
+    /// request is ignored. A request counts as a duplicate if its epoch is not current, or if its `number` is not
+    /// higher than the number of the last such request.
     pub fn return_leases(&mut self, session: SessionId, epoch: LeaseGeneration, number: u64, inodes: &[InodeId]) {
         let term = self.term;
         let Some(known) = self.sessions.get_mut(&session) else { return };

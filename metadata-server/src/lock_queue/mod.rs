@@ -1,6 +1,6 @@
 //! The queue of waiting lock requests. The module is pure. The locks themselves are in the replicated state, and the
 //! caller passes them in. The queue exists for one leader's term. Requests for the same byte range are served in
-//! arrival order. When a waiter's turn comes, it has a short time to acquire the lock before other requests may.
+//! arrival order. When a waiter's turn comes, the waiter has priority over other requests for a short time.
 //!
 //! A request is delayed only by a held lock, or by another waiter's turn. If a request had to wait behind a waiter that
 //! is itself blocked by a lock, the queue could create a deadlock that the applications did not cause.
@@ -25,7 +25,7 @@ pub const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 /// waiting.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Identifies a wait by its session and the number that the client assigned to it.
+/// Identifies a waiting lock request by its session and by a number that the client has assigned.
 pub type Ticket = (SessionId, u64);
 /// Reads the locks of a file.
 pub type Locks<'l> = dyn Fn(InodeId) -> Result<Vec<HeldLock>, StorageError> + 'l;
@@ -88,8 +88,8 @@ impl LockQueue {
         Ok(LockWait::Busy)
     }
 
-    /// Removes a waiter that has acquired its lock or no longer wants it. Returns the file, whose other waiters may now
-    /// be able to proceed.
+    /// Removes a waiter that has acquired its lock or no longer wants the lock. Returns the file's inode, because other
+    /// waiters for that file may now be able to proceed.
     pub fn leave(&mut self, ticket: Ticket) -> Option<InodeId> {
         let place = self.places.remove(&ticket)?;
         let waiter = self.waiters.remove(&place)?;
@@ -126,7 +126,8 @@ impl LockQueue {
             let Some(waiter) = self.waiters.get_mut(place) else { continue };
             let session = waiter.ticket.0;
             if held.iter().chain(&first).any(|other| other.blocks(session, &waiter.lock)) {
-                // If the waiter had its turn, a conflicting request has taken the lock or the turn in the meantime.
+                // If this waiter had its turn, it loses the turn, because a conflicting request now has the lock or has
+                // priority.
                 waiter.turn = None;
                 continue;
             }
@@ -139,8 +140,8 @@ impl LockQueue {
         Ok(woken)
     }
 
-    /// Returns whether the request conflicts with an earlier waiter whose turn it is. A waiter that is blocked by a
-    /// lock has no turn, and therefore no priority.
+    /// Returns whether the request conflicts with an earlier waiter that currently has its turn. A waiter that is
+    /// blocked by a lock has no turn, and therefore no priority.
     pub fn is_behind(&self, ticket: Ticket, lock: &LockRequest, now: Duration) -> bool {
         let own = self.places.get(&ticket).copied().unwrap_or(u64::MAX);
         let Some(places) = self.files.get(&lock.inode) else { return false };
@@ -171,7 +172,7 @@ impl LockQueue {
         self.waiters.is_empty()
     }
 
-    /// Returns the locks that the owners in a session are waiting for.
+    /// Returns the locks that the session's lock owners are waiting for.
     fn waits_of(&self, session: SessionId) -> impl Iterator<Item = &LockRequest> {
         let places = self.places.range((session, 0)..=(session, u64::MAX)).map(|(_, place)| place);
         places.filter_map(|place| self.waiters.get(place)).map(|waiter| &waiter.lock)

@@ -52,7 +52,7 @@ pub fn grant_of(view: &dyn ReadView, certificate: &str) -> Result<Option<Grant>,
     Ok(granted.map_or(Some(Grant::ALL), |granted| granted.grant))
 }
 
-/// Returns the name of the certificate that opened a session, or `None` if it was not recorded or the session has
+/// Returns the name of the certificate that opened a session, or `None` if the name was not recorded or the session has
 /// ended.
 pub fn session_owner(view: &dyn ReadView, session: SessionId) -> Result<Option<String>, StorageError> {
     let owner = read::plain::<Opaque>(view, &keys::session_owner(session))?;
@@ -63,8 +63,8 @@ fn text(bytes: &[u8]) -> Result<String, StorageError> {
     String::from_utf8(bytes.to_vec()).map_err(|error| corrupt(format!("invalid certificate name: {error}")))
 }
 
-/// Returns the facts about an inode that the grant rules need, except its location. Returns `None` if it does not
-/// exist.
+/// Returns the properties of an inode that are needed to check a grant, except for the inode's location in the
+/// directory tree. Returns `None` if the inode does not exist.
 pub fn facts(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<Option<InodeFacts>, StorageError> {
     let Some(inode) = read::inode(view, id)? else { return Ok(None) };
     let mut facts = InodeFacts::of(inode.attributes(id));

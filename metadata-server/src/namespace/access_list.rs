@@ -23,8 +23,8 @@ pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
     Ok(AccessList::new(access::revocation_count(view)?, policy(view)?, entries.collect()))
 }
 
-/// Returns counters of which at least one changes whenever the list changes. Returns `None` without
-/// [`Feature::KeyRecords`], because then no counter covers grants.
+/// Returns three counters. Whenever the access list changes, at least one of the counters changes. Returns `None`
+/// without [`Feature::KeyRecords`], because no counter then tracks changes to grants.
 pub fn change_counters(view: &dyn ReadView) -> Result<Option<[u64; 3]>, StorageError> {
     if !Features::read(view)?.has(Feature::KeyRecords) {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! Collects the inodes that a command changes or returns while it is applied. Every existing inode that it changes must
-//! have a mutation fence, so that no client can still be serving that inode from its cache.
+//! Collects the inodes that a command changes or returns while it is applied. Every existing inode that the command
+//! changes must have a mutation fence, so that no client can still be serving that inode from its cache.
 
 use std::collections::BTreeSet;
 
@@ -25,15 +25,15 @@ pub(crate) struct AffectedInodes {
 }
 
 impl AffectedInodes {
-    /// Returns whether the session may take the exclusive lease on the inode, because no other session can hold a
-    /// lease.
+    /// Returns whether the session may take the exclusive lease on the inode. This is the case if the inode is new or
+    /// has a mutation fence, because no other session can then hold a lease on it.
     pub(crate) fn may_take(&self, inode: InodeId) -> bool {
         self.fenced.contains(&inode) || self.created.contains(&inode)
     }
 
-    /// Rejects the command if it changes an inode without a mutation fence, or affects one that another session holds
-    /// exclusively. Also rejects the removal of a file's last link unless the leader has determined which sessions have
-    /// the file open (`has_openers`).
+    /// Rejects the command if it changes an inode without a mutation fence, or affects an inode on which another
+    /// session holds the exclusive lease. Also rejects the removal of a file's last link unless the leader has
+    /// determined which sessions have the file open (`has_openers`).
     pub(super) fn check(&self, view: &dyn ReadView, session: SessionId, has_openers: bool) -> Result<(), Fault> {
         let changes = || self.changed.iter().filter(|inode| !self.created.contains(inode)).copied();
         let mut refused: BTreeSet<InodeId> = changes().filter(|inode| !self.fenced.contains(inode)).collect();

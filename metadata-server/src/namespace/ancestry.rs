@@ -56,9 +56,9 @@ pub(super) fn search<T>(
     Ok(Search::TooDeep)
 }
 
-/// Returns whether an inode is the directory `top` or has an entry in or below it. An inode that is nested more than
-/// 65,536 directories below `top` counts as outside. `is_known` may return true for directories that are already known
-/// to be within `top`, which ends the search early.
+/// Returns whether an inode is the directory `top`, or has a directory entry in the subtree of `top`. An inode that is
+/// nested more than 65,536 directories below `top` counts as outside. `is_known` may return true for directories that
+/// are already known to be within `top`, which ends the search early.
 pub fn lies_within(
     view: &dyn ReadView,
     inode: InodeId,
@@ -164,7 +164,8 @@ pub fn names_are_indexed(view: &dyn ReadView) -> Result<bool, StorageError> {
     Ok(read::plain::<Indexed>(view, &keys::indexed())?.is_none())
 }
 
-/// Returns a counter that increases whenever an inode that still exists may have left a directory.
+/// Returns a counter that increases whenever an inode may have been moved or unlinked from a directory without being
+/// deleted.
 pub fn moves(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::Moves, 0)
 }

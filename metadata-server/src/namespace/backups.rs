@@ -16,7 +16,8 @@ use crate::storage::{ReadView, StorageError};
 pub(super) const INCOMPLETE: CommitSequence = CommitSequence(u64::MAX);
 
 impl Backup {
-    /// Returns whether the backup may reference a block, given the range of commits in which files referenced it.
+    /// Returns whether the backup may reference a block, given the range of commits during which files referenced the
+    /// block.
     fn needs(&self, kept: &KeptBlock) -> bool {
         kept.from <= self.last && kept.to >= self.first
     }
@@ -77,10 +78,10 @@ pub fn released(
     Ok((blocks, last.filter(|_| seen == limit)))
 }
 
-/// Returns a page of the records of the whole state, starting at `from` and slightly larger than `bytes`. Also returns
-/// the next key, or `None` at the end.
+/// Returns one page of the state's records, starting at the key `from`. The page ends once its size exceeds about
+/// `bytes` bytes. Also returns the next key, or `None` after the last page.
 pub fn page(view: &dyn ReadView, from: &[u8], bytes: usize) -> Result<(Vec<Record>, Option<Vec<u8>>), StorageError> {
-    // Lower keys belong to the storage engine.
+    // Keys below the first table belong to the storage engine, and are skipped.
     let from = from.max(&[Table::Cluster as u8]).to_vec();
     let (mut page, mut taken, mut next) = (Vec::new(), 0, None);
     read::scan(view, (from, vec![u8::MAX]), Direction::Forward, &mut |key, value| {

@@ -29,12 +29,12 @@ pub struct BatchPaths<'v> {
 }
 
 impl<'v> BatchPaths<'v> {
-    /// Starts with the state before a batch of that many operations.
+    /// Starts with the state before a batch. `operations` is the number of operations in the batch.
     pub fn new(view: &'v dyn ReadView, operations: usize) -> Self {
         Self { view, operations, changed: BTreeMap::new(), places: BTreeMap::new() }
     }
 
-    /// Applies a successful operation. `number` is the inode that it creates.
+    /// Applies a successful operation. `number` is the number of the inode that the operation creates.
     pub fn apply(&mut self, mutation: &Mutation, number: Option<InodeId>) {
         match mutation {
             Mutation::Create { parent, name, .. } if self.entry(&place(*parent, name)).is_none() => {
@@ -103,7 +103,8 @@ impl<'v> BatchPaths<'v> {
 
     fn load(&mut self, inode: InodeId) -> &mut Vec<Place> {
         let stored = |(parent, cookie)| Some((parent, ancestry::name_at(self.view, parent, cookie).ok()?));
-        // Each earlier operation removes at most one name of an inode, so if any name remains, one of these does.
+        // Each preceding operation of the batch removes at most one name of the inode. If the inode still has a name,
+        // reading one name per operation is therefore enough to find a remaining name.
         let names = || ancestry::entries_of(self.view, inode, self.operations).unwrap_or_default();
         self.places.entry(inode).or_insert_with(|| names().into_iter().filter_map(stored).collect())
     }

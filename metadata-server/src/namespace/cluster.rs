@@ -214,11 +214,11 @@ pub fn session(view: &dyn ReadView, session: SessionId) -> Result<Option<Session
     Ok(read::plain(view, &keys::session(session))?.map(|record| session_record(session, record)))
 }
 
-/// Returns the number of files that a session has open. This scans them all, so do not use it on a request path.
+/// Returns the number of files that a session has open. This scans all these files, so do not use it on a request path.
 pub fn open_files(view: &dyn ReadView, session: SessionId) -> Result<u64, StorageError> {
     let mut count = 0;
     read::scan(view, keys::session_opens(session), Direction::Forward, &mut |key, _| {
-        // The list also contains the directories and files on which the session only holds a lease.
+        // The scanned range also lists the directories and files on which the session only holds a lease.
         let open = read::plain::<records::Open>(view, &keys::open(listed_inode(key)?, session))?;
         count += u64::from(open.is_some());
         Ok(ControlFlow::Continue(()))

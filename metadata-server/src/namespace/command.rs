@@ -1,8 +1,9 @@
 //! The commands that Raft entries carry in batches. `apply(state, command) -> outcome` is a pure function: the leader
 //! determines times, IDs and random choices and puts them in the command.
 //!
-//! Entries remain in logs and are applied by servers of the next release. Variants and fields are therefore only ever
-//! appended, and the way `apply` handles an existing one changes only behind a feature level.
+//! Entries remain in the Raft log across upgrades, and are then applied by a newer version of the server. Variants and
+//! fields are therefore only ever appended. Any change to how `apply` handles an existing command requires a new
+//! feature level.
 
 use std::collections::BTreeSet;
 
@@ -53,9 +54,9 @@ pub enum Action {
         /// The number of slots that the session receives.
         slots: u16,
     },
-    /// Ends a session that was closed, has expired or was evicted. Removes its locks, open references, slots and
-    /// record, and the unlinked files that only this session kept open. Outcome: `Done`, even if the session has
-    /// already ended.
+    /// Ends a session that was closed, has expired or was evicted. Removes the session's locks, open references, slots
+    /// and record. Also deletes the unlinked files that only this session kept open. Outcome: `Done`, even if the
+    /// session has already ended.
     EndSession {
         /// The session.
         session: SessionId,
@@ -66,10 +67,11 @@ pub enum Action {
         stamp: Stamp,
         /// The mutation to apply.
         mutation: Mutation,
-        /// The inodes with a mutation fence. The leader has recalled every lease on them and issues no new ones.
+        /// The inodes with a mutation fence. The leader has recalled every lease on these inodes and issues no new
+        /// leases.
         pinned: Vec<InodeId>,
-        /// If the mutation removes the last link of a file, the sessions that have the file open. Each counts as one
-        /// reader. `None` means that the leader did not ask the sessions, so no file may lose its last link.
+        /// The sessions that have a file open, if the mutation removes the last link of that file. Each session counts
+        /// as one reader. `None` means that the leader did not ask the sessions, so no file may lose its last link.
         keep_open: Option<Vec<SessionId>>,
         /// The directories that the client expects certain names to refer to. A mismatch gives the result `Stale`.
         taken_for: Vec<TakenFor>,
@@ -91,7 +93,7 @@ pub enum Action {
     },
     /// Removes repaired replicas from the repair queue. Outcome: `Done`.
     RecordRepair {
-        /// Blocks and the disks that have them again.
+        /// The repaired replicas, each as its block and its disk.
         repaired: Vec<(BlockId, DiskId)>,
     },
     /// Allocates a metadata node ID that has never been used. Outcome: `MetadataNode`.
@@ -101,8 +103,9 @@ pub enum Action {
         /// The new level.
         level: u32,
     },
-    /// Removes extents that are no longer part of any file. They belong to deleted or truncated files that had too many
-    /// extents to remove at once. The leader proposes this while `cluster::has_garbage` is true. Outcome: `Done`.
+    /// Removes extents that are no longer part of any file. The extents belong to deleted or truncated files that had
+    /// too many extents to remove at once. The leader proposes this action while `cluster::has_garbage` is true.
+    /// Outcome: `Done`.
     CollectGarbage {
         /// The maximum number of records to remove.
         limit: u32,
@@ -113,15 +116,15 @@ pub enum Action {
         /// The blocks.
         blocks: Vec<BlockId>,
     },
-    /// Removes the records of the blocks that were condemned in a generation, once their older replicas are deleted or
-    /// count as deleted. Outcome: `Done`.
+    /// Removes the deletion records of the blocks that were condemned in a generation. The leader proposes this action
+    /// once the replicas from older generations are deleted or are treated as deleted. Outcome: `Done`.
     CloseCondemned {
         /// The generation.
         generation: Generation,
     },
     /// Removes repaired replicas from the repair queue, except those whose generation is too old. Outcome: `Done`.
     RecordRepaired {
-        /// Blocks, the disks that have them again, and the generations of the replicas.
+        /// The repaired replicas, each as its block, its disk and its generation.
         repaired: Vec<(BlockId, DiskId, Generation)>,
     },
     // The following actions require feature level 4. Below that level they change nothing, except that `OpenSessionOf`
@@ -144,8 +147,9 @@ pub enum Action {
         /// The grant. `None` authorizes nothing.
         grant: Option<Grant>,
     },
-    /// Adds the directory entries that predate this feature level to the index from inodes to their entries. The leader
-    /// proposes this until `ancestry::names_are_indexed` is true. Outcome: `Done`.
+    /// Adds old directory entries to the index that maps inodes to their entries. An entry is old if it was created
+    /// before feature level 4. The leader proposes this action until `ancestry::names_are_indexed` is true. Outcome:
+    /// `Done`.
     IndexNames {
         /// The maximum number of entries to index.
         limit: u32,
@@ -161,7 +165,7 @@ pub enum Action {
         partitions: u32,
     },
     /// Removes a chunk server permanently and increments the epoch of the partition table. The epoch must still be
-    /// `base`, and that table must not contain any of the server's disks. Outcome: `TableInstalled`.
+    /// `base`, and the table must not contain any of the server's disks. Outcome: `TableInstalled`.
     RemoveChunkServer {
         /// The epoch of the table that the leader checked.
         base: TableEpoch,
@@ -184,18 +188,20 @@ pub enum Action {
         /// The names in the machine's client certificates, which receive the token's grant.
         mounts: Vec<String>,
     },
-    /// Begins a backup. Every block that files reference is retained until the backup is forgotten. Outcome: `Backup`.
+    /// Begins a backup. Every block that files reference is retained until `ForgetBackup` removes the backup. Outcome:
+    /// `Backup`.
     BeginBackup {
         /// The time until which the blocks are retained.
         until: Timestamp,
     },
-    /// Ends a backup, which therefore contains nothing that is written later. Outcome: `Done`, or `Fenced` if the
-    /// backup has already been forgotten.
+    /// Ends a backup. The backup contains nothing that is written after this command. Outcome: `Done`, or `Fenced` if
+    /// the backup's record has already been removed.
     EndBackup {
         /// The backup.
         backup: BackupId,
     },
-    /// Forgets a backup, so that its blocks may be deleted. Outcome: `Done`.
+    /// Removes the record of a backup, so that the blocks that were retained for the backup may be deleted. Outcome:
+    /// `Done`.
     ForgetBackup {
         /// The backup.
         backup: BackupId,
@@ -212,7 +218,7 @@ pub enum Action {
         /// The replication factor. `None` inherits it from the parent directory.
         replicas: Option<u8>,
     },
-    /// Queues the next entries of the directories that are waiting for conversion. Outcome: `Done`.
+    /// Queues the next entries of the directories whose files are waiting to be moved to another pool. Outcome: `Done`.
     WalkFolders,
     /// Advances the conversion of files to the pools of their directories. Outcome: `Done`.
     ConvertFiles {
@@ -234,7 +240,8 @@ pub enum Action {
         base: u64,
         /// The keys. A key that was revoked stays revoked.
         keys: Vec<NamedKey>,
-        /// The join token, as in `UseToken`. If it is set, earlier keys with the same names are revoked.
+        /// The join token, as in `UseToken`. If a token is given, previously recorded keys with the same names are
+        /// revoked.
         token: Option<TokenId>,
     },
     /// Stops admitting certificates from the joining CA on first use. Outcome: `Done`.
@@ -246,14 +253,14 @@ pub enum Action {
 pub struct ConvertedBlocks {
     /// The blocks.
     pub blocks: BTreeSet<BlockId>,
-    /// The epoch of the partition table that lists these owners.
+    /// The epoch of the partition table from which the owners of the blocks were taken.
     pub table: TableEpoch,
     /// The lower bound on the generations of the replicas.
     pub generation: Generation,
 }
 
 impl Action {
-    /// Returns an action that does nothing. Once it is applied, every command that was proposed before it has either
+    /// Returns an action that does nothing. Once this action is applied, every previously proposed command has either
     /// been applied or never will be.
     pub fn barrier() -> Self {
         Self::CollectGarbage { limit: 0 }
@@ -272,7 +279,8 @@ pub enum Outcome {
         /// The epoch of the session.
         epoch: SessionEpoch,
     },
-    /// The mutation succeeded or failed, either now or in an earlier attempt whose result the slot recorded.
+    /// The mutation has a result, which is a success or an error. The result is either new, or was recorded in the slot
+    /// by an earlier attempt.
     Mutated {
         /// The result of the mutation.
         result: Result<MutationResult, FsError>,
@@ -283,7 +291,8 @@ pub enum Outcome {
     },
     /// The session, token or backup no longer exists or does not match. Nothing changed.
     Fenced,
-    /// The sequence number is neither the slot's last nor its next, or the access list has changed. Nothing changed.
+    /// The sequence number is neither the last number of the slot nor the next number, or the access list has changed.
+    /// The command had no effect.
     BadSequence,
     /// The IDs of a chunk server and its disks, in the order of the registration.
     Registered {
@@ -301,9 +310,9 @@ pub enum Outcome {
     },
     /// A newly allocated metadata node ID.
     MetadataNode(MetadataNodeId),
-    /// The mutation would have affected inodes that have no mutation fence or that another session holds exclusively,
-    /// or it would have removed a file's last link before the leader asked which sessions have the file open. Nothing
-    /// changed, not even the slot.
+    /// The mutation was rejected for one of two reasons. It would have affected inodes that have no mutation fence or
+    /// that another session holds exclusively. Or it would have removed a file's last link before the leader asked
+    /// which sessions have the file open. Nothing changed, not even the slot.
     OutsideFence {
         /// The inodes concerned, in ascending order.
         inodes: Vec<InodeId>,

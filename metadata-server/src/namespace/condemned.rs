@@ -12,10 +12,10 @@ use super::records::{Number, Repair};
 use crate::block_gc::{Verdict, Watermark, may_refer};
 use crate::storage::{ReadView, StorageError};
 
-/// The generation of replicas that were written before any block was condemned.
+/// The initial value of the generation counter. The counter increases whenever blocks are marked for deletion.
 const FIRST: u64 = 1;
 
-/// Returns the newest generation and the generation floor.
+/// Returns the newest generation, and the generation below which replicas may have been deleted with no record left.
 pub fn watermark(view: &dyn ReadView) -> Result<Watermark, StorageError> {
     Ok(Watermark {
         generation: Generation(read::counter(view, Counter::Generation, FIRST)?),
@@ -35,7 +35,8 @@ pub(crate) fn recorded(view: &dyn ReadView, block: &BlockId) -> Result<Option<Ge
 }
 
 /// Decides whether a commit may reference a block. `put` is the generation of the oldest replica that the commit relies
-/// on. Call this before the commit changes anything, because it may replace the only extent that references the block.
+/// on. Call this before the commit changes anything, because the commit may replace the only extent that references the
+/// block.
 pub(crate) fn check_reference(
     view: &dyn ReadView,
     watermark: &Watermark,
@@ -49,7 +50,8 @@ pub(crate) fn check_reference(
     Ok(may_refer(watermark, recorded(view, block)?, is_referenced, put))
 }
 
-/// Returns the blocks after `after` that have lost a reference since they were last passed to `Action::CondemnBlocks`.
+/// Returns blocks that have lost a reference since they were last passed to `Action::CondemnBlocks`. The result starts
+/// after the block `after`.
 pub fn unreferenced(view: &dyn ReadView, after: Option<BlockId>, limit: usize) -> Result<Vec<BlockId>, StorageError> {
     let (mut from, to) = keys::table_range(Table::Unreferenced, CLUSTER_WIDE);
     if let Some(block) = after {
@@ -65,12 +67,12 @@ pub fn unreferenced(view: &dyn ReadView, after: Option<BlockId>, limit: usize) -
     Ok(blocks)
 }
 
-/// Returns whether the block is condemned, even if a file references it again.
+/// Returns whether the block is marked for deletion, even if a file has referenced the block again since.
 pub fn is_condemned(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageError> {
     Ok(recorded(view, block)?.is_some())
 }
 
-/// Returns whether the block is condemned and no file references it again.
+/// Returns whether the block is marked for deletion and no file references it.
 pub fn is_deleted(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageError> {
     Ok(is_condemned(view, block)? && !is_referenced(view, block)?)
 }
@@ -112,7 +114,8 @@ pub fn blocks_of_batch(view: &dyn ReadView, generation: Generation) -> Result<Ve
     Ok(blocks)
 }
 
-/// Returns the generation that a replica needs to complete its repair, or `None` if it is not in the repair queue.
+/// Returns the minimum generation that a replica must have to count as repaired, or `None` if the replica is not in the
+/// repair queue.
 pub fn wanted(view: &dyn ReadView, block: &BlockId, disk: DiskId) -> Result<Option<Generation>, StorageError> {
     Ok(read::plain::<Repair>(view, &keys::repair(block, disk))?.map(|entry| entry.wanted))
 }

@@ -11,7 +11,8 @@ pub(crate) enum Fault {
     /// The operation returns an error to the application.
     #[error(transparent)]
     Fs(#[from] FsError),
-    /// The command, as it was proposed, may not affect these inodes.
+    /// The command would affect these inodes, but lacks a required mutation fence or conflicts with another session's
+    /// exclusive lease.
     #[error("the mutation affects inodes outside its fence: {0:?}")]
     OutsideFence(Vec<InodeId>),
     /// The storage failed or is corrupt, and the server must stop.
@@ -20,7 +21,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Separates the application's result from a server failure. This is for reads, which need no mutation fence.
+    /// Separates the application's result from a server failure. Use this only for reads, which need no mutation fence.
     pub(crate) fn split<T>(result: Result<T, Self>) -> Result<Result<T, FsError>, StorageError> {
         match result {
             Ok(value) => Ok(Ok(value)),

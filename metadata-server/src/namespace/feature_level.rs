@@ -1,17 +1,18 @@
-//! Feature levels define what `apply` may do and store. All members apply the same log, so a server uses the features
-//! of a level only once the whole cluster has reached that level.
+//! Feature levels define what `apply` may do and store. All members apply the same Raft log, so a server uses the
+//! features of a level only once the whole cluster has reached that level.
 //!
-//! Level 1 is the first release. From level 2 on, the state may contain data from `cairn/2`. [`Feature`] lists what
-//! else each level adds. Levels 1 to 5 are released and frozen. A new command or record, or a change to a command's
-//! behaviour, belongs to level 6.
+//! Level 1 is the level of the first release. From level 2 on, the state may contain data from the protocol version
+//! `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 5 are released and must not change. A new
+//! command or record, or a change to a command's behaviour, belongs to level 6.
 
 use super::keys;
 use super::read;
 use super::records::Cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// The level at which every cluster starts, regardless of the release, because members with different releases must
-/// create the same initial state. The first leader raises it immediately if all members support a higher level.
+/// The level at which every cluster starts, regardless of the software version, because members with different versions
+/// must create the same initial state. The first leader raises the level immediately if all members support a higher
+/// level.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The newest level that this release can apply.
 pub const NEWEST_FEATURE_LEVEL: u32 = 6;
@@ -21,14 +22,15 @@ pub const OFFERED_FEATURE_LEVEL: u32 = 6;
 /// A behaviour of the state machine that is enabled from a certain level on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Every member keeps ctimes in order independently of command timestamps. Cluster time may therefore return to the
-    /// correct time after wrong clocks have moved it ahead.
+    /// Every member ensures that an inode's ctime never decreases, regardless of the timestamps of commands. Cluster
+    /// time may therefore go back to the correct time after wrong clocks have moved it ahead.
     ReturningTime,
     /// Unreferenced blocks are deleted. The state records which blocks may be deleted and which generations are safe.
     BlockGc,
     /// The state records session owners, revocations, certificate grants, and the directory entries of each inode.
     AccessControl,
-    /// Directories may be delegated, and the log may contain batches and inode number reservations.
+    /// Directories may be delegated, and the Raft log may contain batches of mutations and reservations of inode
+    /// numbers.
     OperationLog,
     /// The state records the placement weights of chunk servers and disks, and the removed servers.
     Weights,
@@ -38,7 +40,8 @@ pub enum Feature {
     Backups,
     /// A directory may have its own replication factor, and its blocks belong to the matching pool.
     DirectoryPools,
-    /// The state records keys, and a certificate from the joining CA needs such a record.
+    /// The state records the keys of certificates. A certificate from the joining CA is admitted only if its key is
+    /// recorded.
     KeyRecords,
 }
 
@@ -55,8 +58,8 @@ impl Feature {
     }
 }
 
-/// The features that are enabled in one state. Any command may raise the level, so a value must not be reused for a
-/// later command.
+/// The features that are enabled in one state. Any command may raise the feature level, so a `Features` value must not
+/// be reused for a later command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features {
     /// The feature level.
@@ -69,7 +72,7 @@ impl Features {
         read::plain(view, &keys::cluster()).map(Self::of)
     }
 
-    /// Returns the features of a cluster record, which is `None` before the cluster is initialized.
+    /// Returns the features of a cluster record. The record is `None` before the cluster is initialized.
     pub(crate) fn of(cluster: Option<Cluster>) -> Self {
         Self { level: cluster.map_or(FIRST_FEATURE_LEVEL, |cluster| cluster.feature_level) }
     }
@@ -80,8 +83,8 @@ impl Features {
     }
 }
 
-/// Rejects a level from a newer release. This release would misread its records and would apply the log differently
-/// from the other members.
+/// Rejects a feature level that only a newer version supports. This version would misread the records of that level,
+/// and would apply the Raft log differently from the other members.
 pub(crate) fn check(level: u32) -> Result<(), StorageError> {
     match level {
         ..=NEWEST_FEATURE_LEVEL => Ok(()),

@@ -33,7 +33,8 @@ pub(crate) fn visit(
     (from, to): (u64, u64),
     visit: &mut dyn FnMut(Extent) -> ControlFlow<()>,
 ) -> Result<(), StorageError> {
-    // Only hidden extents lie beyond the end of the file, and there may be very many.
+    // Any extents beyond the end of the file are hidden by a truncation. They are skipped, because there may be very
+    // many.
     let to = to.min(inode.size);
     if from >= to || inode.allocated == 0 {
         return Ok(());
@@ -121,7 +122,8 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
             kept_blocks::keep(state, &reference.block, written_at)?;
         }
         state.delete(keys::backref(&reference.block, id, extent.offset));
-        // Other files may still reference the block. The command that condemns it checks this.
+        // Other files may still reference the block. The command that marks the block for deletion checks for such
+        // references.
         if state.features()?.has(Feature::BlockGc) {
             state.put(keys::unreferenced(&reference.block), &Marker);
         }
@@ -130,10 +132,11 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
     Ok(())
 }
 
-/// Stores an extent in a range where the file has none. The caller stores the inode. Returns `NoSpace` if the count of
-/// allocated bytes would overflow. Truncated extents remain in that count until they are collected.
+/// Stores an extent in a range where the file has no visible extent. The caller stores the inode. Returns `NoSpace` if
+/// the count of allocated bytes would overflow. That count includes truncated extents until they are garbage-collected.
 fn insert(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, extent: &Extent) -> Result<(), Fault> {
-    // A hidden extent may still be stored under the same key. Its back-reference must be removed with it.
+    // An extent that a truncation has hidden may still be stored under the same key. That extent must be removed
+    // together with its back-reference.
     if inode.trim.is_some()
         && let Some((_, hidden)) = read::latest::<StoredExtent>(state.view(), &keys::extent(id, extent.offset))?
     {
@@ -173,7 +176,7 @@ pub(crate) fn replace(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode,
     insert(state, id, inode, extent)
 }
 
-/// Removes `[from, to)` from these extents, which overlap it, and keeps their parts outside the range.
+/// Removes the range `[from, to)` from `extents`, which all overlap the range. The parts outside the range are kept.
 fn remove_range(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -190,8 +193,8 @@ fn remove_range(
     Ok(())
 }
 
-/// Removes everything beyond `size`. If there are many extents, they are only hidden and left to garbage collection.
-/// The caller stores the inode with the new size.
+/// Removes all data beyond `size`. If this affects many extents, the extents are only hidden, and garbage collection
+/// removes them later. The caller stores the inode with the new size.
 pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, size: u64) -> Result<(), Fault> {
     if inode.allocated == 0 {
         return Ok(());
@@ -204,12 +207,14 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         insert(state, id, inode, &kept)?;
     }
     let limit = match inode.trim {
-        // The new trim starts no later than the old one, so it covers the old one completely.
+        // The new truncation starts at or before the offset of the pending truncation, and therefore covers it
+        // completely.
         Some(trim) if size <= trim.from => {
             hide(state, id, inode, size);
             return Ok(());
         }
-        // An inode can have only one trim, so remove the few extents written since the old trim immediately.
+        // An inode can have only one pending truncation. The few extents that were written since that truncation are
+        // therefore removed immediately.
         Some(_) => usize::MAX,
         None => state.removals_left,
     };
@@ -235,8 +240,8 @@ fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
     state.put(keys::garbage(id), &Garbage { cursor: from });
 }
 
-/// Punches a hole in `[from, to)`, processing at most `limit` extents, and returns the offset that it reached. The
-/// caller stores the inode.
+/// Punches a hole in `[from, to)`, processing at most `limit` extents. Returns the offset up to which the hole was
+/// punched. The caller stores the inode.
 pub(crate) fn clear(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -249,8 +254,8 @@ pub(crate) fn clear(
     Ok(to)
 }
 
-/// Allocates the holes in `[from, to)`, processing at most `limit` extents, and returns the offset that it reached. The
-/// caller stores the inode.
+/// Allocates the holes in `[from, to)`, processing at most `limit` extents. Returns the offset up to which the holes
+/// were allocated. The caller stores the inode.
 pub(crate) fn fill(
     state: &mut State<'_, '_>,
     id: InodeId,

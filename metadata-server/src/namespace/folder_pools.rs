@@ -13,7 +13,8 @@ use super::records::{self, Cluster, Number};
 use super::{ancestry, file_map};
 use crate::storage::{ReadView, StorageError};
 
-/// The maximum number of a file's hard links that determine its pool. Every commit examines them.
+/// The maximum number of hard links that are considered when a file's pool is determined. Every commit examines these
+/// links.
 const NAMES_MAX: usize = 64;
 
 /// Returns the directories that have their own replication factor.
@@ -50,7 +51,8 @@ pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, Stora
         .map(|replicas| if replicas == cluster.replicas { PoolId::DEFAULT } else { PoolId::with_replicas(replicas) }))
 }
 
-/// Returns whether no directory requires the pool and none of its blocks is referenced or awaits deletion or repair.
+/// Returns whether a pool is unused: no directory requires the pool, and none of the pool's blocks is referenced or
+/// awaits deletion or repair.
 pub fn is_unused(view: &dyn ReadView, pool: PoolId) -> Result<bool, StorageError> {
     if directories_with_replicas(view)?.iter().any(|(_, replicas)| pool.replicas() == Some(*replicas)) {
         return Ok(false);
@@ -88,14 +90,14 @@ pub fn queued(
 /// The pool in which the blocks of a file belong.
 pub(super) struct Target {
     pub(super) pool: PoolId,
-    /// Further pools whose blocks need not be converted.
+    /// Other pools in which the file's blocks may stay without being converted.
     tolerated: BTreeSet<PoolId>,
 }
 
 impl Target {
-    /// Returns the target of a file, or `None` if the cluster is not initialized. The former directory of an open,
-    /// unlinked file is unknown. Its blocks stay in their pool as long as any directory requires that pool, and then
-    /// move to the pool of the root.
+    /// Returns the target pool of a file, or `None` if the cluster is not initialized. The former directory of an open,
+    /// unlinked file is unknown. The blocks of such a file stay in their pool as long as any directory requires that
+    /// pool, and then move to the pool of the root directory.
     pub(super) fn of(view: &dyn ReadView, id: InodeId) -> Result<Option<Self>, StorageError> {
         if let Some(pool) = pool_of(view, id)? {
             return Ok(Some(Self { pool, tolerated: BTreeSet::new() }));
@@ -106,7 +108,7 @@ impl Target {
         Ok(pool_of(view, InodeId::ROOT)?.map(|pool| Self { pool, tolerated }))
     }
 
-    /// Returns the pool of an extent's block if that is the wrong pool.
+    /// Returns the pool of an extent's block if the block must move to another pool.
     pub(super) fn wrong_pool(&self, extent: &Extent) -> Option<PoolId> {
         let ExtentContent::Block(reference) = &extent.content else { return None };
         Some(reference.block.pool).filter(|pool| *pool != self.pool && !self.tolerated.contains(pool))

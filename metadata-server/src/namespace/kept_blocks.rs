@@ -1,6 +1,6 @@
 //! Retains blocks for metadata backups. When a file drops a block reference that a backup may contain, the reference is
-//! transferred to the backups. Everything that counts references (garbage collection, repair and partition moves)
-//! therefore also counts those of the backups.
+//! transferred to the backups. Garbage collection, repair and partition moves therefore treat the block like a block
+//! that a file references.
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::CommitSequence;

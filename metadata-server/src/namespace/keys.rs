@@ -53,10 +53,10 @@ pub(crate) enum Table {
     SessionOpen = 0x17,
     /// `{inode}`: unlinked files that are kept because they are open.
     Orphan = 0x18,
-    /// `{inode}` → the progress of removing the inode's dead extents.
+    /// `{inode}` → the progress of removing the extents that are no longer part of the file.
     Garbage = 0x19,
-    /// `{inode}` → the session that holds the exclusive lease. That session normally has the file open for writing, but
-    /// directories, and files taken with `Mutation::Hold`, are held without being open.
+    /// `{inode}` → the session that holds the exclusive lease. That session normally has the file open for writing. The
+    /// exceptions are leases on directories, and leases that were acquired with `Mutation::Hold`.
     Exclusive = 0x1a,
     /// `{inode}{session}{kind u8}{owner u64}{start u64}` → lock.
     Lock = 0x1b,
@@ -64,7 +64,7 @@ pub(crate) enum Table {
     SessionLock = 0x1c,
     /// `{inode}{parent}{cookie u64}`: the directory entries of an inode.
     Name = 0x1d,
-    /// The progress of filling `Name` in a cluster that is older than that table.
+    /// The progress of filling the table `Name` in a cluster that was created before that table existed.
     Indexed = 0x1e,
     /// `{inode}` → the replication factor of the files in and below a directory.
     FolderReplicas = 0x1f,
@@ -74,13 +74,14 @@ pub(crate) enum Table {
     Repair = 0x21,
     /// Cluster-wide: `{pool u16}{hash}`: blocks that have lost a reference since garbage collection last checked them.
     Unreferenced = 0x22,
-    /// Cluster-wide: `{pool u16}{hash}` → generation. Older replicas of the block will be deleted.
+    /// Cluster-wide: `{pool u16}{hash}` → generation. The block's replicas from older generations will be deleted.
     Condemned = 0x23,
     /// Cluster-wide: `{generation u64}{pool u16}{hash}`: the blocks that one command has condemned.
     CondemnedBatch = 0x24,
     /// Cluster-wide: `{backup u64}` → backup of the metadata.
     Backup = 0x25,
-    /// Cluster-wide: `{pool u16}{hash}` → the range of commits in which files referenced a block that backups need.
+    /// Cluster-wide: `{pool u16}{hash}` → for a block that backups need, the range of commits during which files
+    /// referenced the block.
     KeptBlock = 0x26,
     /// `{is directory u8}{inode}` → the offset or cookie from which the inode may contain blocks in the wrong pool.
     Conversion = 0x27,
@@ -170,7 +171,7 @@ impl Table {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Counter {
-    /// Sequence of the last command that changed a versioned record.
+    /// The sequence number of the last command that changed a versioned record.
     CommitSequence = 1,
     /// The last inode number that was allocated in a volume.
     LastInode = 2,
@@ -192,14 +193,15 @@ pub(crate) enum Counter {
     Generation = 10,
     /// Replicas below this generation may have been deleted without a record of it.
     GenerationFloor = 11,
-    /// Increases whenever an inode of the volume may have left a directory while it continues to exist.
+    /// A counter that increases whenever an inode of the volume may have been moved or unlinked from a directory
+    /// without being deleted.
     Moves = 12,
-    /// Increases with every revocation and, from feature level 6, with every change of a key or a grant.
+    /// A counter that increases with every revocation and, from feature level 6, with every change of a key or a grant.
     Revocations = 13,
     /// The last backup ID that was allocated.
     LastBackup = 14,
     /// The last commit sequence that any backup covers, or 0 if there are no backups. No backup contains a block
-    /// reference that was written later.
+    /// reference that was written after this sequence.
     NewestBackup = 15,
     /// The number of blocks in `KeptBlock`.
     KeptBlocks = 16,
@@ -411,7 +413,8 @@ pub(crate) fn backrefs_of(block: &BlockId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Backref, CLUSTER_WIDE, &[&block.pool.0.to_be_bytes(), &block.hash.0]))
 }
 
-/// Returns the key of the one reference to a block that all backups share. It uses inode number 0, which no file has.
+/// Returns the key of the single back-reference that represents all backups of a block. The key uses inode number 0,
+/// which no file has.
 pub(crate) fn backups_reference(block: &BlockId) -> Vec<u8> {
     backref(block, NO_INODE, 0)
 }

@@ -1,4 +1,5 @@
-//! Read-only queries about file locks. Their cost grows with the number of locks on the file, which is limited.
+//! Read-only queries about file locks. The cost of a query grows with the number of locks on the file, and that number
+//! is limited.
 
 use std::ops::ControlFlow;
 

@@ -24,7 +24,7 @@ pub fn blocks_of_partition(
     blocks_of_partitions(view, partition.0..partition.0 + 1, partitions, after, limit)
 }
 
-/// Returns the same for a range of consecutive partitions of one pool.
+/// Does the same as [`blocks_of_partition`] for a range of consecutive partitions of one pool.
 pub fn blocks_of_partitions(
     view: &dyn ReadView,
     range: Range<u32>,
@@ -64,7 +64,8 @@ pub fn blocks_of_partitions(
     }
 }
 
-/// Returns up to `limit` files that reference a block, in inode order. The list is empty if only backups reference it.
+/// Returns up to `limit` files that reference a block, in inode order. The list is empty if only backups reference the
+/// block.
 pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut users: Vec<InodeId> = Vec::new();
     read::scan(view, (before(block), key_after(block)), Direction::Forward, &mut |key, _| {

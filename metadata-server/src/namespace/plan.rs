@@ -1,6 +1,6 @@
-//! Predicts from the current state which inodes a mutation will affect. The leader sets a mutation fence on them before
-//! it proposes the mutation. The plan may be wrong. If it misses an inode, `apply` rejects the mutation
-//! (`Outcome::OutsideFence`), and an extra inode only costs an unnecessary lease recall.
+//! Predicts from the current state which inodes a mutation will affect. The leader sets a mutation fence on these
+//! inodes before it proposes the mutation. The prediction may be wrong. If an inode is missing from the prediction,
+//! `apply` rejects the mutation (`Outcome::OutsideFence`). An extra inode only costs an unnecessary lease recall.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ pub struct AffectedInode {
     pub inode: InodeId,
     /// Whether the inode changes. Otherwise it only appears in the response.
     pub change: bool,
-    /// Whether the client requests the exclusive lease, which it receives if the inode has a mutation fence.
+    /// Whether the client requests the exclusive lease. The client receives the lease if the inode has a mutation
+    /// fence.
     pub take: bool,
     /// Whether the inode is a file that loses its last link.
     pub last_name: bool,
@@ -28,16 +29,17 @@ pub struct AffectedInode {
     pub exclusive: Option<SessionId>,
 }
 
-/// Returns the inodes that a mutation will affect. It may omit inodes if the mutation needs no fence or will fail.
+/// Returns the inodes that a mutation will affect. The result may be incomplete if the mutation needs no mutation fence
+/// or will fail.
 pub fn plan(view: &dyn ReadView, mutation: &Mutation) -> Result<Vec<AffectedInode>, StorageError> {
     let mut plan = Plan { view, affected: Vec::new(), known: BTreeMap::new(), is_batch: false };
     match mutation {
-        // The holder of the exclusive lease may have locks on the file that it has not reported.
+        // The holder of the exclusive lease may have locks on the file that are not reported to the cluster yet.
         Mutation::SetLock { lock, .. } => plan.show(lock.inode, false)?,
         _ if ops::needs_mutation_fence(mutation) => {
             plan.mutation(mutation)?;
-            // The stored entries may be outdated, because only the holder of a directory delegation knows the current
-            // ones.
+            // The stored directory entries may be outdated, because only the holder of a directory delegation knows the
+            // current entries.
             for directory in directories(mutation).into_iter().flatten() {
                 if !plan.known.contains_key(&directory) {
                     plan.show(directory, false)?;
@@ -61,7 +63,7 @@ pub(super) fn directories(mutation: &Mutation) -> [Option<InodeId>; 2] {
     }
 }
 
-/// Returns whether a mutation affects anything on which clients may hold leases. A release, for example, does not.
+/// Returns whether a mutation affects anything on which clients may hold leases. For example, closing a file does not.
 pub fn needs_mutation_fence(mutation: &Mutation) -> bool {
     ops::needs_mutation_fence(mutation)
 }
@@ -133,7 +135,8 @@ impl Plan<'_> {
                 self.known.extend(operations.iter().filter_map(|operation| Some((operation.inode?, None))));
                 for operation in operations {
                     match &operation.mutation {
-                        // The name is unused, unless the client is wrong.
+                        // The client has already checked that the name is unused, so only the parent directory changes,
+                        // unless the client is wrong.
                         Mutation::Create { parent, .. } => self.change(*parent, false)?,
                         Mutation::Release { opens } => {
                             for (inode, _) in opens {
@@ -161,8 +164,9 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Plans the release of an open file. An unlinked file is deleted on its last close. While other sessions have it
-    /// open, nothing changes, and a fence would wait for those sessions, which may in turn be waiting for this batch.
+    /// Plans the closing of a file. An unlinked file is deleted on its last close. While other sessions have the file
+    /// open, nothing changes, so no mutation fence is set. A fence would wait for those sessions, which may in turn be
+    /// waiting for this batch.
     fn close(&mut self, inode: InodeId) -> Result<(), StorageError> {
         let has_name = read::inode(self.view, inode)?.is_none_or(|inode| inode.links > 0);
         let is_open_elsewhere = || Ok(read::keys_of(self.view, keys::opens(inode))?.len() > 1);

@@ -34,12 +34,12 @@ pub(crate) fn inode(view: &dyn ReadView, inode: InodeId) -> Result<Option<Inode>
     Ok(latest(view, &keys::inode(inode))?.map(|(_, inode)| inode))
 }
 
-/// Returns an inode that an entry or another record references. If it is missing, the state is corrupt.
+/// Returns an inode that a directory entry or another record references. If the inode is missing, the state is corrupt.
 pub(crate) fn named_inode(view: &dyn ReadView, id: InodeId) -> Result<Inode, StorageError> {
     inode(view, id)?.ok_or_else(|| corrupt(format!("inode {id} is referenced but does not exist")))
 }
 
-/// Returns an inode that a request specifies. Fails with `Stale` if it no longer exists.
+/// Returns an inode that a request specifies. Fails with `Stale` if the inode no longer exists.
 pub(crate) fn requested_inode(view: &dyn ReadView, id: InodeId) -> Result<Inode, Fault> {
     Ok(inode(view, id)?.ok_or(FsError::Stale)?)
 }

@@ -1,5 +1,6 @@
-//! Removes inodes that have no directory entry and are not open. If a file has very many extents, they become garbage,
-//! which `CollectGarbage` removes in bounded steps. Inode numbers are never reused, so the garbage is never visible.
+//! Removes inodes that have no directory entry and are not open. If a file has very many extents, the extents become
+//! garbage, which `CollectGarbage` removes in bounded steps. Inode numbers are never reused, so the garbage never
+//! appears in another file.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,7 @@ use super::records::{self, Garbage, Inode, StoredExtent};
 use super::state::State;
 use crate::storage::StorageError;
 
-/// Removes an inode and all records that belong to it. Its last entry must be gone, and it must not be open.
+/// Removes an inode and all records that belong to it. The inode must have no directory entry and must not be open.
 pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
     state.delete_inode(id);
     state.count_down(Counter::Inodes)?;

@@ -15,7 +15,8 @@ use crate::storage::{StorageError, Transaction};
 
 /// The maximum number of IDs of one kind that one group is assumed to have allocated.
 const MAX_IDS_PER_GROUP: u64 = 1 << 32;
-/// The same limit for servers and disks, whose IDs have fewer bits.
+/// The maximum number of server IDs or disk IDs that one group is assumed to have allocated. The limit is lower because
+/// these IDs have fewer bits.
 const MAX_SERVERS_PER_GROUP: u64 = 10_000;
 
 /// Ends all sessions and advances the counters past every ID that may have been allocated after the backup. Returns a
@@ -32,7 +33,7 @@ pub fn start_new_group(
     for backup in backups::all(state.view())?.into_iter().filter(|backup| !backup.is_complete) {
         ops::end_backup(state, backup.backup)?;
     }
-    // Remove all tokens, because they may have been used up or removed after the backup.
+    // Remove all tokens, because a token may have been used up or removed after the backup was made.
     for (token, _) in tokens::all(state.view())? {
         state.delete(keys::token(token));
     }
@@ -58,7 +59,7 @@ pub fn start_new_group(
     ops::allocate_metadata_node(state)
 }
 
-/// Replaces the backup's keys, revocations and grants with those of a later access list.
+/// Replaces the backup's keys, revocations and grants with those of an access list that is newer than the backup.
 pub fn update_access(tx: &mut Transaction<'_>, now: Timestamp, later: &AccessList) -> Result<(), StorageError> {
     let state = &mut State::new(tx, now, tunables().removals_per_command)?;
     let records_keys = state.features()?.has(Feature::KeyRecords);

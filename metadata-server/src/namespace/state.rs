@@ -20,7 +20,7 @@ pub(crate) struct State<'t, 'base> {
     pub(crate) time: Timestamp,
     /// The command's commit sequence.
     pub(crate) sequence: CommitSequence,
-    /// The number of extents that the command may still remove. Any further extents become garbage.
+    /// The number of extents that the command may still remove. Any further extents are left to garbage collection.
     pub(crate) removals_left: usize,
     /// The inodes that the command changes or returns.
     pub(crate) affected: AffectedInodes,
@@ -52,8 +52,8 @@ impl<'t, 'base> State<'t, 'base> {
     }
 
     /// Returns the new ctime of an inode that this command changes and whose previous ctime is `before`. Clients order
-    /// the updates of an inode by ctime, so it never decreases, even when cluster time is corrected after running
-    /// ahead.
+    /// the updates of an inode by ctime. The ctime therefore never decreases, even when cluster time is corrected after
+    /// running ahead.
     pub(crate) fn changed_at(&self, before: Timestamp) -> Timestamp {
         name_rules::changed_at(self.time, before)
     }
@@ -144,8 +144,8 @@ impl<'t, 'base> State<'t, 'base> {
         self.put_versioned(keys::inode(id), inode);
     }
 
-    /// Stores an inode whose only change is its access time. No client needs to be notified of that, so the inode does
-    /// not count as changed by the command.
+    /// Stores an inode whose only change is its access time. No client needs to be notified of a new access time, so
+    /// the inode does not count as changed by the command.
     pub(crate) fn put_access_time(&mut self, id: InodeId, inode: &Inode) {
         self.put_versioned(keys::inode(id), inode);
     }

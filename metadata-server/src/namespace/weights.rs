@@ -11,8 +11,8 @@ use super::read::{self, Direction};
 use super::records::{self, Marker, Number, Weight};
 use crate::storage::{ReadView, StorageError};
 
-/// Returns each server and disk with a reduced weight, with that weight in percent and the number of partitions that it
-/// had when the weight was set.
+/// Returns the servers and disks that have a reduced weight. Each item also contains the weight in percent, and the
+/// number of partitions that the server or disk had when the weight was set.
 pub fn weights(view: &dyn ReadView) -> Result<Vec<(Weighed, u32, u32)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Weight, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {

@@ -38,14 +38,15 @@ pub(super) struct Assignment {
     numbers_of: Option<u32>,
 }
 
-/// The maximum load at which a candidate can be chosen. If a tier yields no candidate, the next tier is tried.
+/// The load limit that a candidate must meet in order to be chosen. If no candidate meets the limit of one tier, the
+/// next tier is tried.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Tier {
-    /// The candidate must be below its fair share.
+    /// The candidate's load must be below its fair share.
     Fair,
-    /// The candidate must be below its cap.
+    /// The candidate's load must be below its cap, which is slightly above its fair share.
     Capped,
-    /// Any load is accepted. Balancing corrects it afterwards.
+    /// Any load is accepted. The balancing step corrects the load afterwards.
     Any,
 }
 
@@ -57,7 +58,7 @@ impl Assignment {
         Self { tree, rows, disk_load, node_load, domain_load, numbers: Vec::new(), numbers_of: None }
     }
 
-    /// Keeps each old owner in its slot, if the disk still exists and the placement rules allow it.
+    /// Keeps each old owner in its slot, if the disk still exists and the placement rules allow the disk there.
     fn keep(&mut self, old: &[Vec<DiskId>]) {
         let index: BTreeMap<DiskId, usize> =
             self.tree.leaves.iter().enumerate().map(|(index, leaf)| (leaf.id, index)).collect();
@@ -168,7 +169,7 @@ fn weight(candidate: &Candidate, load: u32, tier: Tier) -> Option<f64> {
     (weight > 1e-9).then_some(weight)
 }
 
-/// Returns the index with the highest score. If scores are equal, the first one wins.
+/// Returns the index with the highest score. If several indexes have that score, returns the first.
 fn best(scored: impl Iterator<Item = (usize, f64)>) -> Option<usize> {
     scored
         .fold(None, |best: Option<(usize, f64)>, next| match best {

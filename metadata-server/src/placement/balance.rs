@@ -1,5 +1,6 @@
-//! Corrects the load of disks that are above their cap or below their floor, with as few replica moves as possible. A
-//! new disk is simply a disk below its floor. After a disk is removed, filling the free slots leaves little to correct.
+//! Corrects the load of disks that are above their cap (maximum load) or below their floor (minimum load), with as few
+//! replica moves as possible. A new disk is simply a disk below its floor. After a disk is removed, filling the free
+//! slots leaves little to correct.
 
 use super::assignment::{Assignment, Tier};
 use super::rendezvous::mix;
@@ -9,8 +10,8 @@ use super::rendezvous::mix;
 const ROUNDS: usize = 4;
 
 impl Assignment {
-    /// Moves replicas away from disks above their cap, then to disks below their floor, and repeats until nothing
-    /// moves.
+    /// Moves replicas away from disks that exceed their maximum load, and then to disks that are below their minimum
+    /// load. Repeats these steps until nothing moves.
     pub(super) fn balance(&mut self) {
         for _ in 0..ROUNDS {
             let mut moved = 0;
@@ -45,7 +46,8 @@ impl Assignment {
         (0..rows).map(move |step| ((start + step * stride) & (rows - 1)) as u32)
     }
 
-    /// Moves replicas from a disk above its cap to disks below their caps. Returns the number of moves.
+    /// Moves replicas from a disk that exceeds its maximum load to disks that can take more. Returns the number of
+    /// moves.
     fn shed(&mut self, disk: usize) -> usize {
         let mut moved = 0;
         for row in self.scan_order(disk) {
@@ -62,8 +64,8 @@ impl Assignment {
         moved
     }
 
-    /// Moves replicas to a disk below its floor. They come from disks above their fair share and, if that is not
-    /// enough, from disks above their floor. Returns the number of moves.
+    /// Moves replicas to a disk that is below its minimum load. The replicas come from disks above their fair share
+    /// and, if that is not enough, from disks above their minimum load. Returns the number of moves.
     fn pull(&mut self, disk: usize) -> usize {
         let mut moved = 0;
         for beyond_share in [true, false] {

@@ -17,7 +17,8 @@ pub fn may_drain(disks: &[PlacementDisk], replicas: u8) -> bool {
     eligible_disks(disks, replicas).iter().all(|disk| disk.weight > 0)
 }
 
-/// Returns how many replicas a block can have on these disks, and on how many different servers.
+/// Returns how many replicas a block can have on these disks, and over how many different servers the replicas can be
+/// spread.
 fn spread(disks: &[PlacementDisk], replicas: u8) -> (usize, usize) {
     let servers: BTreeSet<_> = disks.iter().map(|disk| disk.node).collect();
     (disks.len().min(replicas.into()), servers.len().min(replicas.into()))

@@ -1,6 +1,6 @@
 //! Converts the desired owners of the partitions into rows of the partition table. During a move, `current` lists the
-//! disks that have the blocks, and `next` lists the disks that will have them. A disk that is gone is removed from
-//! `current` immediately, so that no write waits for it and no server uses it as a source.
+//! disks that have the blocks, and `next` lists the disks that will have the blocks. A disk that is gone is removed
+//! from `current` immediately, so that no write waits for the disk and no server uses the disk as a source.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ pub struct Plan {
 /// size of a table is limited, so the changes add at most `max_more_owners` owners in total.
 ///
 /// A row is never changed to have fewer owners than a write quorum of `replicas`. If there are too few disks, the row
-/// stays unchanged and accepts no writes, because one more failure would lose them. Like [`assign`], this function is
-/// pure.
+/// stays unchanged and accepts no writes, because one more disk failure would lose the written data. Like [`assign`],
+/// this function is pure.
 pub fn plan(
     disks: &[PlacementDisk],
     partitions: u32,
@@ -60,8 +60,8 @@ pub fn plan(
     plan
 }
 
-/// Returns the target owners of a row. A target disk that is gone is replaced by a current owner that was about to be
-/// removed, because that owner already has the blocks.
+/// Returns the target owners of a row. If a target disk is gone, a current owner that was about to be removed takes its
+/// place, because that owner already has the blocks.
 fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let goal = if row.next.is_empty() { &row.current } else { &row.next };
     let mut spare = row.current.iter().copied().filter(|disk| present.contains(disk) && !goal.contains(disk));
@@ -84,7 +84,8 @@ fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, present: &BTreeSet<DiskI
     let is_in_place = owners.len() == left.len() && owners.iter().all(|disk| left.contains(disk));
     match (is_in_place, left.is_empty()) {
         (true, _) => PartitionRow { current: left, next: Vec::new() },
-        // All current owners are gone. They stay listed until the new owners have the blocks that can still be found.
+        // All current owners are gone. They stay in the row until the new owners have copied all blocks that can still
+        // be found.
         (false, true) => PartitionRow { current: row.current.clone(), next: owners },
         (false, false) => PartitionRow { current: left, next: owners },
     }

@@ -15,10 +15,12 @@ pub struct PlacementDisk {
     pub node: ChunkNodeId,
     /// The server's failure domain.
     pub failure_domain: String,
-    /// The disk's capacity in bytes, or the part of it that counts for placement. Zero means that its partitions should
-    /// move to other disks. If no other disk can take them, zero is treated as a weight of one.
+    /// The disk's capacity in bytes, or the part of the capacity that counts for placement. Zero means that the disk's
+    /// partitions should move to other disks. If no other disk can take the partitions, zero is treated as a weight of
+    /// one.
     pub weight: u64,
-    /// Whether the disk may receive new partitions. If its server is unresponsive, it only keeps those that it has.
+    /// Whether the disk may receive new partitions. A disk whose server is unresponsive keeps its current partitions
+    /// but receives no new partitions.
     pub gains: bool,
 }
 
@@ -47,7 +49,8 @@ pub(super) struct Leaf {
     pub(super) floor: u32,
 }
 
-/// The tree. Disks are sorted by domain, node and id, so children are ranges of indexes.
+/// The tree of failure domains, nodes and disks. Disks are sorted by domain, node and ID, so the children of each
+/// element form a range of indexes.
 pub(super) struct Topology {
     pub(super) domains: Vec<Candidate>,
     pub(super) nodes: Vec<Candidate>,

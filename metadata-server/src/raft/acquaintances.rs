@@ -1,10 +1,10 @@
-//! Records in `acquaintances.toml` the peers with which this server has exchanged entries and votes. A member that lost
-//! its data cannot know that it ever had any. The peers that relied on it do know, and they report this when the member
-//! introduces itself ([`super::admission`]).
+//! Records in `acquaintances.toml` the peers with which this server has exchanged entries and votes. A member that has
+//! lost its data cannot tell that it ever had data. The peers that relied on the member can tell, and they report this
+//! when the member introduces itself ([`super::admission`]).
 //!
 //! A peer is recorded on stable storage before its first vote or acknowledgement is counted, and before this server
-//! accepts it as a leader or votes for it. The length of each member's log is recorded only periodically. The record
-//! therefore detects most data directories that were restored from an older copy, but not all.
+//! accepts the peer as a leader or votes for the peer. The length of each member's Raft log is recorded only
+//! periodically. The record therefore detects most data directories that were restored from an older copy, but not all.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +32,8 @@ pub(super) struct Acquaintances {
 
 #[derive(Default)]
 struct Known {
-    /// For each known incarnation of a peer, the last committed entry that it is known to have had.
+    /// For each known incarnation of a peer, the index of the last committed entry that the peer is known to have
+    /// stored.
     peers: BTreeMap<MemberIncarnation, u64>,
     /// Whether the file contains the current contents of `peers`.
     written: bool,

@@ -1,6 +1,7 @@
-//! Decides whether this server may vote. After a restart, a server has forgotten its promise to the leader not to vote,
-//! because openraft does not persist the time of the last heartbeat. The server therefore waits `election_min`, which
-//! is longer than any leader lease that may rely on that promise.
+//! Decides whether this server may vote. By acknowledging a heartbeat, a server promises the leader not to vote for
+//! some time. A restarted server has forgotten this promise, because openraft does not persist the time of the last
+//! heartbeat. The server therefore waits for `election_min`, which is longer than any leader lease that may rely on the
+//! promise.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +18,13 @@ pub(super) struct Ballot {
 }
 
 impl Ballot {
-    /// Starts the waiting period. A server without Raft state has promised nothing and does not wait.
+    /// Starts the waiting period. A server without Raft state has never followed a leader, and does not wait.
     pub(super) fn new(has_past: bool, clock: Arc<dyn Clock>, timings: &GroupTimings) -> Arc<Self> {
         let opens = clock.monotonic() + if has_past { timings.election_min } else { Duration::ZERO };
         Arc::new(Self { clock, opens })
     }
 
-    /// Returns an error while a promise from before the restart may still be in force.
+    /// Returns an error while the server may still be bound by a promise not to vote that it made before its restart.
     pub(super) fn check(&self) -> Result<(), ServiceError> {
         if self.clock.monotonic() >= self.opens {
             return Ok(());

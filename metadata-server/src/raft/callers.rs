@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 /// How long a client's report remains valid. This is a few times the reporting interval.
 const MEMORY: Duration = Duration::from_secs(70);
-/// The cap on the request count that weights a report, so that one client alone cannot pull the leader towards itself.
+/// A report is weighted by its request count, up to this maximum. The limit prevents a single client from deciding
+/// which server is the leader.
 const MAX_WEIGHT: u32 = 10_000;
 
 /// The report of one client.
@@ -45,7 +46,8 @@ impl Callers {
         let (mut asked, mut here, mut there) = (0, Duration::ZERO, Duration::ZERO);
         for (_, told) in all.values().filter(|(when, _)| now.duration_since(*when) < MEMORY) {
             let weight = told.asked.min(MAX_WEIGHT);
-            // A client near the leader does not measure the other servers, so assume a path through the leader.
+            // A client near the leader does not measure its round-trip time to the other servers. The estimate then
+            // assumes a path through the leader.
             let other = told.others.get(&other).copied().unwrap_or(between + told.leader);
             asked += weight;
             here += told.leader * weight;

@@ -1,6 +1,6 @@
 //! Compares this machine's wall clock with the clocks of the other members, so that one wrong clock cannot affect
-//! cluster time ([`HybridClock::agree`]). Every member does this continuously, so any new leader timestamps commands
-//! with a time on which most members agree.
+//! cluster time ([`HybridClock::agree`]). Every member compares clocks continuously. A new leader can therefore
+//! timestamp commands with a time on which most members agree.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,9 +22,9 @@ use crate::namespace::feature_level::{Feature, Features};
 
 /// The interval between two comparisons.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The interval until a majority has responded for the first time.
+/// The interval between comparisons until a majority has responded for the first time.
 const FIRST_PERIOD: Duration = Duration::from_millis(100);
-/// The interval while no two clocks agree.
+/// The interval between comparisons while no two clocks agree.
 const UNSURE_PERIOD: Duration = Duration::from_millis(500);
 /// The timeout for reading the clock of one member.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -79,7 +79,8 @@ pub(super) fn start(
                 );
             }
             logged &= error != 0;
-            // A clock that is behind must not move cluster time backwards either.
+            // Cluster time may move backwards only to a time that a second clock or NTP has confirmed. A single
+            // unconfirmed clock could be behind.
             let is_right = group.is_confirmed() || (members.len() == 1 && is_synchronized());
             group.let_return(is_right && keeps_order(&store));
             if !members.is_empty() && reached > members.len() / 2 {

@@ -1,13 +1,13 @@
 //! Coalesces commit notifications. openraft notifies each follower of each commit in a separate request, and the next
-//! entry has to wait for the response. Nothing depends on followers applying entries promptly, and every later request
-//! carries the same information, so a notification is delayed briefly. An application that syncs repeatedly then costs
-//! one request per follower for each sync instead of two.
+//! entry has to wait for the response. This module delays each notification briefly. The delay is safe because nothing
+//! depends on followers applying entries promptly, and every later request also carries the commit position. If an
+//! application syncs repeatedly, each sync then costs one request per follower instead of two.
 
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 
-/// How long a notification waits for a request that replaces it.
+/// How long a commit notification is delayed in case another request follows and makes it unnecessary.
 const HELD_BACK: Duration = Duration::from_millis(5);
 
 /// Drops each notification that is soon followed by another request. The first request is always kept, because it is a

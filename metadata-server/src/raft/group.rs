@@ -1,6 +1,6 @@
-//! [`MetadataGroup`] represents this server's membership of the Raft group. It opens the log and the state, runs
-//! openraft on dedicated threads, and is the service's interface to all of them. An outcome is returned only after its
-//! entry is on stable storage on a majority and has been applied on this server.
+//! [`MetadataGroup`] represents this server's membership of the Raft group. It opens the Raft log and the state, and
+//! runs openraft on dedicated threads. The service accesses these components only through it. The outcome of a command
+//! is returned only after the command's entry is on stable storage on a majority and has been applied on this server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -66,7 +66,8 @@ pub struct MetadataGroup {
 impl MetadataGroup {
     /// Opens the log and the state, replays the committed entries, and joins the group. Does not wait for a leader.
     pub async fn start(options: GroupOptions) -> Result<Arc<Self>, GroupError> {
-        // Start the compaction threads first. At the group's priority, a compaction would delay requests until it ends.
+        // The compaction threads are started first, so that they do not inherit the priority of the group's threads. At
+        // that priority, a compaction would delay requests until it ends.
         RocksEngine::start_compactions().map_err(|e| io_error("cannot start threads", io::Error::other(e)))?;
         let runtime = GroupRuntime::start().map_err(|source| io_error("cannot start threads", source))?;
         let Some(handle) = runtime.handle() else {
@@ -85,9 +86,9 @@ impl MetadataGroup {
         }
     }
 
-    /// Starts the group on the caller's runtime, with a state and a log that the caller has opened. This is for
-    /// simulations, which control threads, time and storage. The log must refuse to be purged beyond what the state has
-    /// on stable storage. The group stops with the runtime, and [`Self::shutdown`] does nothing.
+    /// Starts the group on the caller's runtime, with a state and a Raft log that the caller has opened. This function
+    /// is for simulations, which control threads, time and storage. The log must not purge entries whose effects on the
+    /// state are not yet on stable storage. The group stops with the runtime, and [`Self::shutdown`] does nothing.
     pub async fn start_on(
         options: GroupOptions,
         store: Arc<StateStore>,
@@ -152,7 +153,8 @@ impl MetadataGroup {
             .map_err(|e| fatal(e.to_string()))?;
         network.published.get_or_init(|| raft.metrics());
         let handle = RaftHandle::new(raft, member, cluster);
-        // This comes first because openraft publishes empty metrics until it has started, and only then responds.
+        // This call comes first because it returns only after openraft has started. Until then, openraft publishes
+        // empty metrics.
         let has_past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;
         tokio::spawn(new_address::announce(handle.clone(), network.clone(), servers.clone()));
         let ballot = Ballot::new(has_past, machine_clock.clone(), &timings);
@@ -206,7 +208,8 @@ impl MetadataGroup {
         self.barrier.pass().await
     }
 
-    /// Returns a snapshot of the applied state. Hold it only briefly, because it keeps old versions of records alive.
+    /// Returns a snapshot of the applied state. Hold the snapshot only briefly, because it keeps old versions of
+    /// records from being removed.
     pub fn view(&self) -> Box<dyn ReadView + Send + Sync> {
         self.store.engine().view()
     }
@@ -221,8 +224,9 @@ impl MetadataGroup {
         lineage::of(self.raft.raft().metrics().borrow_watched().last_applied.map_or(0, |last| last.leader_id.term))
     }
 
-    /// Returns a channel that holds the term while this server is the leader and has applied an entry of that term, and
-    /// `None` otherwise. Such a leader's state contains everything that earlier leaders acknowledged.
+    /// Returns a channel that holds the current term while this server is the leader and has applied an entry of that
+    /// term. Otherwise the channel holds `None`. Once the entry is applied, the state contains everything that previous
+    /// leaders acknowledged.
     pub fn leadership(&self) -> watch::Receiver<Option<u64>> {
         self.watched.leadership.clone()
     }
@@ -239,7 +243,8 @@ impl MetadataGroup {
         self.admission.gate.is_refused()
     }
 
-    /// Checks that this server leads a majority, or follows a leader and has caught up. The error says why not.
+    /// Checks that this server leads a majority, or follows a leader and has caught up. If the check fails, the error
+    /// gives the reason.
     pub async fn readiness(&self) -> Result<(), String> {
         let group = self.status();
         match group.leads {
@@ -279,8 +284,8 @@ impl MetadataGroup {
         self.clock.truth()
     }
 
-    /// Adds `new` as a learner, waits until it has caught up, transfers the vote of `lost` to it, and removes `lost`.
-    /// The call may be repeated after an error or on another leader.
+    /// Adds `new` as a learner and waits until it has caught up. Then makes `new` a voter in place of `lost`, and
+    /// removes `lost`. The call may be repeated after an error or on another leader.
     pub async fn replace_member(&self, lost: MetadataNodeId, new: MetadataMember) -> Result<(), ServiceError> {
         membership::replace(&self.raft, lost, new).await
     }
@@ -296,8 +301,8 @@ impl MetadataGroup {
         membership::add(&self.raft, new).await
     }
 
-    /// Removes a server from the group permanently, unless the other members could not continue without it. If that
-    /// server is the leader, it first transfers the leadership and returns `NotLeader`.
+    /// Removes a server from the group permanently, unless the other members could not continue without that server. If
+    /// the server to remove is the leader, the call only transfers the leadership and returns `NotLeader`.
     pub async fn remove_member(&self, node: MetadataNodeId) -> Result<(), ServiceError> {
         let group = self.status();
         let own = group.members.iter().find(|member| member.member.node == node && node == group.member.node);
@@ -341,7 +346,8 @@ impl MetadataGroup {
         (self.raft.clone(), self.inbox.clone(), self.admission.clone(), self.network.clone())
     }
 
-    /// Waits while this server is the leader but is not ready yet, for at most the proposal timeout.
+    /// If this server is the leader but is not ready to serve yet, waits until it is ready. The wait is limited to the
+    /// proposal timeout.
     async fn ready_to_lead(&self) -> Result<(), ServiceError> {
         let mut leadership = self.watched.leadership.clone();
         if leadership.borrow().is_some() {
@@ -377,8 +383,8 @@ fn config(cluster: String, timings: &GroupTimings) -> Result<Config, GroupError>
         election_timeout_min: millis(timings.election_min),
         election_timeout_max: millis(timings.election_max),
         enable_pre_vote: Some(true),
-        // A restarted leader must win an election: without one it could serve a state that is older
-        // than what it served before.
+        // A restarted leader must win a new election. Otherwise it could serve a state that is older than the state
+        // that it served before the restart.
         enable_leader_restore: Some(false),
         // Replication reads batches by size (`limited_get_log_entries`).
         max_payload_entries: 1024,

@@ -79,7 +79,8 @@ impl RaftHandle {
         self.raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index)).await
     }
 
-    /// Writes the first log entry, which is identical on all initial members. Does nothing if the log already has one.
+    /// Writes the first log entry, which is identical on all initial members. Does nothing if the log already has an
+    /// entry.
     pub(super) async fn initialize(&self, members: &[MetadataMember]) -> Result<(), String> {
         let members: BTreeMap<u64, Member> = members.iter().map(|m| (m.node.0, Member(m.clone()))).collect();
         match self.raft.initialize(members).await {

@@ -1,12 +1,12 @@
 //! Leadership transfer. A leader that runs much too slowly transfers the leadership to another server. Otherwise a
 //! leader on an overloaded or throttled machine would keep sending heartbeats and delay every change in the cluster. A
-//! leader also transfers the leadership if it has a high latency to the clients, or to the other servers while those
-//! are close to each other, because every change would pay for that round trip.
+//! leader also transfers the leadership if its latency to the clients is high, or if it is far from the other servers
+//! and those servers are close to each other. Such latency would delay every change.
 //!
 //! An administrator can also request a transfer.
 //!
-//! During a transfer, voters may vote immediately despite their promise to the leader. The leader therefore first
-//! releases its read lease for the rest of its term ([`LeaderLease::retire`]).
+//! Voters normally promise the leader not to vote for some time, but during a transfer they may vote immediately. The
+//! leader therefore first releases its read lease for the rest of its term ([`LeaderLease::retire`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,25 +28,27 @@ use super::wire::{Fitness, RaftReply, RaftRequest};
 
 /// The interval at which a server checks whether it is woken up on time.
 const TICK: Duration = Duration::from_millis(20);
-/// The cap on the lateness of one wake-up, so that a single pause does not count as slowness.
+/// The maximum delay that is counted for one late wake-up, so that a single pause does not count as slowness.
 const LONGEST_LATENESS: Duration = Duration::from_millis(250);
-/// The length of the window over which lateness is measured.
+/// The length of the window over which the delays of wake-ups are summed.
 const WINDOW: Duration = Duration::from_secs(3);
-/// A server is slow if it is late for at least this many thousandths of a window.
+/// A server counts as slow if the delays of its wake-ups add up to at least this many thousandths of the window.
 const SLOW_PERMILLE: u32 = 500;
-/// Every change takes a round trip to the nearest majority. Below this round-trip time, latency never causes a
-/// transfer.
+/// Every change needs a round trip from the leader to the nearest majority. If that round trip is shorter than this
+/// time, latency never causes a leadership transfer.
 const FAR: Duration = Duration::from_millis(3);
-/// A transfer is worthwhile if the leader's round trip to a majority is over this many times that of another server.
+/// A transfer is worthwhile if the leader's round trip to a majority is longer than another server's by more than this
+/// factor.
 const WORSE: u32 = 3;
-/// An application also waits for the round trip to the leader. A transfer is worthwhile as well if it shortens the sum
-/// of both round trips by more than this time and by more than the fraction `1 / GAIN_PART`.
+/// An application waits for two round trips: from its client to the leader, and from the leader to a majority. A
+/// transfer is worthwhile if it shortens their sum by more than this time and by more than the fraction `1 /
+/// GAIN_PART`.
 const GAIN: Duration = Duration::from_millis(5);
-/// The denominator of the fraction of the total latency that such a transfer must save.
+/// A transfer that moves the leader closer to the clients must save more than `1 / GAIN_PART` of the total latency.
 const GAIN_PART: u32 = 3;
 /// The interval at which the leader compares latencies.
 const COMPARE: Duration = Duration::from_secs(10);
-/// The timeout for requesting another server's fitness.
+/// The timeout of the request that asks another server how suitable it is as a leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 /// A server that lags by more entries than this must catch up before it can become the leader.
 const MOST_LAG: u64 = 1000;
@@ -55,7 +57,7 @@ const ELECTION: Duration = Duration::from_secs(5);
 /// The minimum interval between two automatic transfers by this server.
 const MIN_TRANSFER_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Measures the share of time by which a task oversleeps.
+/// Measures the fraction of time that a task loses because it wakes up later than scheduled.
 #[derive(Debug, Default)]
 struct Lateness {
     late: Duration,
@@ -119,7 +121,7 @@ impl Handover {
         now.saturating_sub(then) > GAIN.max(now / GAIN_PART)
     }
 
-    /// Returns a server that would be a much better leader than this one, if there is any.
+    /// Returns a server that would be a much better leader than this server, or `None` if there is no such server.
     async fn fitter(&self, late: u32) -> Option<MetadataMember> {
         let (own, members) = (fitness(&self.raft, &self.network), self.raft.voters().len());
         let (is_slow, distance) = (late >= SLOW_PERMILLE, own.to_majority(members));

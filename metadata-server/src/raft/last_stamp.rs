@@ -1,6 +1,6 @@
-//! Finds the timestamp of the newest commands in the log. A server that has just started may have no other recent
-//! timestamp, because its state is as old as its last flush. Without this one, the server could use the time of a wrong
-//! clock until the log has been applied.
+//! Finds the timestamp of the newest commands in the Raft log. A server that has just started may have no other recent
+//! timestamp, because its state reflects only the last flush. Without the timestamp from the log, the server could use
+//! the time of a wrong clock until the log has been applied.
 
 use std::io;
 
@@ -10,7 +10,8 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use super::types::TypeConfig;
 
-/// The number of entries to examine at the end of the log. Elections append entries that contain no commands.
+/// The number of entries to examine at the end of the log. The last entry is not enough, because elections append
+/// entries that contain no commands.
 const EXAMINED_ENTRIES: u64 = 64;
 
 /// Passes the newest timestamp at the end of the log to the clock.

@@ -29,7 +29,7 @@ pub(super) struct LeaderLease {
 struct Held {
     term: u64,
     until: Duration,
-    /// No lease is valid in this term or any earlier one.
+    /// The lease is never valid in this term or in an earlier term.
     retired: u64,
 }
 
@@ -53,7 +53,8 @@ impl LeaderLease {
         }
     }
 
-    /// Releases the lease for the rest of `term`, before the voters are released from their promise.
+    /// Releases the lease for the rest of `term`. Call this before a leadership transfer allows the voters to vote
+    /// early.
     pub(super) fn retire(&self, term: u64) {
         let mut held = self.held.lock();
         (held.retired, held.until) = (held.retired.max(term), Duration::ZERO);
@@ -66,7 +67,8 @@ impl LeaderLease {
         (held.term == term).then_some(left)
     }
 
-    /// Returns whether the lease expires so soon that a round should renew it before readers have to wait.
+    /// Returns whether the lease expires soon. A round of heartbeats should then renew the lease before reads have to
+    /// wait.
     pub(super) fn is_short(&self, remaining: Duration) -> bool {
         remaining < self.length * 3 / 5
     }

@@ -1,8 +1,9 @@
 //! The lineage of a group counts how often the cluster was started again from a backup or from one surviving server.
 //!
 //! The abandoned servers may return with their data and elect their own leader. Each restore and each recovery
-//! therefore starts in the next range of terms, and a group yields to any group in a later range. The lineage does not
-//! need to be stored, and a group that reaches the next range through elections outranks only its own former leaders.
+//! therefore starts in the next range of Raft terms, and a group yields to any group in a later range. The lineage
+//! follows from the term, so it does not need to be stored. A group can also reach the next range through ordinary
+//! elections, but it then supersedes only its own former leaders.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +13,7 @@ use cairn_runtime::durable_file;
 
 /// The number of terms in a lineage.
 const TERMS: u64 = 1 << 20;
-/// The file in a data directory that keeps a superseded server from starting. It contains the reason.
+/// The name of the file in a data directory that keeps a superseded server from starting. The file contains the reason.
 const SUPERSEDED_FILE: &str = "SUPERSEDED";
 
 /// Returns the lineage that a term belongs to.
@@ -20,7 +21,7 @@ pub fn of(term: u64) -> u64 {
     term / TERMS
 }
 
-/// Returns the first term of the lineage that follows this one.
+/// Returns the first term of the lineage that follows `lineage`.
 pub(super) fn first_term_after(lineage: u64) -> u64 {
     lineage.saturating_add(1).saturating_mul(TERMS)
 }
@@ -36,7 +37,7 @@ pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
     )
 }
 
-/// Prevents the server from starting again, even while its successor is down.
+/// Prevents this server from starting again, even while the group that has replaced it is down.
 pub(super) fn mark_superseded(data: &Path, reason: &str) -> io::Result<()> {
     durable_file::write(&data.join(SUPERSEDED_FILE), reason.as_bytes()).map_err(io::Error::other)
 }

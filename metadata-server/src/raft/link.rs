@@ -26,11 +26,12 @@ pub(super) struct Network {
     pub(super) cluster: ClusterId,
     pub(super) own: MetadataMember,
     pub(super) acquaintances: Arc<Acquaintances>,
-    /// The thousandths of the last measurement window during which this server was asleep when it should have run.
+    /// The fraction of the last measurement window, in thousandths, that this server lost by waking up later than
+    /// scheduled.
     pub(super) late_permille: AtomicU32,
     /// The metrics that Raft publishes. Set once Raft is running.
     pub(super) published: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,
-    /// Notified when another server has refused a message, which may mean that this one was superseded.
+    /// Signals that another server has rejected a message, which may mean that a newer group has replaced this server.
     pub(super) refused: Notify,
 }
 
@@ -87,7 +88,7 @@ impl Link {
         self.send(message, payload, timeout).await.map_err(|error| rpc_error(&error))
     }
 
-    /// Records the target durably as a peer. This must happen before its response is counted.
+    /// Records the target durably as a peer. Call this before a response from the target is counted.
     pub(super) async fn meet(&self) -> Result<(), Failure> {
         let met = self.network.acquaintances.meet(MemberIncarnation::of(&self.target)).await;
         met.map_err(|error| NetworkError::new(&error).into())

@@ -1,6 +1,6 @@
-//! Limits the size of the log and the work that a restart has to replay. The task flushes the state periodically and
-//! takes a snapshot when the log has grown, after which openraft purges the log. The log itself refuses to be purged
-//! beyond what the state engine has on stable storage.
+//! Limits the size of the Raft log and the work that a restart has to replay. The task flushes the state periodically
+//! and takes a snapshot when the log has grown, after which openraft purges the log. The log never purges entries whose
+//! effects on the state are not yet on stable storage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,7 +53,8 @@ pub(super) fn start(
             if !snapshot_due && !flush_due {
                 continue;
             }
-            // Flush before a snapshot too. This leaves little to flush during the snapshot, which blocks applying.
+            // The state is also flushed before a snapshot. No entries can be applied during the snapshot, so the
+            // snapshot should have little left to flush.
             let engine = store.engine();
             let disk = store.disk_wait().clone();
             let flush = move || {

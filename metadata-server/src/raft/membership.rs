@@ -166,7 +166,7 @@ fn check(raft: &RaftHandle, lost: MetadataNodeId, new: &MetadataMember) -> Resul
     Ok(())
 }
 
-/// Rejects a new member that could be confused with any member other than the one that it replaces.
+/// Rejects a new member that could be confused with an existing member, except for the member that is being replaced.
 fn check_new(raft: &RaftHandle, new: &MetadataMember, lost: Option<MetadataNodeId>) -> Result<(), ServiceError> {
     check_leads(raft)?;
     for member in raft.members() {

@@ -50,7 +50,8 @@ struct State {
     syncing: bool,
     run: u64,
     fails: bool,
-    /// Whether a sync has failed. RocksDB then accepts no more writes, and the next start reads nothing after the hole.
+    /// Whether a sync has failed. RocksDB then accepts no more writes, and after a restart it reads nothing that
+    /// follows the failed write.
     has_hole: bool,
 }
 
@@ -95,7 +96,7 @@ impl LogDisk {
     }
 
     /// Makes the next sync fail as it does on Linux. The error is reported once and the pages are marked clean, so no
-    /// later sync writes them. They remain readable from the cache until the power fails.
+    /// later sync writes them. The pages remain readable from the page cache until the power fails.
     pub fn fail_next_sync(&self) {
         self.state.lock().fails = true;
     }
@@ -111,9 +112,9 @@ impl LogDisk {
         *state = State { run: state.run, ..State::default() };
     }
 
-    /// Simulates a process restart without a power loss, in which the kernel writes the unsynced changes. Call
-    /// [`Self::detach`] first. The next process continues with the contents of the disk, which after a failed sync are
-    /// less than the contents of the cache.
+    /// Simulates a process restart without a power loss. The kernel still writes the unsynced changes. Call
+    /// [`Self::detach`] first. The next process continues with the contents of the disk. After a failed sync, the disk
+    /// contains less than the page cache.
     pub fn restart(&self) {
         let mut state = self.state.lock();
         state.end_run(usize::MAX);
@@ -134,7 +135,7 @@ impl LogDisk {
         drop(waiting);
     }
 
-    /// Simulates a power loss that only the first `keep` unsynced changes survive. Call [`Self::detach`] first.
+    /// Simulates a power loss. Only the first `keep` unsynced changes survive. Call [`Self::detach`] first.
     pub fn crash(&self, keep: usize) {
         let mut state = self.state.lock();
         state.end_run(keep);
@@ -166,7 +167,8 @@ impl LogDisk {
 }
 
 impl State {
-    /// Writes the first `keep` unsynced changes to the disk, or none if a failed sync has left a hole before them.
+    /// Writes the first `keep` unsynced changes to the disk. Writes nothing if a failed sync has left a hole before
+    /// these changes.
     fn end_run(&mut self, keep: usize) {
         let keep = if std::mem::take(&mut self.has_hole) { 0 } else { keep };
         std::mem::take(&mut self.unsynced).into_iter().take(keep).for_each(|change| self.durable.take(change));

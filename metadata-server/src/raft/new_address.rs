@@ -1,8 +1,8 @@
 //! A member that starts at a new address asks the leader to record that address in the group's configuration.
 //!
-//! A vote belongs to a node ID and an incarnation, and every message carries both, so a message sent to a wrong address
-//! is never accepted by the wrong member. The remaining case that the leader must reject is a copy of a server that
-//! runs alongside the original.
+//! A vote belongs to a node ID and an incarnation, and every message carries these two values. A message that is sent
+//! to a wrong address is therefore never accepted by the wrong member. The only case that the leader must reject is a
+//! copy of a server that runs alongside the original.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Announces this server's address until the group has recorded it. The `configured` addresses show whether the server
-/// has really moved. A server that listens on all addresses, or behind address translation, is correctly known by an
-/// address other than its own.
+/// has really moved. A different address alone does not prove a move: a server that listens on all addresses, or behind
+/// address translation, is correctly known by an address other than its listening address.
 pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured: Vec<SocketAddr>) {
     let MetadataMember { node, address, .. } = network.own;
     let mut said = None;
@@ -46,7 +46,7 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
             );
             return;
         }
-        // Include this server, because it may have been elected.
+        // The request is also sent to this server itself, because this server may be the leader.
         let members = raft.members().into_iter().filter(|member| member.node != node).chain([network.own.clone()]);
         let links: Vec<Link> = members.map(|target| Link { network: network.clone(), target }).collect();
         let asked = links.iter().map(|link| link.send(RaftRequest::Moved(address), Vec::new(), TIMEOUT));

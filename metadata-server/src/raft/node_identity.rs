@@ -1,6 +1,6 @@
 //! The identity of this server. In the data directory, `identity.toml` contains the cluster ID, the node ID and the
 //! incarnation, and `members.toml` lists the initial members. [`format`] writes both files once. A server refuses to
-//! start without them, because a server that lost its log must not vote under its old ID.
+//! start without these files, because a server that has lost its Raft log must not vote under its old ID.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -173,7 +173,7 @@ pub(super) fn write(data: &Path, identity: &NodeIdentity, members: &[MetadataMem
         node: identity.node.0,
         incarnation: identity.incarnation.to_string(),
     };
-    // Write the identity last, because a directory without it counts as not formatted.
+    // The identity file is written last, because a directory without that file counts as not formatted.
     write_file(&data.join(MEMBERS_FILE), &members)?;
     write_file(&data.join(IDENTITY_FILE), &identity)
 }

@@ -21,10 +21,10 @@ pub struct GroupOptions {
     pub cluster: ClusterId,
     /// This server. The ID and incarnation come from its identity, and the name and address from its configuration.
     pub member: MetadataMember,
-    /// The initial members of the group. The list is the same on each of them. It is empty for a server that was
-    /// formatted later and is waiting to be added as a learner.
+    /// The initial members of the group. Every initial member has the same list. The list is empty for a server that
+    /// was formatted later and is waiting to be added as a learner.
     pub initial_members: Vec<MetadataMember>,
-    /// The configured addresses of the metadata servers. A server that is waiting to be added contacts them.
+    /// The configured addresses of the metadata servers. A server that is waiting to be added contacts these addresses.
     pub servers: Vec<SocketAddr>,
     /// The transport for requests to the other members.
     pub transport: Arc<dyn Transport>,
@@ -39,8 +39,8 @@ pub struct GroupOptions {
 /// The timings and sizes of a group. They are the same on every member.
 #[derive(Clone, Debug)]
 pub struct GroupTimings {
-    /// The interval between the leader's heartbeats. openraft also uses it as their timeout, so it must be longer than
-    /// a round trip between the members.
+    /// The interval between the leader's heartbeats. openraft also uses this value as the timeout of a heartbeat, so it
+    /// must be longer than a round trip between the members.
     pub heartbeat: Duration,
     /// A follower starts an election if it receives nothing for `election_max` (the leader's lease) plus a random time
     /// between `election_min` and `election_max`.

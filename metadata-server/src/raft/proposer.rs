@@ -1,9 +1,9 @@
-//! The queue of proposals. Proposals accumulate while entries are in flight. The next entry takes all waiting
-//! proposals, up to 1 MiB, and each receives the next timestamp of the hybrid clock. One entry and one log sync
-//! therefore serve many callers.
+//! The queue of proposals. Proposals accumulate while Raft entries are in flight. The next entry takes all waiting
+//! proposals, up to 1 MiB, and each proposal receives the next timestamp of the hybrid clock. One entry and one log
+//! sync therefore serve many callers.
 //!
-//! Timestamps increase along the log. A leader proposes only after it has applied an entry of its own term, so its
-//! clock has seen all earlier timestamps, and each proposed entry is tied to that term.
+//! Timestamps increase along the Raft log. A leader proposes only after it has applied an entry of its own term, so its
+//! clock has seen all earlier timestamps. Each proposed entry is tied to that term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use super::metrics;
 use super::types::{CommandBatch, TypeConfig};
 use crate::namespace::command::{Action, Command, Outcome};
 
-/// The maximum number of entries that are proposed but not yet applied. A higher limit would make entries smaller, and
-/// a lower one would leave the disk idle while an entry is being replicated.
+/// The maximum number of entries that are proposed but not yet applied. A higher limit would put fewer commands into
+/// each entry. A lower limit would leave the disk idle while an entry is being replicated.
 const ENTRIES_UNDER_WAY: usize = 4;
 /// The maximum number of queued proposals. Further callers wait for space in the queue.
 const QUEUE_LENGTH: usize = 8192;
@@ -82,8 +82,9 @@ impl Proposer {
     }
 }
 
-/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. An entry must also decode within [`MAX_HEADER_BYTES`], or
-/// members running releases up to 0.2.0 cannot apply it. A command with many small integers reaches that limit first.
+/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. The decoded size of an entry must also be within
+/// [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply the entry otherwise. A command
+/// with many small integers reaches the limit on the decoded size first.
 fn entry_cost(action: &Action) -> Result<usize, CodecError> {
     let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
     Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)
@@ -117,7 +118,8 @@ impl Batcher {
         }
     }
 
-    /// Collects the waiting proposals, up to the size of an entry. Skips those whose caller has stopped waiting.
+    /// Collects the waiting proposals, up to the maximum size of an entry. Skips a proposal if its caller has stopped
+    /// waiting.
     fn gather(&mut self, first: Proposal) -> Vec<Proposal> {
         let mut bytes = 0;
         let mut batch = Vec::new();

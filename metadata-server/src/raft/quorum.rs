@@ -1,10 +1,10 @@
-//! Computes how many metadata servers may fail, and therefore which of them may be removed.
+//! Computes how many metadata servers may fail, and therefore which servers may be removed.
 
-/// The maximum number of voters. Each additional voter slows down every change, and five tolerate two failures.
+/// The maximum number of voters. Each additional voter slows down every change, and five voters tolerate two failures.
 pub(super) const MOST_VOTERS: usize = 5;
 
 /// Returns how many of the `answering` voters may fail before the group loses its majority. A negative result means
-/// that it has already lost it.
+/// that the majority is already lost.
 fn spare(voters: usize, answering: usize) -> isize {
     answering as isize - (voters / 2 + 1) as isize
 }
@@ -44,7 +44,8 @@ mod tests {
         assert!(!may(3, 2, true) && !may(3, 1, false));
     }
 
-    /// After any permitted removal, the group has a majority, and it still tolerates a failure if it did before.
+    /// After any permitted removal, the group has a majority. If the group tolerated a failure before the removal, it
+    /// still does.
     #[test]
     fn no_removal_stops_a_group() {
         for voters in 1..=MOST_VOTERS {

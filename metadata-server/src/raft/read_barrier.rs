@@ -1,13 +1,13 @@
 //! Linearizable reads. While the leader lease is valid (see [`super::leader_lease`]), a read proceeds immediately: no
 //! other server can have changed anything, and this leader has applied everything that it acknowledged. Otherwise the
 //! read uses ReadIndex (Raft dissertation, section 6.4). The leader notes its commit index, sends a round of heartbeats
-//! to confirm with a majority that it is still the leader, and waits until that index is applied. This also starts a
-//! new lease. A view taken afterwards shows everything that was committed before the call.
+//! to confirm with a majority that it is still the leader, and waits until that index is applied. The round also starts
+//! a new lease. A view taken afterwards shows everything that was committed before the call.
 //!
 //! Calls that arrive during a round share the next round, so the cost is one heartbeat per round and not per read. A
-//! lease that is in use is renewed shortly before it expires, so that readers do not have to wait. It is harmless if
-//! the process is paused between the check and taking the view, because the view still shows a state that was current
-//! at some point during the call.
+//! lease that is in use is renewed shortly before it expires, so that readers do not have to wait. A pause of the
+//! process after the check is harmless, because the view still shows a state that was current at some point during the
+//! call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +25,8 @@ use super::metrics;
 use super::options::GroupTimings;
 use super::types::TypeConfig;
 
-/// The maximum number of concurrent rounds. The second round collects readers while the first is in flight.
+/// The maximum number of concurrent rounds of heartbeats. The second round collects readers while the first is in
+/// flight.
 const ROUNDS_UNDER_WAY: usize = 2;
 /// The maximum number of reads that are queued for a round. Further callers wait for space in the queue.
 const QUEUE_LENGTH: usize = 8192;
@@ -72,8 +73,8 @@ impl ReadBarrier {
         self.shared.lease.clone()
     }
 
-    /// Returns immediately if the lease is valid. Otherwise waits, up to the timeout, for a round that begins after
-    /// this call.
+    /// Returns immediately if the leader lease is valid. Otherwise waits, up to the timeout, for a round of heartbeats
+    /// that begins after this call.
     pub(super) async fn pass(&self) -> Result<(), ServiceError> {
         if self.passes_under_lease() {
             return Ok(());
@@ -124,7 +125,7 @@ async fn round(shared: Arc<Shared>, waiters: Vec<Waiter>, permit: OwnedSemaphore
     let asked = shared.raft.raft().ensure_linearizable(ReadPolicy::ReadIndex);
     let confirmed = tokio::time::timeout(timeout, asked).await;
     drop(permit);
-    // A round that spans two terms of leadership renews the lease of neither.
+    // If the term has changed during the round of heartbeats, the round does not renew the lease.
     if let (Ok(Ok(_)), Some(term)) = (&confirmed, term)
         && *shared.leadership.borrow() == Some(term)
     {

@@ -1,5 +1,5 @@
-//! Decides whether this member is part of a working group: it leads a majority, or it is in contact with a leader and
-//! has applied what that leader has committed.
+//! Decides whether this member is part of a working group. The member must either lead a majority, or be in contact
+//! with a leader and have applied what that leader has committed.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use super::types::TypeConfig;
 
 /// The number of election timeouts without a message after which a follower has lost contact with its leader.
 const MISSED_ELECTION_TIMEOUTS: u32 = 3;
-/// A follower of a busy leader is always slightly behind. It counts as caught up if, within this time, it applies
-/// everything that was committed when the check began.
+/// A follower counts as caught up if, within this time, it applies everything that was committed when the check began.
+/// The delay is allowed because a follower of a busy leader is always slightly behind.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// Checks the readiness of a leader. `is_serving` is true if it has applied an entry of its own term.
@@ -32,7 +32,8 @@ pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), Str
 /// Checks the readiness of a member that is not the leader.
 pub(super) async fn of_follower(raft: &RaftHandle, timings: &GroupTimings) -> Result<(), String> {
     let timeout = timings.election_max * MISSED_ELECTION_TIMEOUTS;
-    // Every request of a leader renews the vote. The leader's commit index is unknown after a restart.
+    // Every request from a leader updates the vote's modification time, which therefore shows the last contact. The
+    // leader's commit index is unknown after a restart.
     let leader_commit = move |state: &RaftState<TypeConfig>| {
         let is_recent = state.vote_last_modified().is_some_and(|heard| heard.elapsed() <= timeout);
         state.cluster_committed().filter(|_| is_recent && state.vote_ref().committed).map(|entry| entry.index)

@@ -1,6 +1,6 @@
 //! Recovery after a majority of the metadata servers is permanently lost. One surviving server continues alone with
-//! everything in its log. Changes that only the other servers had are lost, even if they were acknowledged. Recovery is
-//! therefore an administrator's decision, and it runs only on a stopped server.
+//! everything in its Raft log. Changes that only the other servers had are lost, even if they were acknowledged. An
+//! administrator must therefore decide to recover. Recovery runs only on a stopped server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,8 +34,8 @@ pub async fn look(data: &Path) -> io::Result<LogEnd> {
     end_of(&mut open(data)?).await.map(|(end, _)| end)
 }
 
-/// Makes a stopped server the only member of a new lineage. At its next start the server becomes the leader
-/// automatically and commits all entries in its log.
+/// Makes a stopped server the only member of a new group, which supersedes the old group. At its next start the server
+/// becomes the leader automatically and commits all entries in its log.
 pub async fn recover_alone(data: &Path, member: MetadataMember) -> io::Result<LogEnd> {
     let mut log = open(data)?;
     let (end, last) = end_of(&mut log).await?;

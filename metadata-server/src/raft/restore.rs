@@ -26,9 +26,10 @@ use crate::namespace::{self, feature_level};
 use crate::storage::engine::Changes;
 use crate::storage::{RocksEngine, StorageError, Transaction};
 
-/// A marker file that exists while a restore fills the directory. It shows that the contents may be removed.
+/// The name of a marker file that exists while a restore fills the data directory. The marker shows that the
+/// directory's contents may be removed.
 const RESTORING_FILE: &str = "RESTORING";
-/// The files and directories that a restore creates before the identity.
+/// The files and directories that a restore creates before it writes the identity file.
 const PARTS: [&str; 4] = ["state", "log", "snapshots", state_store::CREATED_FILE];
 /// The size of the block cache, in bytes.
 const CACHE_BYTES: usize = 64 << 20;

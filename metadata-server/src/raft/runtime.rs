@@ -39,7 +39,8 @@ impl GroupRuntime {
         }
     }
 
-    /// Shuts the runtime down on a new thread, because a thread of another runtime must not wait for it.
+    /// Shuts the runtime down on a new thread, because a thread of another Tokio runtime must not block on the
+    /// shutdown.
     fn begin_stop(&mut self) -> Option<JoinHandle<()>> {
         let runtime = self.0.take()?;
         std::thread::Builder::new().name("raft-stop".into()).spawn(|| runtime.shutdown_timeout(STOP_TIMEOUT)).ok()

@@ -1,5 +1,6 @@
-//! Handles requests from other metadata servers (`Service::Raft`). It rejects a request if the sender's incarnation
-//! differs from the one in this server's configuration, or if the request is addressed to another incarnation.
+//! Handles requests from other metadata servers (`Service::Raft`). A request is rejected if the sender's incarnation
+//! differs from the incarnation that this server's configuration lists for the sender. A request is also rejected if it
+//! is addressed to another incarnation of this server.
 
 use std::io;
 use std::sync::Arc;
@@ -22,8 +23,8 @@ use super::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequ
 use super::{MetadataGroup, handover};
 use super::{lineage, metrics, new_address};
 
-/// The minimum interval between log messages about rejected requests. A server that takes over the address of a lost
-/// server receives the heartbeats for that server until the replacement is complete.
+/// The minimum interval between log messages about rejected requests. Rejections can be frequent: a server that takes
+/// over the address of a lost server receives the lost server's heartbeats until the replacement is complete.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Handles requests from the other members of the group.
@@ -69,7 +70,8 @@ impl RaftService {
                 "{} claims to be metadata server {}, but that server is {}",
                 peer.name, from.node, known.name
             )),
-            // The survivor of a recovery keeps its identity. Its term must not spread to the abandoned servers.
+            // A server that survives a recovery keeps its identity, so the abandoned servers still send it requests.
+            // They are rejected, so that the abandoned servers do not adopt this server's term.
             None if request
                 .term()
                 .is_some_and(|term| lineage::of(term) < lineage::of(self.raft.metrics().current_term)) =>

@@ -1,5 +1,5 @@
-//! Measures the slowest command of each operation. The duration of a command is the time to apply it plus its share of
-//! the write to the engine, which stores all commands of a transaction at once.
+//! Measures the slowest command of each operation. The storage engine writes all commands of a transaction at once. The
+//! duration of a command is therefore the time to apply the command, plus its share of the time for that write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::command_counts::operation;
 use crate::namespace::command::Action;
 
-/// For each command of a transaction: its operation, the time to apply it, and the number of keys that it added.
+/// For each command of a transaction, the list holds the operation, the time to apply the command, and the number of
+/// keys that the command added.
 #[derive(Debug, Default)]
 pub(super) struct CommandTimes(Vec<(&'static str, Duration, usize)>);
 

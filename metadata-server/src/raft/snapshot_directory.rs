@@ -70,7 +70,7 @@ impl SnapshotDirectory {
         self.path.join(DATABASE_DIRECTORY)
     }
 
-    /// Marks the snapshot as obsolete. Its files are removed when the last reference to it is dropped.
+    /// Marks the snapshot as obsolete. Its files are removed when the last reference to the snapshot is dropped.
     pub(super) fn retire(&self) {
         // Remove `META` first, so that the remains of an interrupted removal cannot be mistaken for a snapshot.
         if let Err(error) = durable_file::remove(&self.path.join(META_FILE)) {

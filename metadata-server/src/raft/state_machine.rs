@@ -104,8 +104,8 @@ impl StateMachine {
         }
         self.clock.observe(applied.time);
         let changes = tx.into_changes();
-        // Drop the view first. An engine preserves what a view shows, so the in-memory engine would copy the whole
-        // state.
+        // The view is dropped before the commit. An engine must preserve the data of an open view, so the in-memory
+        // engine would otherwise copy the whole state.
         drop(view);
         // The engine stalls writes when its disk cannot keep up.
         let waiting = self.store.disk_wait().begin();
@@ -154,7 +154,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         result
     }
 
-    /// Takes the checkpoint here, while no entries are being applied. The builder only returns it.
+    /// Takes the checkpoint immediately, because no entries are being applied during this call. The builder only
+    /// returns the finished checkpoint.
     async fn get_snapshot_builder(&mut self) -> Builder {
         let store = self.store.clone();
         let snapshot = cairn_runtime::blocking::run(move || store.take_snapshot()).await;

@@ -24,17 +24,19 @@ use super::types::{LogId, SnapshotMeta, StoredMembership};
 use crate::storage::{Mark, OpenEngine, StorageEngine};
 
 const CURRENT_FILE: &str = "CURRENT";
-/// A marker file in the data directory. It shows that the log and the state were created, so a missing one was lost.
+/// The name of a marker file in the data directory. The marker shows that the Raft log and the state were created. If
+/// the marker exists and the log or the state is missing, data was lost.
 pub(super) const CREATED_FILE: &str = "CREATED";
 
-/// Describes how much of the log has been applied to the state. This is the Raft part of an engine's mark.
+/// Describes how much of the Raft log has been applied to the state. The storage engine stores this value in its
+/// [`Mark`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The last entry that is part of the state.
     pub last: Option<LogId>,
     /// The last configuration in the applied entries.
     pub membership: StoredMembership,
-    /// The latest timestamp of the applied commands. The clock must not fall behind it after a restart.
+    /// The latest timestamp of the applied commands. After a restart, the clock must not fall behind this timestamp.
     pub time: Timestamp,
 }
 
@@ -59,8 +61,8 @@ impl Applied {
     }
 }
 
-/// Returns an error if the data directory once had a log and a state but now lacks either of them. A server that has
-/// lost its votes and acknowledgements must not continue under the same ID.
+/// Returns an error if the data directory once had a Raft log and a state, and the log or the state is now missing. A
+/// server that has lost its votes and acknowledgements must not continue under the same ID.
 pub fn refuse_lost(data: &Path) -> io::Result<()> {
     let needed = [data.join("state").join(CURRENT_FILE), data.join("log").join("CURRENT")];
     match needed.iter().find(|file| !file.exists()) {
@@ -114,8 +116,8 @@ impl StateStore {
         if !directory.is_dir() {
             return Err(io::Error::other(format!("CURRENT refers to {}, which is missing", directory.display())));
         }
-        // Make sure that what an earlier process flushed has reached the disk, because the log is purged up to that
-        // point.
+        // Make sure that the state that a previous process flushed has reached the disk, because the Raft log is purged
+        // up to the flushed position.
         page_cache::settle_folder(&directory)?;
         let engine = open(&directory).map_err(io::Error::other)?;
         let snapshot = newest_snapshot(&snapshots)?;
@@ -338,7 +340,8 @@ mod tests {
         assert_eq!(keys(&*target.engine().view()), [5, 6]);
         assert_eq!(target.current_snapshot().unwrap().meta(), snapshot.meta());
 
-        // A newer snapshot replaces an older one, whose files are removed once it is no longer in use.
+        // A newer snapshot replaces an older snapshot. The older snapshot's files are removed once it is no longer in
+        // use.
         let newer = source.take_snapshot().unwrap();
         assert_eq!(newer.meta().last_log_id.unwrap().index, 7);
         assert_eq!(entries(&from.join("snapshots")), 2, "the old one is still held here");
@@ -359,7 +362,7 @@ mod tests {
         let half = data.join("snapshots").join(new_name());
         std::fs::create_dir(&half).unwrap();
         copy_database(&snapshot.database(), &half.join("db")).unwrap();
-        // Opening the store again removes both and keeps the complete snapshot.
+        // Opening the store again removes the two incomplete directories and keeps the complete snapshot.
         let second = open(data).unwrap();
         assert_eq!((entries(&data.join("state")), entries(&data.join("snapshots"))), (2, 1));
         assert_eq!(keys(&*second.engine().view()), [3]);

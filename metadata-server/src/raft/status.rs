@@ -23,11 +23,12 @@ pub struct GroupStatus {
     pub term: u64,
     /// The index of the last entry in the log.
     pub last_log_index: u64,
-    /// The index of the last entry that was purged from the log. Followers that lack it receive a snapshot.
+    /// The index of the last entry that was purged from the log. A follower that lacks this entry receives a snapshot.
     pub purged_index: u64,
     /// The index of the last applied entry.
     pub applied_index: u64,
-    /// The index of the last entry that the state engine has on stable storage, so that a restart need not replay it.
+    /// The index of the last entry whose effects on the state are on stable storage. A restart replays only later
+    /// entries.
     pub durable_index: u64,
     /// The members of the newest configuration, sorted by node ID.
     pub members: Vec<MemberStatus>,

@@ -57,8 +57,9 @@ impl Default for Member {
     }
 }
 
-/// The upper bound on the decoded size of an entry: an integer takes at least 1 byte encoded and at most 16 decoded.
-/// Leaders running releases up to 0.2.0 write entries that exceed the limit for messages.
+/// The upper bound on the decoded size of an entry. An integer takes at least 1 byte when encoded and at most 16 bytes
+/// when decoded. The size limit for messages is not enough here, because leaders that run version 0.2.0 or older write
+/// entries that exceed it.
 const MAX_DECODED_ENTRY_BYTES: usize = 16 * MAX_ENTRY_BYTES;
 
 /// The commands of one entry. The proposer encodes them once, and they are decoded only when they are applied, so the

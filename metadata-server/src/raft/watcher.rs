@@ -56,7 +56,8 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
             }
             publish(&now);
             let settles = now.state == ServerState::Leader && serving_term(&now).is_none();
-            // Check this only now, so that the code above has read the last metrics that openraft published.
+            // The end of the Raft instance is handled only here, after the code above has read the last metrics that
+            // openraft published.
             if ended {
                 lead.send_replace(None);
                 fail.send_if_modified(|failure| failure.is_none() && failure.replace(ENDED.into()).is_none());
@@ -64,7 +65,8 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
             }
             let changed = tokio::select! {
                 changed = elections.changed() => changed,
-                // Every entry causes several of these changes, so watch them only until a new leader is ready.
+                // The published metrics change several times for every entry, so they are watched only until a new
+                // leader is ready.
                 changed = published.changed(), if settles => changed,
                 () = tokio::time::sleep(REFRESH) => Ok(()),
             };

@@ -3,8 +3,9 @@
 //! u32, little-endian}{entry}`.
 //!
 //! Each message carries the node ID and incarnation of both the sender and the receiver. A receiver rejects a message
-//! that is addressed to another incarnation, or whose sender contradicts its configuration. A wiped server can
-//! therefore never stand in for its earlier incarnation, whose promises it has forgotten.
+//! that is addressed to another incarnation, or whose sender does not match the receiver's configuration. A wiped
+//! server has forgotten its votes and acknowledgements, and these checks keep it from being mistaken for its earlier
+//! incarnation.
 
 use std::net::SocketAddr;
 
@@ -113,7 +114,7 @@ pub enum RaftRequest {
         vote: VoteRecord,
     },
     // The following variants require cairn/2.
-    /// A server that has just started asks what the receiver knows about it. Response: `Acquaintance`.
+    /// A server that has just started asks what the receiver has recorded about the sender. Response: `Acquaintance`.
     Introduce,
     /// The leader asks how suitable the receiver is as a leader. Response: `Fitness`.
     Fitness,
@@ -160,13 +161,13 @@ pub enum RaftReply {
 /// The measurements that show how suitable a server is as a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fitness {
-    /// The thousandths of its time during which the server is asleep when it should run.
+    /// The fraction of time, in thousandths, that the server loses by waking up later than scheduled.
     pub late_permille: u32,
     /// The known round-trip times to the other members, in microseconds.
     pub distances: Vec<(MetadataNodeId, u32)>,
 }
 
-/// What a server knows about the server that introduced itself.
+/// What the responding server knows about the server that sent an `Introduce` request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acquaintance {
     /// The responding server.

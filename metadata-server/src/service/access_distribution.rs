@@ -47,7 +47,8 @@ pub(super) async fn page(
     if role == Role::Chunk {
         leader.second_group.note_lineage(&peer.name, known.lineage > context.group.lineage());
     }
-    // The change counter is ignored for clients, because it also counts changes that do not affect them.
+    // For clients, the list's change counter is ignored, because the counter also counts changes that do not affect
+    // clients.
     let differs = |list: &AccessList| match role {
         Role::Mount => (list.version().lineage, list.version().digest) != (known.lineage, known.digest),
         _ => list.version() != known,

@@ -1,10 +1,11 @@
-//! Decides whether a chunk server may register. It must be reachable, and no other server may have its identity.
+//! Decides whether a chunk server may register. The server must be reachable, and no other server may have the same
+//! identity.
 //!
-//! An identity belongs to the address from which it last registered. The leader cannot distinguish a clone of a machine
-//! from a machine that has moved, because both register from a new address. A new address can therefore take over an
-//! identity only after the old address has been unresponsive for so long that any leader would consider the server
-//! lost. The disks then start without partitions, like empty disks, because a clone may lack blocks that the original
-//! has stored.
+//! An identity is tied to the address from which its server last registered. The leader cannot distinguish a clone of a
+//! machine from a machine that has moved, because both register from a new address. A new address can therefore take
+//! over an identity only after the old address has been unresponsive for so long that any leader would consider the
+//! server lost. The server's disks then start without partitions, like empty disks, because a clone may lack blocks
+//! that the original has stored.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -58,7 +59,8 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     let timings = &context.options.timings;
     let same_data = servers.iter().find(|known| known.record.incarnation == new.incarnation);
     if let Some(known) = same_data.filter(|known| known.record.address == new.address) {
-        // Any peer can learn a server's incarnation, so it does not prove that this is the same machine.
+        // Any peer can learn a server's incarnation, so a matching incarnation does not prove that this is the same
+        // machine.
         if known.record.name != new.name && known.silence(context.clock.monotonic()) <= timings.chunk_timeout {
             let reason = format!(
                 "{} is registering with the data directory and the address of {}. If that server was renamed, it \
@@ -103,8 +105,8 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     }
 }
 
-/// Removes all partitions from the disks of a server that registers from a new address, as far as the cluster can
-/// tolerate that. The disks then receive partitions like empty disks, and the presence of every block is checked.
+/// If a server registers from a new address, removes as many partitions from its disks as the cluster can tolerate. The
+/// disks then receive partitions as if they were empty, and the presence of every block is checked.
 async fn reset_partitions(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
     let known = {
         let view = context.group.view();

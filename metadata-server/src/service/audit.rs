@@ -1,5 +1,6 @@
-//! Records in the audit log which user removed or renamed a file, or changed its permissions. Log lines depend on the
-//! outcome of the proposal instead of the response, so a change is logged even if its request fails afterwards.
+//! Records in the audit log which user removed or renamed a file, or changed its permissions. A line is logged
+//! according to the outcome of the Raft proposal, not the response to the client. A change is therefore logged even if
+//! its request fails afterwards.
 
 use std::net::SocketAddr;
 
@@ -24,7 +25,7 @@ pub(super) struct Author {
 /// A mutation that is being proposed on a server with an audit log.
 pub(super) struct Audited {
     stamp: Stamp,
-    /// None if the log does not record this kind of mutation.
+    /// The change to record, or None if the audit log does not record this kind of mutation.
     change: Option<Change>,
 }
 
@@ -49,9 +50,9 @@ impl Audited {
         let (result, is_confirmed) = match outcome {
             Ok(Outcome::Mutated { result, remembered, .. }) => {
                 let is_new = trail.seen.insert(&self.stamp);
-                // A remembered outcome belongs to the first request with this stamp, which may have been a different
-                // mutation. If an earlier leader handled that request, it may have crashed before it wrote the log
-                // line.
+                // A remembered outcome belongs to the first request with this stamp (session, slot and sequence
+                // number), which may have been a different mutation. If a previous leader handled that request, that
+                // leader may have crashed before writing to the audit log.
                 if result.is_err() || (*remembered && !is_new) {
                     return;
                 }

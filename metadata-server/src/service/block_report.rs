@@ -45,8 +45,8 @@ pub(super) async fn check(
     let address = location
         .map(|at| at.address)
         .ok_or_else(|| ServiceError::Invalid { reason: format!("no chunk server has disk {disk}") })?;
-    // The view is taken before the page is read. A block that is committed in between is either on the disk or in the
-    // repair queue.
+    // The view of the state is taken before the disk's page is read. A block that is committed between these two steps
+    // is either on the disk or in the repair queue.
     let (view, table, deleting) =
         (context.fresh_view().await?, context.partition_table()?, leader.collection.deleting());
     let (held, end) = inventory::page(context, address, disk, after)

@@ -1,6 +1,6 @@
-//! Validates a client's request before any part of it is proposed or stored. Lists must be no longer than a correct
-//! client makes them, and numbers must be small enough that their sums cannot overflow. The state machine performs the
-//! remaining checks.
+//! Validates a client's request before any part of it is proposed or stored. Lists must be no longer than the lists
+//! that a correct client sends, and numbers must be small enough that their sums cannot overflow. The state machine
+//! performs the remaining checks.
 
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::MAX_DELETES;
@@ -13,7 +13,8 @@ use cairn_proto::tunables::tunables;
 
 /// The maximum number of owners that a commit can report as lacking a block. No block has this many owners.
 const MISSED_MAX: usize = 64;
-/// The maximum number of expected dentries in one mutation. A rename has two.
+/// The maximum number of expected dentries (directories that the client's kernel has cached for a name) in one
+/// mutation. A rename has two.
 const EXPECTED_DENTRIES_MAX: usize = 16;
 /// The maximum number of metadata servers that a client may report, including former members of the group.
 const SERVERS_MAX: usize = 64;
@@ -63,7 +64,7 @@ fn check_mutation(mutation: &Mutation) -> Result<(), ServiceError> {
     }
 }
 
-/// Checks that a batch contains only a mutation that a client may perform locally under a directory delegation.
+/// Checks that an operation in a batch is a mutation that a client may perform locally under a directory delegation.
 fn check_logged(mutation: &Mutation) -> Result<(), ServiceError> {
     match mutation {
         Mutation::Create { .. }

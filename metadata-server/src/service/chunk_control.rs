@@ -63,7 +63,7 @@ async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Resu
     let availability = if status.chunk.iter().all(|server| server.name == name) {
         None
     } else if own.is_empty() {
-        // Nothing depends on a server that is down.
+        // The server is already down, so stopping it changes nothing.
         Some(Availability { is_complete: true, ..Availability::default() })
     } else {
         Some(availability::report(context, leader, &own).await?)
@@ -73,8 +73,8 @@ async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Resu
 
 fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
     let Some(mut table) = newer_table(context, known)? else { return Ok(None) };
-    // Repair also reads from disks that own no partition. They are added only if they fit, because the size of a table
-    // is limited.
+    // Repair also reads from disks that own no partition. These disks are added to the table only if they fit, because
+    // the size of a table is limited.
     let locations = leader.chunk_servers.locations();
     if table.capacity_for_owners(table.disks.len() + locations.len()) > 0 {
         for (disk, at) in locations {

@@ -1,4 +1,5 @@
-//! Per-directory replication factors: the requests with which administrators set and list them, and clients query them.
+//! Handles the requests about per-directory replication factors. Administrators set and list the factors, and clients
+//! query them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -61,7 +62,7 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
              first"
         ));
     }
-    // The table needs space for the new pool, and the same amount again for moves.
+    // The partition table needs space for the new pool's owners, and the same amount again for partition moves.
     let pool = PoolId::with_replicas(replicas);
     if table.rows_of(pool).is_empty()
         && table.capacity_for_owners(disks.len()) < 2 * table.capacity_needed_by_pool(pool)

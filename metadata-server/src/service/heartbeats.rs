@@ -67,7 +67,8 @@ pub(super) async fn record(
     }
     let own = leader.chunk_servers.disks_of(node);
     let mine = |list: Vec<_>| list.into_iter().filter(|(_, disk)| own.contains(disk)).collect::<Vec<_>>();
-    // Both lists are replicated before the response is sent, because the chunk server does not report them again.
+    // The lists of damaged and repaired replicas are committed through Raft before the response is sent, because the
+    // chunk server does not report these replicas again.
     if !damaged.is_empty() {
         let blocks = repair::record_findings(context, request, mine(damaged)).await?;
         if blocks > 0 {

@@ -65,8 +65,8 @@ pub(super) async fn revoke(
                 .to_owned(),
         ));
     }
-    // The date applies only to keys without a record. The later of the administrator's and the leader's time is used,
-    // so one correct clock is enough.
+    // The revocation date applies only to keys without a record. The date is the administrator's time or the leader's
+    // time, whichever is later, so one correct clock is enough.
     let by_leader = Revocation::now(role, name.clone(), context.group.clock().now().seconds);
     revocation.valid_from_s = revocation.valid_from_s.max(by_leader.valid_from_s);
     let _changing = leader.keys.lock.lock().await;
@@ -76,8 +76,8 @@ pub(super) async fn revoke(
     access_lists::refresh(context, true).map(drop)
 }
 
-/// Records a key that the cluster has rejected. If the key belongs to a client that joined with a token, the client
-/// gets no access, because its grant was lost together with its record.
+/// Records a key that the cluster has rejected, so that the key is admitted. If the key belongs to a client that joined
+/// with a token, the client gets no access, because the client's grant was lost together with the key record.
 pub(super) async fn admit(
     context: &Context,
     leader: &Leader,
@@ -135,7 +135,8 @@ pub(super) fn has_admitted_key(context: &Context, list: &AccessList, role: Role,
     list.entries().iter().any(is_admitted) || key_records::unrecorded(context, list).iter().any(is_meant)
 }
 
-/// Returns the names of metadata servers, owners of sessions and connected peers, which the list may lack.
+/// Returns the names of metadata servers, owners of sessions and connected peers. These names may be missing from the
+/// access list.
 fn names_in_use(context: &Context, list: &AccessList) -> Result<BTreeSet<(Role, String)>, ServiceError> {
     let mut names: BTreeSet<_> =
         key_records::unrecorded(context, list).into_iter().map(|key| (key.role, key.name)).collect();

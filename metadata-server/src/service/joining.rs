@@ -1,5 +1,6 @@
 //! `Service::Joining`: the leader issues certificates to machines that have a token, and renews the certificates of
-//! members. The joining CA signs them, but a certificate is valid only if the cluster has a record of its key.
+//! members. The joining CA signs the certificates, but a certificate is valid only if the cluster has a record of its
+//! key.
 
 use std::time::Duration;
 
@@ -19,8 +20,8 @@ use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::namespace;
 use crate::namespace::command::{Action, Outcome};
 
-/// A token for several roles adds metadata servers only until the group has this many. More servers would slow down
-/// every mutation.
+/// A token for several roles adds metadata servers only until the group has this many members. More servers would slow
+/// down every mutation.
 const METADATA_SERVERS: usize = 3;
 
 /// Handles one request.
@@ -53,7 +54,7 @@ pub(super) async fn handle(
     }
 }
 
-/// Issues the next certificate for the key of this connection, if the current records still admit it.
+/// Issues a renewed certificate for the key of this connection, if the current access list still admits the key.
 async fn renew(
     context: &Context,
     leader: &Leader,
@@ -133,7 +134,7 @@ async fn join(
     Ok(Joined { authorities: own.trusted_pem(), certificates, metadata, metadata_server })
 }
 
-/// Uses the token once, and records the keys if the feature level allows it.
+/// Consumes one use of the token, and records the keys if the feature level supports key records.
 async fn use_token(
     context: &Context,
     incoming: &Incoming,
@@ -153,8 +154,8 @@ async fn use_token(
     if was_usable { Ok(()) } else { Err(used_up()) }
 }
 
-/// Returns whether this token may not add another metadata server, which would receive a copy of the joining CA's key.
-/// A token that is only for metadata servers may always add one.
+/// Returns true if this token must not add another metadata server. A new metadata server would receive a copy of the
+/// joining CA's key. A token that is only for metadata servers may always add a server.
 fn has_enough_metadata_servers(context: &Context, leader: &Leader, terms: &TokenTerms) -> bool {
     let mut servers = leader.keys.joining();
     servers.extend(context.group.status().members.into_iter().map(|known| known.member.name));
@@ -181,7 +182,8 @@ fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<()
     let is_taken = match role {
         _ if is_revoked && !key_records::are_recorded(list) => true,
         Role::Metadata => context.group.status().members.iter().any(|known| known.member.name == name),
-        // The name of a server that is not in the cluster is free. Joining revokes its earlier keys.
+        // The name of a chunk server that is not in the cluster may be reused. Joining revokes the earlier keys with
+        // that name.
         Role::Chunk if !list.is_chunk_server(name) => false,
         _ if is_revoked => identities::has_admitted_key(context, list, role, name),
         _ => is_known,

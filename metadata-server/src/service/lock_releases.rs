@@ -1,6 +1,6 @@
-//! A `flock` or OFD lock is released when its open file is closed, but the holder's client learns of that only after
-//! `close` has returned. Before the leader reports such a lock as a conflict, it therefore asks that client to finish
-//! the releases that are in progress.
+//! A `flock` or OFD lock is released when its open file is closed, but the client that holds the lock learns of the
+//! close only after `close` has returned. Before the leader reports such a lock as a conflict, the leader therefore
+//! asks that client to finish any unlocking that is in progress.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::{cluster, locks};
 
-/// A holder that does not respond within this time keeps its lock. The value is shorter than a client's timeout for one
-/// attempt.
+/// A lock holder that does not respond within this time keeps its lock. The value is shorter than a client's timeout
+/// for one attempt of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Waits until no other session holds a lock that conflicts with `lock` and whose file was closed before this call.
+/// Waits until other sessions have released the locks that conflict with `lock` and whose files were closed before this
+/// call.
 pub(super) async fn await_releases(
     context: &Context,
     leader: &Arc<Leader>,
@@ -40,7 +41,7 @@ pub(super) async fn await_releases(
         held.session != session && held.owner.kind.ends_with_open_file() && held.blocks(session, lock)
     };
     let mut holders: BTreeSet<SessionId> = held.iter().filter(may_be_closed).map(|held| held.session).collect();
-    // A client that has stopped sending keep-alives would not respond either.
+    // A client that has stopped sending keep-alives is not asked, because it would not respond.
     let now = context.clock.monotonic();
     holders.retain(|holder| leader.sessions.silence(*holder, now).is_none_or(|silence| silence < SHARED_LEASE));
     if holders.is_empty() {

@@ -31,7 +31,7 @@ pub(super) async fn wait(
         }
         tokio::select! {
             () = poll.notified() => {}
-            // Another waiter's turn may have expired unused.
+            // Check again periodically, because another waiter may have let its turn expire without taking the lock.
             () = tokio::time::sleep_until(deadline.min(Instant::now() + TURN_TIMEOUT / 2)) => {}
             () = &mut ended => return Err(ServiceError::NotLeader { leader: None }),
         }

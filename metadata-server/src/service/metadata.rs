@@ -75,8 +75,8 @@ async fn answer(
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
     let received = context.clock.monotonic();
-    // A request that waits for other clients runs until its caller has timed out, and gets no response. An earlier
-    // error would make the caller search for another leader.
+    // A request that waits for other clients runs until its caller has timed out, and gets no response. Returning an
+    // error before that timeout would make the caller search for another leader.
     let deadline = Instant::now() + incoming.timeout;
     match message {
         MetadataRequest::OpenSession { client } => {
@@ -102,7 +102,8 @@ async fn answer(
             }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
-            // A request with a ticket waits in the queue, where the release wakes it.
+            // Only non-blocking lock requests need this check. A blocking request has a ticket and waits in the lock
+            // queue, where it is woken when the lock is released.
             if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
                 await_releases(context, &leader, deadline, stamp.session, lock).await?;
             }

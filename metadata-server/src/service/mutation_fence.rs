@@ -1,6 +1,6 @@
-//! The mutation fence of a request. It prevents new leases on the inodes that a mutation changes, and lets the request
-//! wait until no session holds a conflicting lease. A query that recalls an exclusive lease waits in the same way.
-//! Dropping the value removes the fence.
+//! The mutation fence of a request. The fence prevents new leases on the inodes that a mutation changes, and lets the
+//! request wait until no session holds a conflicting lease. A query that recalls an exclusive lease waits in the same
+//! way. Dropping the [`MutationFence`] removes the fence.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(super) struct MutationFence {
 }
 
 impl MutationFence {
-    /// Begins a mutation. `work` must add the mutation's needs to the table and poll it.
+    /// Begins a mutation. `work` must tell the lease table which inodes the mutation needs, and then poll the mutation.
     pub(super) fn begin(
         leader: &Arc<Leader>,
         sender: SessionId,
@@ -62,7 +62,7 @@ impl MutationFence {
         self.leader.leases.with(|table| table.is_open_elsewhere(sender, inode))
     }
 
-    /// Adds further needs to the mutation.
+    /// Extends the fence to further inodes that the mutation needs.
     pub(super) fn extend(&mut self, work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness) {
         self.readiness = self.leader.leases.with(|table| work(table, self.id));
     }
@@ -95,8 +95,9 @@ impl MutationFence {
         }
     }
 
-    /// Removes the fence after the mutation was applied and modified `changed`. See `LeaseTable::finish`. `progress` is
-    /// true if the mutation can be part of a flush, and therefore counts as progress on a recall.
+    /// Removes the fence after the mutation was applied and modified the inodes in `changed`. See `LeaseTable::finish`.
+    /// `progress` is true if the mutation can be part of a flush, and therefore shows that the client is working on a
+    /// recall.
     pub(super) fn finish(
         &mut self,
         context: &Context,

@@ -1,6 +1,6 @@
 //! Handles a client's mutation. The leader recalls conflicting leases, waits for their release, proposes the mutation,
-//! and responds with what has changed. Usually there is no conflicting lease. The request then locks the lease table
-//! once before the proposal and once after it, and does not wait.
+//! and responds with what has changed. Usually there is no conflicting lease. The request then does not wait, and locks
+//! the lease table only twice: before and after the proposal.
 //!
 //! The mutation fence remains while the outcome of a command is unknown. Otherwise the leader could grant a lease, and
 //! the command could then change data that is cached under that lease.
@@ -36,7 +36,7 @@ pub(super) struct MutationRequest {
     pub(super) author: Author,
     pub(super) stamp: Stamp,
     pub(super) mutation: Mutation,
-    /// The cache entries that the client has suspended.
+    /// The cache entries that the client has stopped using while this mutation is in flight.
     pub(super) suspended: Vec<Covered>,
     /// The directories that the client's kernel expects the file names in the mutation to refer to.
     pub(super) expected_dentries: Vec<TakenFor>,
@@ -47,14 +47,14 @@ impl MutationRequest {
         self.suspended.iter().find(|entry| entry.inode == inode)
     }
 
-    /// Returns whether this is a batch. The client has already applied a batch locally, so its cache reflects the
-    /// changes.
+    /// Returns whether the mutation is a batch. The client has already applied a batch locally, so the client's cache
+    /// reflects the changes.
     fn is_batch(&self) -> bool {
         matches!(self.mutation, Mutation::Batch { .. })
     }
 
-    /// Returns whether the mutation only requests leases for later use. It accepts only leases that no other client
-    /// needs.
+    /// Returns whether the mutation only requests leases for later use. Such a mutation acquires only leases that no
+    /// other client needs.
     fn is_hold(&self) -> bool {
         matches!(self.mutation, Mutation::Hold { .. })
     }
@@ -132,7 +132,8 @@ fn affected(
         affected.retain(|known| known.exclusive.is_none_or(|holder| holder == sent.stamp.session));
     }
     for inode in refused {
-        // A batch may remove the last link to this inode, so other clients must be asked whether they have it open.
+        // A batch may remove the last link to this inode, so other clients must be asked whether they have the file
+        // open.
         let last_name = sent.is_batch();
         if let Some(known) = affected.iter_mut().find(|known| known.inode == *inode) {
             known.last_name |= last_name;
@@ -144,13 +145,13 @@ fn affected(
     Ok(affected)
 }
 
-/// Returns the files whose cache entries the sender must suspend first. These are the files that the mutation changes
-/// and that the sender holds exclusively, or may hold exclusively by the time the mutation is applied. The sender would
-/// otherwise continue to serve their old state, and its lease cannot be recalled, because its commits must not wait for
-/// a recall.
+/// Returns the files whose cache entries the sender must suspend (stop using) before the mutation is proposed. These
+/// are the files that the mutation changes and that the sender holds exclusively, or may hold exclusively by the time
+/// the mutation is applied. The sender would otherwise continue to serve the old state of these files. The sender's
+/// lease cannot be recalled instead, because the sender's commits must not wait for a recall.
 ///
-/// A request that acquires the exclusive lease has a fence on the file. Once this mutation has its own fence, such a
-/// lease is therefore visible either in the state or as a second fence.
+/// A request that acquires the exclusive lease has a mutation fence on the file. Once this mutation has its own fence,
+/// such a lease is therefore visible either in the state or as a second fence.
 fn to_suspend(
     context: &Context,
     fence: &MutationFence,
@@ -159,8 +160,8 @@ fn to_suspend(
 ) -> Result<Vec<InodeId>, StorageError> {
     let mut inodes = Vec::new();
     for known in affected.iter().filter(|known| known.change && sent.suspended(known.inode).is_none()) {
-        // The fence must be checked before the state, because a fence is removed only after the state shows its
-        // mutation.
+        // The other mutation's fence must be checked before the state, because a fence is removed only after the
+        // effects of its mutation are visible in the state.
         let may_take = fence.is_shared(known.inode);
         let holder = cluster::exclusive_holder(&*context.group.view(), known.inode)?;
         if may_take || holder == Some(sent.stamp.session) {
@@ -170,7 +171,8 @@ fn to_suspend(
     Ok(inodes)
 }
 
-/// Sets the fences and recalls the leases. If the mutation may not acquire an exclusive lease, it stops requesting it.
+/// Sets the mutation fences and recalls the leases. If the mutation may not acquire an exclusive lease, the request for
+/// that lease is dropped.
 fn enter(
     context: &Context,
     table: &mut LeaseTable,
@@ -238,9 +240,9 @@ async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence)
     drop(fence);
 }
 
-/// Builds the response. It first grants the sender leases on the changed inodes, and then reads them. A retry that gets
-/// the outcome remembered in its slot receives no leases, because a lease that is granted now does not cover what the
-/// mutation did earlier, especially to directory entries.
+/// Builds the response. The function first grants the sender leases on the changed inodes, and then reads these inodes.
+/// A retry whose outcome was remembered in the request slot receives no leases. A lease that is granted now would not
+/// cover the changes of the first attempt, especially changes to directory entries.
 fn answer(
     context: &Context,
     mut fence: MutationFence,
@@ -269,15 +271,17 @@ fn answer(
     }
     let mut held = Vec::with_capacity(granted.len());
     for inode in granted {
-        // Another client may have acquired the exclusive lease since the mutation was applied. That client's fence is
-        // gone, and the table does not track exclusive leases. In this case the response includes no lease. The session
-        // remains recorded as a holder, because the response to another of its requests may include the lease.
+        // Another client may have acquired the exclusive lease since the mutation was applied. The lease table does not
+        // show this, because that client's mutation fence is gone and the table does not track exclusive leases. In
+        // this case the response includes no lease. The sender's session remains recorded as a lease holder, because
+        // the response to another request from that session may include the lease.
         if cluster::exclusive_holder(&*view, inode)?.is_some_and(|holder| holder != session) {
             continue;
         }
         match attributes(&*view, inode)? {
             Some(attributes) => held.push(attributes),
-            // The inode was deleted and its number is never reused, so no response will ever include it.
+            // The inode was deleted and its number is never reused, so no response will ever include a lease on the
+            // inode.
             None => fence.leader().leases.with(|table| table.release(session, &[inode])),
         }
     }
@@ -293,10 +297,10 @@ fn answer(
     Ok(MetadataReply::Mutated { result, effects: ChangeEffects { sequence, changed, held, generation: epoch } })
 }
 
-/// Returns the inodes of a batch on which the sender has no lease. Either other clients need them, or they were deleted
-/// and no response will ever include them. No other client can have acquired an exclusive lease on one of them in the
-/// meantime: their paths lead through directories that are delegated to the sender, and the sender releases those only
-/// after it receives this response.
+/// Returns the inodes of a batch on which the sender has no lease. Either other clients need these inodes, or the
+/// inodes were deleted and no response will ever include them. No other client can have acquired an exclusive lease on
+/// such an inode in the meantime. The paths to the inodes lead through directories that are delegated to the sender,
+/// and the sender releases these delegations only after it receives this response.
 fn not_held(
     context: &Context,
     fence: &MutationFence,

@@ -7,8 +7,9 @@ use cairn_proto::protocol::metadata::Mutation;
 use crate::leader::context::Context;
 use crate::namespace::feature_level::Feature;
 
-/// Rejects mutations that members with an older release could not read from the Raft log. Also advances the group's
-/// clock past the timestamps of the operations, so that subsequent changes by other clients get later timestamps.
+/// Rejects mutations that members with an older software version could not read from the Raft log. Also advances the
+/// group's clock past the timestamps of a batch's operations, so that subsequent changes by other clients get later
+/// timestamps.
 pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), ServiceError> {
     if !context.features()?.has(Feature::OperationLog) {
         return Err(ServiceError::Invalid {
@@ -16,7 +17,7 @@ pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), 
         });
     }
     if let Mutation::Batch { operations } = mutation {
-        // A client trusts its own clock if it is at most one second ahead.
+        // A client uses its own clock for timestamps if that clock is at most one second ahead of cluster time.
         let latest = context.group.agreed_time().await.plus(2 * MAX_STAMP_AHEAD);
         if let Some(time) = operations.iter().map(|operation| operation.time).filter(|time| *time <= latest).max() {
             context.group.clock().observe(time);

@@ -1,7 +1,7 @@
 //! Serves linearizable reads to clients, with shared leases on the inodes in the response. The leader grants the leases
-//! first and reads afterwards. A mutation that polled the lease table before the grant has a fence there, and a
-//! mutation that polls it later recalls the lease. A query waits for the exclusive leases of other clients, but never
-//! for a mutation fence.
+//! first and reads afterwards. If a conflicting mutation reached the lease table first, its mutation fence prevents the
+//! lease. If the mutation reaches the table later, it recalls the lease. A query waits for the exclusive leases of
+//! other clients, but never for a mutation fence.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,9 +36,9 @@ pub(super) async fn answer(
     deadline: Instant,
     sent: &QueryRequest<'_>,
 ) -> Result<MetadataReply, ServiceError> {
-    // The recall comes before any lease is granted. Otherwise the holder's flush would recall the new lease, and the
-    // kernel discards a response for an entry that was invalidated in the meantime. The state may be stale here, so it
-    // is checked again below.
+    // The exclusive lease is recalled before any shared lease is granted. Otherwise the holder's flush would recall the
+    // new shared lease, and the requesting client's kernel would discard the response, because the entry was
+    // invalidated in the meantime. The state may be stale here, so it is checked again below.
     if let Some(inode) = needs_of_holder(sent.query)
         && let Some(holder) =
             other_exclusive_holder(&*context.group.view(), sent.session, Some(inode)).map_err(broken)?
@@ -100,7 +100,7 @@ enum Read {
         answer: Answer,
         view: View,
     },
-    /// Another session holds the file exclusively, so only that session knows its current state.
+    /// Another session holds the exclusive lease on the file, so only that session knows the file's current state.
     Exclusive {
         inode: InodeId,
         holder: SessionId,
@@ -111,7 +111,8 @@ fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Resu
     let QueryRequest { session, query, lease } = *grants.sent;
     let mut answer = namespace::answer(&*view, &first_query(query, lease))?;
     if lease {
-        // Some inodes are known only from the result. Leases on them are granted first, and then the read is repeated.
+        // Some inodes are known only from the result of the read. Leases are granted on these inodes, and then the read
+        // is repeated.
         let mut found = returned_inodes(query, &answer);
         if found.iter().any(|inode| !grants.granted.contains(inode)) {
             for inode in found.clone() {
@@ -144,14 +145,14 @@ fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Resu
     Ok(Read::Answer { answer, view })
 }
 
-/// Returns the inode that a query is about. A lock query has none, because leases do not cover locks and opens: its
-/// response only reports their current state.
+/// Returns the inode that a query is about. Returns None for a lock query, because leases do not cover locks and open
+/// files. The response to a lock query only reports the current state.
 fn subject(query: &Query) -> Option<InodeId> {
     query.inode().filter(|_| !matches!(query, Query::LockInTheWay { .. }))
 }
 
-/// Returns the query for the first read. If leases are requested, a directory listing is read twice, and the first read
-/// only finds its inodes.
+/// Returns the query for the first read. If leases are requested, a directory is listed twice, and the first listing
+/// serves only to find the inodes.
 fn first_query(query: &Query, lease: bool) -> std::borrow::Cow<'_, Query> {
     use std::borrow::Cow;
     match query {
@@ -176,7 +177,7 @@ fn returned_inodes(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
     returned
 }
 
-/// Returns the inode if it can have an exclusive lease, which only regular files and directories can.
+/// Returns the inode if it can have an exclusive lease. Only regular files and directories can have such a lease.
 fn exclusive_candidate(query: &Query, answer: &Answer, inode: InodeId) -> Option<InodeId> {
     let can_be = |kind| matches!(kind, NodeKind::File | NodeKind::Directory);
     let is_holdable = match answer {
@@ -189,7 +190,7 @@ fn exclusive_candidate(query: &Query, answer: &Answer, inode: InodeId) -> Option
     is_holdable.then_some(inode)
 }
 
-/// Returns the other session that holds a file exclusively, if there is one.
+/// Returns the holder of a file's exclusive lease, if the holder is a session other than `session`.
 fn other_exclusive_holder(
     view: &dyn ReadView,
     session: SessionId,
@@ -201,7 +202,7 @@ fn other_exclusive_holder(
 
 /// Returns the inode whose exclusive lease must be recalled before anything is read.
 fn needs_of_holder(query: &Query) -> Option<InodeId> {
-    // The holder may have granted locks locally.
+    // A lock query also needs the recall, because the holder of the exclusive lease may have granted locks locally.
     query.inode().filter(|inode| matches!(query, Query::LockInTheWay { .. }) || shows_state(query, *inode))
 }
 
@@ -240,15 +241,15 @@ impl<'a> LeaseGrants<'a> {
         self.granted.extend(wanted.iter().filter(|inode| !refused.contains(inode)));
     }
 
-    /// Returns the leases to include in the response. Leases that were granted but are not included remain recorded,
-    /// because the response to another query from the same session may include them.
+    /// Returns the leases to include in the response. A lease that was granted but is not included stays in the lease
+    /// table, because the response to another query from the same session may include that lease.
     fn finish(self, answer: &Answer) -> Option<LeaseGrant> {
         if self.granted.is_empty() {
             return None;
         }
         let leases = &self.leader.leases;
         if let (Some(inode), Err(FsError::Stale)) = (subject(self.sent.query), answer) {
-            // The inode is permanently deleted, so no response will ever include it.
+            // The inode is permanently deleted, so no response will ever include a lease on the inode.
             leases.with(|table| table.release(self.sent.session, &[inode]));
             return None;
         }
@@ -260,7 +261,7 @@ impl<'a> LeaseGrants<'a> {
     }
 }
 
-/// Adds the total and free space to a `statfs` result. Only the leader knows them.
+/// Adds the total and free space to a `statfs` result. These values are only in the leader's memory.
 fn complete(leader: &Leader, answer: Answer) -> Answer {
     match answer {
         Ok(QueryResult::Statfs(mut statfs)) => {

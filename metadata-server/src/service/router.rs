@@ -56,11 +56,12 @@ impl MetadataService {
     pub fn report_certificates(&self, known: KnownCertificates) {
         // A server has only one identity, so this is set only once.
         let _ = self.context.certificates.set(known);
-        // An error is logged, and the background task tries again.
+        // If this call fails, it logs the error, and the background task tries again.
         let _ = access_lists::refresh(&self.context, false);
     }
 
-    /// Sets the audit log. While this server is the leader, it records removals, renames and permission changes there.
+    /// Sets the audit log. While this server is the leader, it records removals, renames and permission changes in that
+    /// log.
     pub fn audit_to(&self, log: AuditLog) {
         // A server has only one audit log, so this is set only once.
         let _ = self.context.audit.set(AuditTrail { log, seen: SeenRequests::default() });
@@ -88,14 +89,14 @@ impl MetadataService {
         self.leader.get().is_ok()
     }
 
-    /// Checks that this server takes part in a working group. The error says why it does not.
+    /// Checks that this server takes part in a working group. If the check fails, the error gives the reason.
     pub async fn readiness(&self) -> Result<(), String> {
         self.leader.check_not_superseded().map_err(|error| error.to_string())?;
         self.context.group.readiness().await
     }
 
-    /// Stops the leader's background tasks and makes waiting polls return. Later requests are redirected. The owner of
-    /// the group shuts the group down afterwards.
+    /// Stops the leader's background tasks and makes waiting polls return. Later requests are redirected. The Raft
+    /// group keeps running, and its owner must shut it down afterwards.
     pub async fn shutdown(&self) {
         let leading = self.leading.lock().take();
         if let Some(leading) = leading {

@@ -32,7 +32,8 @@ pub(super) async fn open(
     peer: &PeerIdentity,
     client: String,
 ) -> Result<MetadataReply, ServiceError> {
-    // Without certificates there are no access lists, which carry the lineage.
+    // The chunk servers report their lineage through access lists. A server without certificates has no access lists,
+    // and therefore does not wait for a report.
     if context.certificates.get().is_some() {
         leader.second_group.wait_for_first_lineage().await;
     }
@@ -60,7 +61,8 @@ pub(super) async fn open(
             // An older session with the same host, mount point and name belongs to a client that was killed or is
             // exiting.
             for older in known.iter().filter(|older| older.client == client && older.session < session) {
-                // The client chooses its own name, so the name proves nothing about the sessions of other certificates.
+                // A client chooses its own name, so a matching name counts only if the older session belongs to the
+                // same certificate.
                 if leader.access.is_owner(context, older.session, &peer.name)? == Some(true) {
                     leader.sessions.supersede(older.session);
                 }
@@ -151,7 +153,8 @@ pub(super) async fn reclaim(
     let (refused, epoch) = leader.leases.with(|table| {
         let now = context.clock.monotonic();
         let refused = table.grant(session, &inodes, now);
-        // Once the session has checked in, nothing else shows that it has these files open.
+        // The files that got no lease are recorded as open. Once the session has confirmed the new lease epoch, nothing
+        // else would show that the session has these files open.
         table.record_open(session, &refused, now);
         (refused, table.epoch(session))
     });
@@ -201,7 +204,7 @@ pub(super) async fn poll(
                 return Err(ServiceError::SessionFenced { session });
             }
         }
-        // The subscription comes before the recalls are taken, so that a later recall wakes this task.
+        // This task subscribes to notifications before it takes the pending recalls, so that no later recall is missed.
         let notify = leader.leases.session_notify(session);
         let notified = notify.notified();
         let events = leader.leases.take_recalls(session, context.clock.monotonic());

@@ -96,7 +96,8 @@ async fn metadata_status(context: &Context, member: &MemberStatus, group: &Group
     MetadataStatus { member: member.member.clone(), state, lag_entries, clock_skew_ms: skew }
 }
 
-/// Returns how far the member's wall clock is ahead of this server's. The error is at most half the round-trip time.
+/// Returns how far the member's wall clock is ahead of this server's clock. The measurement error is at most half the
+/// round-trip time.
 async fn clock_skew_ms(context: &Context, member: &MemberStatus) -> Option<i64> {
     let (sent_at, wall) = (context.clock.monotonic(), context.clock.wall().as_nanos());
     let answer = transport::request::<_, AdminReply>(

@@ -1,5 +1,6 @@
 //! Handles requests for inodes that another client has created but not sent yet. An application on that client may have
-//! passed the inode numbers to other machines, and the effect of every call that has returned must be visible.
+//! passed the inode numbers to other machines. Those machines must find the inodes, because the effect of every
+//! completed system call must be visible on all clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub(super) async fn flush_creators(
     Ok(())
 }
 
-/// Returns the session that may have created an inode, and a directory that is delegated to it. Recalling one
+/// Returns the session that may have created an inode, and a directory that is delegated to that session. Recalling one
 /// delegation makes the client send its whole operation log.
 fn creator(
     view: &dyn ReadView,

@@ -1,6 +1,6 @@
-//! A cache of key ranges that contain nothing but tombstones, so that scans can jump over them. An entry may be dropped
-//! at any time, which costs time and never changes a result. The owner must call [`EmptyRanges::exclude`] before a key
-//! becomes visible.
+//! A cache of key ranges that contain nothing but tombstones, so that scans can jump over these ranges. A cached range
+//! may be dropped at any time, which makes scans slower but never changes a result. The owner of the cache must call
+//! [`EmptyRanges::exclude`] before a new key becomes visible.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -22,7 +22,7 @@ struct Empty {
     insertion: u64,
 }
 
-/// A scan's range without the first empty range in it.
+/// The two parts of a scan's range that remain when the first empty range is cut out.
 pub(super) struct Split {
     /// The keys before the empty range.
     pub(super) near: ScanRange,
@@ -49,7 +49,7 @@ impl EmptyRanges {
         Some(Split { near: range.until(if empty.since <= version { entry } else { exit }), far: range.beyond(exit) })
     }
 
-    /// Records that `[from, to)` is empty from version `since` on, and merges it with the ranges that it overlaps or adjoins.
+    /// Records that `[from, to)` is empty from version `since` on. Overlapping and adjacent ranges are merged.
     pub(super) fn insert(&mut self, mut from: Vec<u8>, mut to: Vec<u8>, mut since: u64) {
         if from >= to {
             return;

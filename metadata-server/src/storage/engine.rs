@@ -1,7 +1,7 @@
 //! [`StorageEngine`] is the interface that the state machine adapter requires of an engine. An engine commits the
-//! changes of applied entries together with a mark, which records the log position that they reach. Changes are on
-//! stable storage only after [`StorageEngine::flush`] or an automatic flush by the engine. After a crash, the engine
-//! contains a prefix of its commits, which the mark identifies, and the rest is replayed from the Raft log.
+//! changes of applied Raft entries together with a mark, which records the log position of the last applied entry.
+//! Changes are on stable storage only after [`StorageEngine::flush`] or an automatic flush by the engine. After a
+//! crash, the engine contains all commits up to some mark, and the remaining entries are replayed from the Raft log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,8 +31,8 @@ pub trait StorageEngine: Send + Sync + 'static {
     /// Returns a consistent view of the committed data. The view stays valid even if the engine is replaced.
     fn view(&self) -> Box<dyn ReadView + Send + Sync>;
 
-    /// Commits changes and their mark atomically. On return they are visible but not yet on stable storage. A key that
-    /// begins with [`RESERVED_TABLE`] is rejected.
+    /// Commits changes and their mark atomically. When the call returns, the changes are visible but not yet on stable
+    /// storage. A key that begins with [`RESERVED_TABLE`] is rejected.
     fn commit(&self, changes: Changes, mark: &Mark) -> Result<(), StorageError>;
 
     /// Returns the mark of the last commit, or `None` if there has been no commit.

@@ -28,14 +28,16 @@ use super::{ReadView, StorageError, Visit};
 
 /// The size of a memtable, in bytes. This is roughly the most that a restart has to replay from the Raft log.
 const WRITE_BUFFER_BYTES: usize = 64 << 20;
-/// The size of the level into which flushes are merged, in bytes. Each flush contains keys of every kind, so a merge
-/// rewrites that whole level. Flushes happen every 10 s and are far smaller than the default of 256 MiB assumes.
+/// The size of the RocksDB level into which flushed files are merged, in bytes. Each flush contains keys of every kind,
+/// so a merge rewrites that whole level. The default of 256 MiB is meant for much larger flushes than Cairn's, which
+/// happen every 10 s.
 const BASE_LEVEL_BYTES: u64 = 32 << 20;
-/// The size of the table files in that level, in bytes. It doubles with each deeper level. A compaction rewrites only
-/// the files that it overlaps.
+/// The size of the table files in the base level, in bytes. The size doubles with each deeper level. A compaction
+/// rewrites only the files that overlap its key range.
 const TABLE_FILE_BYTES: u64 = 8 << 20;
-/// A table file is compacted without delay if half of this many consecutive keys are tombstones. The cache of empty
-/// ranges is bounded and does not survive a restart, so the tombstones themselves must be removed.
+/// The size of a window of consecutive keys. If half of the keys in such a window are tombstones, the table file is
+/// compacted without delay. The cache of empty ranges is bounded and does not survive a restart, so the tombstones
+/// themselves must be removed.
 const TOMBSTONE_WINDOW_KEYS: usize = 16_384;
 
 /// An engine that keeps the state in a RocksDB directory.
@@ -68,8 +70,8 @@ impl RocksEngine {
         Ok(Self { database: Arc::new(database), last: Mutex::new(last), durable })
     }
 
-    /// Starts the compaction thread for all databases in this process, with the caller's priority. Otherwise it would
-    /// inherit the priority of the thread that opens the first database.
+    /// Starts the compaction thread for all databases in this process, with the caller's priority. Otherwise the
+    /// compaction thread would inherit the priority of the thread that opens the first database.
     pub fn start_compactions() -> Result<(), StorageError> {
         Env::new().map_err(|error| read_error(&error))?.set_low_priority_background_threads(1);
         Ok(())
@@ -99,7 +101,7 @@ impl StorageEngine for RocksEngine {
                 None => batch.delete(key),
             }
         }
-        // A scan can include the mark, so the cache of empty ranges must know about its key too.
+        // A scan can include the mark's key, so that key must also be excluded from the cache of empty ranges.
         put.insert(0, Bytes::from_static(MARK_KEY));
         batch.put(MARK_KEY, mark.encode());
         let mut without_log = WriteOptions::default();
@@ -248,9 +250,10 @@ impl RocksView {
         Self { snapshot: SnapshotWithThreadMode::new(db), database }
     }
 
-    /// Records a range of deleted keys as empty, unless other keys lie between them.
+    /// Records a range of deleted keys as empty, unless the range also contains keys that were not deleted.
     fn record_if_empty(&self, range: ScanRange) -> Result<(), StorageError> {
-        // RocksDB also counts the values that the tombstones hide, and older tombstones between them.
+        // The limit is larger than the number of deleted keys, because RocksDB also counts the values that the
+        // tombstones hide, and any older tombstones in the range.
         let max_skipped = 8 * (tunables().skipped_tombstones + 1);
         let mut is_empty = true;
         let pass = self.pass(&range, Some(max_skipped), &mut |_, _| {

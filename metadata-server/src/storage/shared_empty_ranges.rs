@@ -1,6 +1,6 @@
 //! The empty ranges of a database that is read and written concurrently. When a reader finds a range empty in its
-//! snapshot, later commits may already have written keys in it. This module therefore keeps the keys of recent commits
-//! and excludes them from every range that a reader reports. Versions are RocksDB sequence numbers.
+//! snapshot, later commits may already have written keys in that range. This module therefore keeps the keys of recent
+//! commits and excludes them from every range that a reader reports. Versions are RocksDB sequence numbers.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,8 @@ pub(super) struct SharedEmptyRanges(RwLock<Inner>);
 
 struct Inner {
     ranges: EmptyRanges,
-    /// For each recent commit, the first version in which it is visible and the keys that it wrote, in ascending order.
+    /// For each recent commit, the first version in which the commit is visible, and the written keys in ascending
+    /// order.
     recent: VecDeque<(u64, Vec<Bytes>)>,
     recent_keys: usize,
     /// `recent` contains all commits after this version.
@@ -30,8 +31,8 @@ impl SharedEmptyRanges {
         Self(RwLock::new(Inner { ranges, recent: VecDeque::new(), recent_keys: 0, complete_after: 0, capacity }))
     }
 
-    /// Announces keys, in ascending order, and must be called before they are written. `version` is the first version
-    /// in which they will be visible.
+    /// Announces keys that are about to be written, and must be called before the write. The keys must be in ascending
+    /// order. `version` is the first version in which the keys will be visible.
     pub(super) fn before_put(&self, version: u64, keys: Vec<Bytes>) {
         if keys.is_empty() {
             return;
@@ -53,7 +54,8 @@ impl SharedEmptyRanges {
         self.0.read().ranges.split(range, version)
     }
 
-    /// Records that a range is empty in `version`, unless the commits since then are no longer known.
+    /// Records that a range is empty in `version`. Does nothing if the keys that were committed after that version are
+    /// no longer known.
     pub(super) fn found_empty(&self, ScanRange { from, to, .. }: ScanRange, version: u64) {
         let inner = &mut *self.0.write();
         if version < inner.complete_after {

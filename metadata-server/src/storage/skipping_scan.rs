@@ -1,7 +1,8 @@
-//! Scans whose cost does not depend on how many keys were deleted. A deleted key remains as a tombstone, in RocksDB
-//! until compaction and in a transaction until it ends, and an iterator steps over each one. These scans stop stepping
-//! after a few consecutive tombstones and find the next key by jumping over ranges that are known to be empty. They
-//! then record the range that they have crossed, for later scans.
+//! Scans whose cost does not depend on how many keys were deleted. A deleted key remains as a tombstone, and an
+//! ordinary iterator steps over each tombstone. RocksDB keeps tombstones until compaction, and a transaction keeps them
+//! until it ends. The scans in this module stop stepping after a few consecutive tombstones, and find the next key by
+//! jumping over ranges that are known to be empty. Each scan records the empty range that it has crossed, for use by
+//! later scans.
 
 use std::ops::ControlFlow;
 
@@ -22,7 +23,7 @@ pub(super) enum Pass {
 
 /// Ordered keys with tombstones between them.
 pub(super) trait Tombstoned {
-    /// Visits the keys of a non-empty range. If `max_skipped` is set, it may stop after that many consecutive
+    /// Visits the keys of a non-empty range. If `max_skipped` is set, the pass may stop after that many consecutive
     /// tombstones.
     fn pass(&self, range: &ScanRange, max_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError>;
 
@@ -64,7 +65,7 @@ pub(super) fn scan(source: &impl Tombstoned, mut range: ScanRange, visit: Visit<
     Ok(())
 }
 
-/// A key, and whether the visitor wants the next one.
+/// A visited key, and whether the visitor wants the scan to continue.
 type Visited = (Vec<u8>, ControlFlow<()>);
 
 /// Visits the first key of a range, however many tombstones precede it.

@@ -1,4 +1,4 @@
-//! Collects changes on top of a view. Reads see the changes, and the engine commits them atomically.
+//! Collects changes on top of a view. Reads see the changes, and the engine commits the changes atomically.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -111,7 +111,8 @@ impl<'base> Transaction<'base> {
         std::iter::from_fn(move || if reverse { changes.next_back() } else { changes.next() })
     }
 
-    /// Visits the base and the changes together. Breaks if the visitor does, or after too many deletes in a row.
+    /// Visits the keys of the base view merged with the transaction's changes. Stops early if the visitor breaks, or
+    /// after too many consecutive deleted keys.
     fn merge(
         &self,
         range: &ScanRange,
@@ -160,8 +161,8 @@ impl<'base> Transaction<'base> {
 
 impl Tombstoned for Transaction<'_> {
     fn pass(&self, range: &ScanRange, max_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
-        // Many scans stop at their first key. If this transaction has written a key nearby, read the base only up to
-        // that key at first.
+        // Many scans stop at their first key. If this transaction has written a key near the start of the range, the
+        // base view is at first read only up to that key.
         let nearby = self.changes_in(range).take(tunables().skipped_tombstones).find(|(_, put)| put.is_some());
         let flow = match nearby {
             None => self.merge(range, max_skipped, visit)?,

@@ -27,14 +27,14 @@ struct Usable {
     is_full: bool,
 }
 
-/// The usable reserves of the disks that send reports. The value changes only if a disk is full, is added or is
-/// removed.
+/// The usable reserves of the disks that send reports. The value changes only while a disk is full, or when a disk is
+/// added or removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reserves(BTreeMap<DiskId, Usable>);
 
 impl Reserves {
-    /// Computes the usable reserves. Disks on the same file system share its reserve. For a full disk, only the
-    /// remainder of the first half of its reserve counts. The second half covers the bytes that the disk has received
+    /// Computes the usable reserves. Disks on the same file system share one reserve. For a full disk, the usable
+    /// reserve is the free space minus half of the reserve. That half is left for the bytes that the disk has received
     /// since its report.
     pub fn of(live: &BTreeMap<DiskId, DiskReserve>) -> Self {
         let mut sharing: BTreeMap<u64, u64> = BTreeMap::new();
@@ -49,13 +49,14 @@ impl Reserves {
         Self(live.iter().map(|(id, disk)| (*id, usable(disk))).collect())
     }
 
-    /// Returns the budget for a pool with these rows: half of the smallest reserve that any partition needs for its
-    /// quorum. The other half is for records, the index and the file system. The budget is 0 when the cluster is full,
-    /// that is, when no partition has a quorum without a full disk.
+    /// Returns the budget for a pool with these rows. Each partition has a write quorum whose smallest reserve is as
+    /// large as possible. The budget is half of the smallest such reserve among all partitions. The other half is left
+    /// for records, the index and the file system. The budget is 0 when the cluster is full, that is, when every
+    /// partition needs a full disk for its write quorum.
     pub fn budget(&self, rows: &[PartitionRow]) -> u64 {
         let (mut least, mut has_space) = (None, false);
         for row in rows {
-            // During a move, a put needs a quorum of both sets.
+            // During a move, a put needs a quorum of the current owners and a quorum of the next owners.
             let needed = [&row.current, &row.next].map(|owners| self.needed_by(owners));
             let Some(bytes) = needed.iter().flatten().map(|needed| needed.bytes).min() else { continue };
             least = Some(least.map_or(bytes, |least: u64| least.min(bytes)));
@@ -69,9 +70,9 @@ impl Reserves {
         }
     }
 
-    /// Returns the smallest reserve in the best quorum of these owners, or None if none of them sends reports. A quorum
-    /// can omit a minority of the owners, and unresponsive owners are omitted first. If more owners are unresponsive, a
-    /// put waits for them instead of failing.
+    /// Chooses the write quorum of these owners that has the largest reserves, and returns the smallest reserve in that
+    /// quorum. Returns None if no owner sends reports. A quorum can omit a minority of the owners, and unresponsive
+    /// owners are omitted first. If more owners are unresponsive, a put waits for these owners instead of failing.
     fn needed_by(&self, owners: &[DiskId]) -> Option<Usable> {
         let mut live: Vec<Usable> = owners.iter().filter_map(|disk| self.0.get(disk).copied()).collect();
         let spare = live.len().saturating_sub(owners.len() / 2 + 1);

@@ -1,10 +1,10 @@
 //! Divides the write reserve among the sessions. The ledger is kept only in memory: a new leader learns the space
 //! reservations from the clients' reports.
 //!
-//! The ledger guarantees that the total of the reservations that clients hold, or may believe that they hold, does not
-//! exceed the budget at the time when the last of them was granted. A response may be lost or still in flight, so each
-//! session is charged the larger of the amount that it reported and the amount in the last response. Space is therefore
-//! reassigned only after its previous holder has reported that it holds less.
+//! Whenever the ledger grants more space, the total of all reservations stays within the budget at that time. The total
+//! includes reservations that clients may only believe that they hold, because a response may be lost or still in
+//! flight. Each session is therefore charged the amount that it last reported or the amount in the last response,
+//! whichever is larger. Space is reassigned only after its previous holder has reported a smaller reservation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,9 +87,9 @@ impl Ledger {
         gone.into_iter().for_each(|session| self.end(session));
     }
 
-    /// Handles a report, which the client must have made after it received all responses from earlier leaders. Returns
-    /// the session's new reservation. Returns None while the budget is unknown, in which case the client keeps its
-    /// current reservation.
+    /// Handles a client's report on its space reservation. The client must have made the report after it received all
+    /// responses from previous leaders. Returns the session's new reservation. Returns None while the budget is
+    /// unknown, in which case the client keeps its current reservation.
     pub fn report(&mut self, session: SessionId, report: ReserveReport) -> Option<ReserveShare> {
         let holder = self.holders.get(&session).copied().unwrap_or_default();
         self.unreported.remove(&session);

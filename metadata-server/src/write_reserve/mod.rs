@@ -1,6 +1,7 @@
 //! The write reserve is space on every disk that is set aside for writes that a client has acknowledged to an
-//! application but not yet committed. [`Reserves`] computes its size, and [`ledger`] divides it among the sessions. The
-//! module is pure and has no clock or tasks. The service passes in the reports and sends the responses.
+//! application but not yet committed. [`Reserves`] computes the usable size of the reserve, and [`ledger`] divides that
+//! space among the sessions. The module is pure and has no clock or tasks. The service passes in the reports and sends
+//! the responses.
 
 mod budget;
 mod ledger;

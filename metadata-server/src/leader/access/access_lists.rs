@@ -13,9 +13,9 @@ use crate::namespace::access_list;
 /// How often the state is checked for changes. The leader also checks right after each change that it makes.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Reads the list again if it may have changed, and returns it.
+/// Reads the access list from the state again if the list may have changed, and returns the list.
 ///
-/// If a follower has received a newer list from another server, it continues to enforce that list.
+/// A follower that has received a newer list from another server continues to enforce the newer list.
 pub(crate) fn refresh(context: &Context, is_leader: bool) -> Result<Lists, ServiceError> {
     let held = &context.access_lists;
     let mut counters = held.counters.lock();
@@ -42,7 +42,8 @@ pub(crate) fn refresh(context: &Context, is_leader: bool) -> Result<Lists, Servi
     Ok(lists)
 }
 
-/// Returns a list that includes everything that was committed before this call. Only the leader can do that.
+/// Returns an access list that includes everything that was committed before this call. Fails unless this server is the
+/// leader.
 pub(crate) async fn current(context: &Context) -> Result<Lists, ServiceError> {
     context.group.linearize().await?;
     refresh(context, true)

@@ -7,8 +7,8 @@ use cairn_proto::protocol::metadata::Stamp;
 use cairn_runtime::telemetry::AuditLog;
 use parking_lot::Mutex;
 
-/// The maximum number of slots that are tracked. Dropping a slot can at worst add a log line that is marked as
-/// unconfirmed.
+/// The maximum number of request slots that are tracked. If a slot is dropped, the worst result is an extra line in the
+/// audit log that is marked as unconfirmed.
 const MAX_SLOTS: usize = 65_536;
 
 /// The audit state of a server. It exists only if the configuration specifies an audit log.
@@ -17,7 +17,7 @@ pub(crate) struct AuditTrail {
     pub(crate) seen: SeenRequests,
 }
 
-/// The last sequence number of each slot that this server has proposed.
+/// For each request slot, the sequence number of the last mutation that this server has proposed.
 #[derive(Default)]
 pub(crate) struct SeenRequests(Mutex<BTreeMap<(SessionId, SlotId), u64>>);
 

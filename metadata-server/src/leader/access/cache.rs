@@ -27,8 +27,8 @@ pub(crate) struct Access {
     pub(crate) locations: Locations,
 }
 
-/// Determines whether inodes are inside granted directories, and caches the results. An instance is valid for only one
-/// history of the state, so a dry run needs its own.
+/// Determines whether inodes are inside granted directories, and caches the results. The results are valid only for the
+/// state from which they were read, so a dry run on a temporary copy of the state needs its own instance.
 #[derive(Default)]
 pub(crate) struct Locations {
     within: Mutex<Within>,

@@ -1,4 +1,5 @@
-//! Enforces revocations and grants. It ends the affected sessions, and builds the index of file names that grants need.
+//! The workers that enforce revocations and grants. One worker ends the affected sessions, and the other builds the
+//! index of file names that is needed to check grants.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,8 +33,8 @@ impl Worker for Enforcement {
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let Some((changes, sessions)) = overdue(context, &self.enforced)? else { return Ok(Next::Idle) };
-        // The request that proposed the change may have timed out before the change was applied, without clearing the
-        // cache.
+        // The request that proposed the change normally clears the cache of grants, but that request may have timed out
+        // before the change was applied.
         leader.access.forget_grants();
         let mut result = Ok(Next::Idle);
         for session in sessions {
@@ -52,7 +53,8 @@ impl Worker for Enforcement {
 /// The time of the latest revocation or grant change for each certificate.
 type Changes = BTreeMap<String, Timestamp>;
 
-/// Returns the current changes and the sessions that predate them, or None if nothing has changed since `enforced`.
+/// Returns the times of all access changes, and the sessions that were opened before a change to their certificate.
+/// Returns None if nothing has changed since `enforced`.
 fn overdue(context: &Context, enforced: &Changes) -> Result<Option<(Changes, Vec<SessionId>)>, ServiceError> {
     let view = context.group.view();
     let (mut changes, mut sessions) = (Changes::new(), Vec::new());
@@ -75,7 +77,8 @@ fn overdue(context: &Context, enforced: &Changes) -> Result<Option<(Changes, Vec
     Ok(Some((changes, sessions)))
 }
 
-/// Adds to the index the names of inodes that were created before the feature level that introduced the index.
+/// The worker that indexes the file names that were created before the cluster's feature level supported the name
+/// index.
 pub(crate) struct NameIndex;
 
 impl Worker for NameIndex {

@@ -1,5 +1,6 @@
 //! The joining CA, with which metadata servers issue certificates to machines that have a token. This module does not
-//! have the key of the cluster's own CA. That CA can be replaced while the server runs, so nothing about it is cached.
+//! have the key of the cluster's main CA. The main CA can be replaced while the server runs, so this module caches
+//! nothing about it.
 
 use cairn_net::identity::{ClusterAuthority, Identity, IdentityError};
 use cairn_proto::protocol::ServiceError;
@@ -26,7 +27,7 @@ impl JoiningAuthority {
         Ok(Self { authority, identity: identity.clone() })
     }
 
-    /// Returns the pin of the CA by which a machine without a certificate recognizes the cluster.
+    /// Returns the CA pin, which a machine that has no certificate yet uses to recognize the cluster.
     pub(crate) fn pin(&self) -> Result<AuthorityPin, ServiceError> {
         let identity = self.refreshed();
         identity.pin().ok_or_else(|| ServiceError::Invalid {

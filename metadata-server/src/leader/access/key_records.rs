@@ -1,6 +1,6 @@
-//! Adds keys to the cluster's records. The keys of a machine that joins with a token are recorded when it joins. The
-//! key of a manually issued certificate is recorded when it is first used to connect to the leader, so that the
-//! certificate can later be revoked by its key.
+//! Adds keys to the cluster's records. The keys of a machine that joins with a token are recorded when the machine
+//! joins. The key of a manually issued certificate is recorded when the certificate is first used to connect to the
+//! leader, so that the certificate can later be revoked by its key.
 
 use std::time::Duration;
 
@@ -43,10 +43,12 @@ pub(crate) async fn record(
     }
 }
 
-/// Returns the keys that this server has admitted without a record and that `list` still admits, including its own key.
+/// Returns the keys that this server has admitted without a record and that `list` still admits. The result can include
+/// this server's own key.
 pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> {
     let Some(certificates) = context.certificates.get() else { return Vec::new() };
-    // After a restore the leader itself may be unknown. The administrator who restored the backup chose it.
+    // After a restore, the leader's own key may be missing from the list. The key is trusted because the administrator
+    // chose this server for the restore.
     let own = certificates.own().filter(|own| list.admit(own) != Err(NotAdmitted::Revoked));
     let peers = certificates.gate().unrecorded().into_iter().filter(|shown| list.admit(shown).is_ok());
     peers.chain(own).map(|shown| shown.key).filter(|key| !list.has_record(key)).collect()

@@ -1,4 +1,4 @@
-//! Caches the access list of this server's state for the processes that request it.
+//! Caches the access list that was read from this server's state, so that the list can be sent to other processes.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The worker that forgets expired and abandoned metadata backups, and releases the blocks that only they needed.
+//! The worker that removes the records of expired and abandoned metadata backups, and releases the blocks that only
+//! those backups needed.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks the backups periodically.
 #[derive(Default)]
 pub(crate) struct BackupExpiry {
-    /// The backups, each with whether it was complete, at the time of the last full scan of the retained blocks.
+    /// The backups that existed at the last full scan of the retained blocks. The flag says whether the backup was
+    /// complete.
     scanned: Option<Vec<(BackupId, bool)>>,
 }
 
@@ -33,10 +35,12 @@ impl Worker for BackupExpiry {
         let read = leader.backups.drop_abandoned(now);
         let mut kept = Vec::new();
         for status in all {
-            // Another leader may have started the backup recently, and its reader will start again.
+            // A recent backup may have been started under a previous leader. The program that reads it will start
+            // again.
             let is_abandoned =
                 !status.is_complete && !read.contains(&status.backup) && status.made.plus(IDLE_TIMEOUT) < time;
-            // If this group was superseded, its backup may be what the cluster was restored from.
+            // The cluster may have been restored from this backup under a newer metadata group. An expired backup is
+            // therefore kept until the chunk servers have confirmed that they follow this group.
             if (status.until < time && leader.second_group.is_confirmed()) || is_abandoned {
                 tracing::info!(backup = %status.backup, made = %status.made, "stopped retaining blocks for a backup");
                 context.propose(Action::ForgetBackup { backup: status.backup }).await?;

@@ -1,6 +1,6 @@
 //! Metadata backups. An administrator reads a point-in-time view of the state, page by page, while the state continues
 //! to change. The view exists only on this leader, so the backup must be restarted after a leader change. The blocks
-//! that a backup references are retained until the backup is forgotten.
+//! that a backup references are retained until the backup's record is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::storage::ReadView;
 
 /// The approximate size of the records in one page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// A backup counts as abandoned if no page is read for this long. Until then, old versions of records stay on disk.
+/// A backup counts as abandoned if no page is read for this long. Until the backup is abandoned, its view keeps old
+/// versions of records on disk.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Backups that are being read.

@@ -1,5 +1,5 @@
 //! The cluster's feature level determines what the state machine may do and store. All metadata servers apply the same
-//! log, so the level is raised only when every one of them supports the new level.
+//! Raft log, so the level is raised only when every metadata server supports the new level.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Reports the release that each server and client runs. The leader queries the servers, while clients report their
-//! release on their own initiative.
+//! Reports the software version that each server and client runs. The leader queries the servers, while clients report
+//! their version without being asked.
 
 use std::time::Duration;
 

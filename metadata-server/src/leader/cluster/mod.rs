@@ -1,4 +1,4 @@
-//! Concerns of the cluster as a whole: backups, the feature level, the releases of its members, and monitoring.
+//! Cluster-wide tasks: backups, the feature level, the software versions of servers and clients, and monitoring.
 
 pub(crate) mod backup_expiry;
 pub(crate) mod backups;

@@ -30,9 +30,10 @@ const SUPERSEDED: &str = "the chunk servers follow a metadata group that was res
 pub(crate) struct SecondGroup {
     /// The reason why the group must not serve requests. It is set once the group is known to be a new, empty group.
     empty: OnceLock<String>,
-    /// The chunk servers that have reported their lineage, each with whether it is later than this group's.
+    /// The chunk servers that have reported their lineage. The flag is true if the server's lineage is newer than this
+    /// group's.
     lineages: watch::Sender<BTreeMap<String, bool>>,
-    /// The number of those servers that follow this group, minus the number that follow a later group.
+    /// The number of chunk servers that follow this group, minus the number that follow a newer group.
     support: AtomicI64,
     /// The time at which this server became the leader.
     began: Instant,
@@ -68,7 +69,8 @@ impl SecondGroup {
         self.check()
     }
 
-    /// Records whether a chunk server knows a later lineage than this group's.
+    /// Records whether a chunk server has seen a newer lineage than this group's. The lineage increases with each
+    /// restore or recovery of the metadata servers.
     pub(crate) fn note_lineage(&self, server: &str, is_later: bool) {
         self.lineages.send_if_modified(|lineages| {
             if lineages.insert(server.to_owned(), is_later) == Some(is_later) {
@@ -82,8 +84,8 @@ impl SecondGroup {
         });
     }
 
-    /// Waits until a chunk server has reported its lineage, but only at the start of a leader's term. Otherwise a
-    /// client that connects before the chunk servers could read a superseded namespace.
+    /// Waits until a chunk server has reported its lineage, but only at the start of a leader's term. Without this
+    /// wait, a client that connects before the chunk servers could read a namespace that a restore has replaced.
     pub(crate) async fn wait_for_first_lineage(&self) {
         let mut lineages = self.lineages.subscribe();
         let shown = lineages.wait_for(|lineages| !lineages.is_empty());

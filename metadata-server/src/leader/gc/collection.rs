@@ -1,5 +1,6 @@
-//! The in-memory state of block garbage collection for one leader's term. It contains the batches of condemned blocks,
-//! the discarded blocks that the replicated state does not know about, and the space that each disk has reclaimed.
+//! The in-memory state of block garbage collection for one leader's term. The state consists of the batches of
+//! condemned blocks (blocks marked for deletion), the blocks that were stored but will never be committed, and the
+//! space that each disk has reclaimed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use tokio::sync::Notify;
 
 use super::condemned_batches::CondemnedBatches;
 
-/// The maximum number of discarded blocks that are kept in memory. The inventory finds any others.
+/// The maximum number of discarded blocks that are kept in memory. Blocks beyond this limit are found later by the
+/// periodic inventory of the disks.
 const DISCARDS_MAX: usize = 262_144;
 /// The window over which the rate of reclaimed space is averaged, and the interval between samples.
 const RATE_SPAN: Duration = Duration::from_secs(10);
@@ -22,13 +24,14 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Collection {
     pub(crate) batches: Mutex<CondemnedBatches>,
-    /// Notified when blocks were condemned, which starts a generation.
+    /// Signals that blocks were condemned (marked for deletion), which starts a new generation.
     pub(crate) condemned: Notify,
     discarded: Mutex<BTreeSet<BlockId>>,
     space: Mutex<BTreeMap<DiskId, DiskSpace>>,
     /// Recent samples of the total number of reclaimed bytes, each with its time.
     returned: Mutex<VecDeque<(Duration, u64)>>,
-    /// The time at which a newer partition table was last created for clients that wait for one.
+    /// The time at which the leader last created a newer partition table because a client was waiting for a newer
+    /// table.
     renewed: Mutex<Option<Duration>>,
 }
 

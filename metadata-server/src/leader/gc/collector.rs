@@ -1,6 +1,6 @@
-//! Deletes the blocks that no file references. The leader condemns them (marks them for deletion) in the replicated
-//! state, asks every owner to delete its replicas, and removes the records when all owners have done so. One worker
-//! changes the state, and another sends the requests to the chunk servers.
+//! Deletes the blocks that no file references. The leader condemns such blocks (marks them for deletion) in the
+//! replicated state, asks every owner to delete its replicas, and removes the deletion records when all owners have
+//! confirmed. One worker changes the state, and another sends the requests to the chunk servers.
 //!
 //! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Nothing is deleted until the cluster's
 //! feature level supports block garbage collection.
@@ -35,12 +35,13 @@ const STEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between batches of condemned blocks. Even a small batch costs Raft commands and a sync on every chunk
 /// server.
 const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between batches while there are enough blocks to fill them. It limits the deletion rate, because
-/// deletion slows down applications.
+/// The interval between batches while there are enough unreferenced blocks to fill each batch. The interval limits the
+/// deletion rate, because deletion slows down applications.
 const BUSY_CONDEMN_INTERVAL: Duration = Duration::from_millis(300);
 /// The interval between checks while block garbage collection is disabled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pace of condemning. It is throttled because the search for unreferenced blocks is slow after many deletions.
+/// The pace at which blocks are marked for deletion. The work is throttled because the search for unreferenced blocks
+/// is slow after many deletions.
 const CONDEMN_PACE: Next = Next::Throttled { factor: 4, min: STEP_INTERVAL };
 /// The maximum number of batches that one step closes.
 const CLOSED_PER_STEP: usize = 8;
@@ -54,7 +55,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The leader does not wait for a chunk server that has been unresponsive for this long.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Condemns blocks and closes finished batches.
+/// The worker that condemns blocks (marks them for deletion), and closes the batches whose deletion has finished.
 #[derive(Default)]
 pub(crate) struct Condemner {
     /// The last block that was condemned because it had lost a reference.
@@ -129,9 +130,9 @@ fn load_batches(context: &Context, leader: &Leader) -> Result<(), ServiceError> 
 /// The state of this leader's exchange with one chunk server.
 #[derive(Default)]
 struct Peer {
-    /// The ID of the server's current run, once the server has reported it.
+    /// The ID of the current run of the chunk server process, once the server has reported the ID.
     run: Option<Run>,
-    /// The latest time at which the server is next sent the newest generation.
+    /// The deadline for sending the newest generation to the server again.
     next: Duration,
     /// The generation that was last sent to the server.
     last_sent: Generation,
@@ -155,8 +156,8 @@ struct Exchange {
     response: Response,
 }
 
-/// Sends delete requests to the chunk servers. A run only starts the requests. They proceed while the worker waits, so
-/// that a slow server does not delay the others.
+/// The worker that sends delete requests to the chunk servers. A run of the worker only starts the requests. The
+/// requests proceed between runs, so that a slow server does not delay the other servers.
 #[derive(Default)]
 pub(crate) struct Deleter {
     peers: BTreeMap<ChunkNodeId, Peer>,
@@ -175,7 +176,7 @@ impl Worker for Deleter {
         }
         let servers = leader.chunk_servers.servers();
         settle(leader, &servers, &self.peers, now);
-        // If the state cannot be read, `collect` reports that.
+        // If the state cannot be read, `collect` reports the error.
         let newest = condemned::watermark(&*context.group.view()).unwrap_or_default().generation;
         for server in servers.iter().filter(|server| is_responsive(server, now)) {
             let peer = self.peers.entry(server.record.node).or_default();
@@ -217,7 +218,7 @@ fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Pee
     for server in servers.iter().filter(|server| is_responsive(server, now)) {
         let run = match peers.get(&server.record.node) {
             Some(peer) if peer.is_old => None,
-            // Until the server has reported its run, 0 is used, which matches no confirmation.
+            // Until the server has reported its run ID, the ID 0 is used, which matches no confirmed deletion.
             peer => Some(peer.and_then(|peer| peer.run).unwrap_or(0)),
         };
         for report in server.reports.iter().filter(|report| report.failure.is_none()) {
@@ -267,7 +268,7 @@ impl Peer {
                 if current == run {
                     leader.collection.batches.lock().record_response(deletes, &done, run);
                 } else {
-                    // The server is in a different run than the request assumed, and has ignored the request.
+                    // The server's run ID differs from the ID in the request, so the server has ignored the request.
                     leader.collection.batches.lock().restarted(&self.disks);
                     (self.run, self.next) = (Some(current), now);
                 }
@@ -278,9 +279,9 @@ impl Peer {
     }
 }
 
-/// Sends one request. The chunk server has reported its run before this call. The leader then confirms that it is still
-/// the leader, and only then reads the watermark to send. A chunk server therefore never executes a request that is
-/// older than its own start.
+/// Sends one delete request. The chunk server has reported its run ID before this call. The leader then confirms that
+/// it is still the leader, and only then reads the watermark to send. A chunk server therefore never executes a request
+/// that was prepared before the chunk server started.
 async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Response {
     let failed = |error: ServiceError| TransportError::Refused { address, error };
     context.group.linearize().await.map_err(failed)?;

@@ -1,6 +1,7 @@
-//! Tracks the condemned blocks whose records are still open, with one batch for each command that condemned blocks. The
-//! module decides which replicas to delete now on which disks, and which batches can be closed. The blocks are in the
-//! replicated state, and only those of a few batches are in memory at a time.
+//! Tracks the condemned blocks (blocks marked for deletion) whose deletion records still exist. Each command that
+//! condemns blocks creates one batch. The module decides which replicas to delete now on which disks, and which batches
+//! can be closed, which removes their records. The block lists are in the replicated state, and only the lists of a few
+//! batches are in memory at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,18 +12,18 @@ use cairn_proto::protocol::block_gc::{DeleteReplicas, MAX_DELETES};
 
 /// The maximum number of batches whose blocks are deleted concurrently.
 const MAX_CONCURRENT_BATCHES: usize = 8;
-/// The delay before deletion starts. It lets reads of replaced blocks finish, and lets in-flight commits find their
-/// replicas.
+/// The delay before deletion starts. The delay lets reads of replaced blocks finish, and lets in-flight commits
+/// reference their blocks while the replicas still exist.
 const DELETE_DELAY: Duration = Duration::from_secs(1);
 /// The time after which an unconfirmed delete is sent again.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
-/// The time for which a batch stays open. Closing it raises the floor, which would force in-flight uploads to be
-/// repeated.
+/// The time for which a batch stays open. Closing a batch raises the oldest generation that commits may rely on, so
+/// closing it early would force clients to repeat in-flight uploads.
 const RETENTION_TIME: Duration = Duration::from_secs(120);
 /// The maximum number of batches that stay open only because of `RETENTION_TIME`.
 const MAX_RETAINED_BATCHES: usize = 512;
-/// The maximum number of open batches. At this limit, no more blocks are condemned, and the oldest batch is closed even
-/// if it is unconfirmed.
+/// The maximum number of open batches. At this limit, no more blocks are marked for deletion, and the oldest batch is
+/// closed even if some disks have not confirmed the deletion.
 pub(crate) const OPEN_MAX: usize = 1024;
 
 /// Identifies one run of a chunk server process. A server's confirmations are valid only until it restarts.
@@ -31,7 +32,7 @@ pub(crate) type Run = u64;
 /// Whether a disk currently takes part in garbage collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// The disk's server responds, and is in this run.
+    /// The disk's server responds. The value is the ID of the server's current run.
     Responds(Run),
     /// The disk's server is unresponsive or does not delete blocks, so the leader does not wait for it.
     Skipped,
@@ -41,7 +42,7 @@ pub(crate) enum Reach {
 #[derive(Default)]
 pub(crate) struct CondemnedBatches {
     open: BTreeMap<Generation, Batch>,
-    /// The blocks of each batch that are on disks that do not own them.
+    /// For each batch, the blocks that are stored on disks other than their owners.
     strays: BTreeMap<Generation, BTreeMap<DiskId, Vec<BlockId>>>,
 }
 
@@ -61,7 +62,7 @@ struct Batch {
 }
 
 impl CondemnedBatches {
-    /// Returns the newest known batch. The caller reads only later batches from the state.
+    /// Returns the newest known batch. The caller needs to read only newer batches from the state.
     pub(crate) fn newest(&self) -> Option<Generation> {
         self.open.last_key_value().map(|(generation, _)| *generation)
     }
@@ -87,17 +88,17 @@ impl CondemnedBatches {
         });
     }
 
-    /// Records that blocks of a batch are also on disks that do not own them.
+    /// Records that some blocks of a batch are also stored on disks other than their owners.
     pub(crate) fn add_strays(&mut self, generation: Generation, strays: BTreeMap<DiskId, Vec<BlockId>>) {
         self.strays.insert(generation, strays);
     }
 
-    /// Returns the batches whose blocks must be read from the state so that their deletion can start. It alternates
-    /// between the newest and the oldest batches.
+    /// Returns the batches whose blocks must be read from the state so that their deletion can start. The result
+    /// alternates between the newest and the oldest batches.
     ///
     /// After a leader change or a chunk server restart, all open batches are processed again, although most are already
-    /// deleted. The newest batches must not wait for that, because their blocks still use space. The oldest must not
-    /// wait either, because batches are closed in order.
+    /// deleted. The newest batches must not wait behind this repeated work, because their blocks still use space. The
+    /// oldest batches must not wait either, because batches are closed in order.
     pub(crate) fn to_load(&self, now: Duration) -> Vec<Generation> {
         let busy = self.open.values().filter(|batch| batch.targets.is_some()).count();
         let is_due = |batch: &Batch| batch.targets.is_none() && !batch.is_done && now >= batch.seen + DELETE_DELAY;
@@ -112,7 +113,7 @@ impl CondemnedBatches {
         let Some(batch) = self.open.get_mut(&generation) else { return };
         let mut targets: BTreeMap<DiskId, BTreeSet<BlockId>> = BTreeMap::new();
         for (block, owners) in blocks {
-            // A disk that was skipped may still have the block, even if other disks own it by now.
+            // A disk that was skipped may still have the block, even if the block has other owners by now.
             for disk in owners.into_iter().chain(batch.skipped.iter().copied()) {
                 targets.entry(disk).or_default().insert(block);
             }
@@ -159,7 +160,8 @@ impl CondemnedBatches {
         }
     }
 
-    /// Marks batches as done when their disks have confirmed. A batch is no longer done if a skipped disk has returned.
+    /// Marks a batch as done when its disks have confirmed the deletion. A batch is no longer done if a disk that was
+    /// skipped responds again.
     pub(crate) fn settle(&mut self, reach: impl Fn(DiskId) -> Reach) {
         for batch in self.open.values_mut() {
             let Some(targets) = &batch.targets else {

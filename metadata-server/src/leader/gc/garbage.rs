@@ -1,5 +1,6 @@
-//! Removes the extents that deleted and truncated files have left behind, in small steps. The allocated size of a
-//! truncated file includes these extents, so clients are told to drop its attributes once they are gone.
+//! Removes, in small steps, the extents that deleted and truncated files have left behind. The allocated size of a
+//! truncated file includes these extents. Once the extents are removed, the leader therefore makes clients drop the
+//! file's cached attributes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,8 +44,8 @@ impl Worker for ExtentCollector {
     }
 }
 
-/// Recalls the attributes of the files that have no garbage left. If the leader changes before that, clients read the
-/// attributes again anyway.
+/// Makes clients drop the cached attributes of the files that have no garbage left. If the leader changes before this
+/// step, clients read the attributes again anyway.
 fn recall_finished(context: &Context, leader: &Leader, collecting: &mut BTreeSet<InodeId>) -> Result<(), StorageError> {
     let view = context.group.view();
     for file in collecting.clone() {

@@ -36,7 +36,7 @@ const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A chunk server that was unresponsive for this long may have missed deletes.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of unreferenced blocks that are kept in memory. Later rounds find the others.
+/// The maximum number of unreferenced blocks that are kept in memory. Later comparisons find the remaining blocks.
 const ORPHANS_MAX: usize = 262_144;
 /// The inventory adds nothing to a repair queue of this length. A later round finds the missing blocks again.
 const QUEUE_MAX: u64 = 16_384;
@@ -61,7 +61,8 @@ impl Worker for Inventory {
     const WAITS_FIRST: bool = true;
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        // A group that the chunk servers' data does not belong to may know no file, and would condemn every block.
+        // If the chunk servers' data belongs to another metadata group, this group may have no files, and would mark
+        // every block for deletion.
         if !context.features().map_err(Failure::expected)?.has(Feature::BlockGc) || leader.second_group.check().is_err()
         {
             return Ok(Next::Idle);
@@ -87,7 +88,7 @@ impl Worker for Inventory {
 }
 
 impl Inventory {
-    /// Makes the disks of unresponsive servers due as soon as their servers return.
+    /// Schedules the disks of unresponsive servers to be compared as soon as the servers respond again.
     fn reschedule_unresponsive(&mut self, servers: &[Server], now: Duration) {
         for server in servers.iter().filter(|server| server.silence(now) > SERVER_TIMEOUT) {
             for (disk, _, _) in &server.record.disks {
@@ -127,8 +128,8 @@ impl Inventory {
     }
 }
 
-/// Condemns those of the blocks that are still unreferenced. Every disk that has one deletes it, even if it is not an
-/// owner.
+/// Marks the given blocks for deletion if they are still unreferenced. Every disk that has such a block deletes its
+/// replica, even if the disk is not an owner of the block.
 async fn condemn(
     context: &Context,
     leader: &Leader,
@@ -161,8 +162,8 @@ async fn condemn(
     Ok(())
 }
 
-/// Returns, for each disk, those of its `orphans` that were condemned in this generation. The other blocks are omitted,
-/// because a commit that was applied before the command references them.
+/// Returns, for each disk, the blocks in `orphans` that were condemned in `generation`. The other blocks were not
+/// condemned, because a commit referenced them before the condemning command was applied.
 fn strays(
     view: &dyn ReadView,
     generation: Generation,
@@ -186,8 +187,8 @@ async fn compare(
 ) -> Result<bool, CompareError> {
     let (mut after, mut missed, mut is_complete) = (None, 0, true);
     loop {
-        // The view is taken before the page is read. A block that is committed in between is either on the disk or in
-        // the repair queue.
+        // The view of the state is taken before the disk's page is read. A block that is committed between these two
+        // steps is either on the disk or in the repair queue.
         context.group.linearize().await?;
         let (view, table, deleting) = (context.group.view(), context.partition_table()?, leader.collection.deleting());
         let (stored, end) = page(context, address, disk, after).await?;
@@ -245,7 +246,7 @@ pub(crate) async fn page(
 pub(crate) struct Differences {
     /// The blocks that no file references and that no deletion in progress will remove.
     pub(crate) orphans: Vec<BlockId>,
-    /// The referenced blocks that the disk owns, but that are missing or damaged on it.
+    /// The referenced blocks that are assigned to the disk, but whose replicas on the disk are missing or damaged.
     pub(crate) missing: Vec<BlockId>,
 }
 
@@ -261,7 +262,8 @@ pub(crate) fn differences(
     max_missing: usize,
 ) -> Result<Differences, StorageError> {
     let mut found = Differences::default();
-    // For each block, this records whether it is intact, whether a file references it, and its generation.
+    // For each block, the map records whether the replica is intact, whether a file references the block, and the
+    // replica's generation.
     let mut stored: BTreeMap<BlockId, (bool, bool, Generation)> =
         stored.iter().map(|stored| (stored.block, (!stored.is_damaged, false, stored.generation))).collect();
     for (run, mut from) in owned_runs(table, disk, (after, upto)) {
@@ -292,8 +294,9 @@ pub(crate) fn differences(
         }
     }
     for (block, (_, _, generation)) in stored.into_iter().filter(|(_, (_, is_referenced, _))| !is_referenced) {
-        // A condemned block can remain on the disk in two cases. A late upload may have put it again after it was
-        // condemned. Or a late repair or move may have copied it to the disk after the disk had confirmed the deletion.
+        // A condemned block can remain on the disk in two cases. A late upload may have stored the block again after it
+        // was condemned. Or a late repair or move may have copied the block to the disk after the disk had confirmed
+        // the deletion.
         let stays = |condemned| generation >= condemned || !deleting.contains(&condemned);
         let stays = condemned::recorded(view, &block)?.is_none_or(stays);
         if stays && !condemned::is_referenced(view, &block)? {

@@ -1,5 +1,6 @@
 //! Reports whether files can be read and written, either now or if some chunk servers were stopped. The report uses
-//! only the partition owners and the repair queue. It never scans all blocks, so it is no slower in a full cluster.
+//! only the partition owners and the repair queue. It never scans all blocks, so its cost does not grow as the cluster
+//! fills.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -54,8 +55,8 @@ fn assess(
         let copies = disk_view.copies(partition, &[]);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
-        // Writes that a per-directory pool cannot accept go to the default pool, so only the default pool can block
-        // writes.
+        // Writes that a per-directory pool cannot accept go to the default pool, so writes fail only if the default
+        // pool is unavailable.
         let waits = partition.pool() == table.pool && !row.is_quorum(|disk| disk_view.present.contains(&disk));
         found.unwritable_partitions += u64::from(waits);
         found.moving_partitions += u64::from(!row.next.is_empty());

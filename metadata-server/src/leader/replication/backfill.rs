@@ -1,13 +1,13 @@
-//! Copies blocks to the next owners of moving partitions. The blocks to copy are those that files reference. They are
+//! Copies blocks to the next owners of moving partitions. Only blocks that files reference are copied. These blocks are
 //! found through the back-references, which are ordered by block, so that each partition is one key range.
 //!
 //! Every block of a moving partition is added to the repair queue for each new owner. Commits that are applied during
 //! the move add their blocks as well (see `namespace`). When none of these entries remains in the queue, and every
 //! client has had time to learn of the move, `next` becomes `current`.
 //!
-//! Blocks that no owner has any more do not delay the move. They stay in the queue, and [`super::repair`] searches
-//! other disks for them. A new leader restarts the backfill, which costs one check for each block that was already
-//! copied.
+//! A block that is missing from all its owners does not delay the move. Such a block stays in the queue, and
+//! [`super::repair`] searches other disks for it. A new leader restarts the backfill, which costs one check for each
+//! block that was already copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -42,7 +42,8 @@ const PER_STEP: usize = 8192;
 #[derive(Default)]
 pub(crate) struct Backfill {
     moves: BTreeMap<PartitionId, Move>,
-    /// The last move that was checked. The next step starts after it, so that every move is eventually checked.
+    /// The last move that was checked. The next step starts with the following move, so that every move is eventually
+    /// checked.
     last_checked: PartitionId,
 }
 
@@ -83,12 +84,13 @@ impl Backfill {
         Ok(true)
     }
 
-    /// Returns the moving partitions whose new owners have every block that is not in the repair queue.
+    /// Returns the moving partitions whose blocks are all either on the new owners or in the repair queue.
     pub(crate) fn queued(&self) -> BTreeSet<PartitionId> {
         self.moves.iter().filter(|(_, m)| m.entries.is_some()).map(|(partition, _)| *partition).collect()
     }
 
-    /// Returns the moves that every client knows about by now. They can be finished if their new owners lack no block.
+    /// Returns the moves that every client knows about by now. Such a move can be finished if its new owners have all
+    /// blocks.
     pub(crate) fn candidates(&mut self, spread: Duration, now: Duration) -> Vec<PartitionId> {
         let (before, behind) = (..=self.last_checked, (Excluded(self.last_checked), Unbounded));
         let filled = |m: &Move| m.entries.is_some() && now.saturating_sub(m.since) >= spread;
@@ -220,9 +222,9 @@ pub(crate) fn entries_of(
 
 /// The state of the disks, which determines whether a move can finish.
 pub(crate) struct Owners {
-    /// The disks that a move waits for, which are those on which partitions may be placed. A failed disk, or a disk of
-    /// a lost server, is excluded. It may have been the last owner of a partition, which would stay unwritable if the
-    /// move waited for that disk.
+    /// The disks on which partitions may be placed. A move waits only for these disks. A failed disk, or a disk of a
+    /// lost server, is excluded. Such a disk may have been the last owner of a partition, and the partition would stay
+    /// unwritable if the move waited for the disk.
     eligible: BTreeSet<DiskId>,
     /// The eligible disks that their servers have recently reported as working.
     living: BTreeSet<DiskId>,

@@ -1,11 +1,11 @@
 //! The leader's registry of chunk servers: their records from the replicated state, and their latest heartbeats.
 //!
-//! A server that registers under the name of another server replaces it. This happens when a server is wiped or started
-//! with another data directory. The replaced server is retired, and its disks count as gone until it registers again.
-//! `service/admission.rs` ensures that only one of the two is running.
+//! A server that registers under the name of another server replaces that server. This happens when a server is wiped
+//! or started with another data directory. The replaced server is retired, and its disks count as gone until it
+//! registers again. `service/admission.rs` ensures that two servers with the same name do not run at once.
 //!
-//! Across leader changes, only the partition table shows which servers were lost. A server without partitions therefore
-//! receives none until it has reported to the current leader.
+//! A new leader can tell only from the partition table which servers were lost. A server without partitions therefore
+//! receives no partitions until it has reported to the current leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -47,10 +47,11 @@ pub(crate) struct Server {
     pub(crate) seen: Option<Duration>,
     /// The time of the server's last registration with this leader.
     registered: Option<Duration>,
-    /// The time at which this leader added the server. It stands in for the last message of a server that has sent
-    /// none.
+    /// The time at which this leader added the server. If the server has sent no message yet, this time counts as the
+    /// time of its last message.
     pub(crate) since: Duration,
-    /// An administrator has ended the wait for the server's return. The server's next message clears this flag.
+    /// An administrator has told the leader to stop waiting for the server to return. The server's next message clears
+    /// this flag.
     is_declared_lost: bool,
     /// The latest report for each of the server's disks.
     pub(crate) reports: Vec<DiskReport>,
@@ -157,8 +158,9 @@ impl ChunkServerRegistry {
         state.retired.insert(node);
     }
 
-    /// Ends the wait for a server that has been unresponsive for longer than `timeout`. Placement treats the server as
-    /// lost until it reports again. Returns false if the server is unknown or has responded within `timeout`.
+    /// Stops waiting for the return of a server that has been unresponsive for longer than `timeout`. Placement treats
+    /// the server as lost until the server reports again. Returns false if the server is unknown or has responded
+    /// within `timeout`.
     pub(crate) fn declare_lost(&self, node: ChunkNodeId, timeout: Duration, now: Duration) -> bool {
         let mut state = self.state.lock();
         let Some(server) = state.servers.get_mut(&node).filter(|server| server.silence(now) > timeout) else {
@@ -255,8 +257,8 @@ impl ChunkServerRegistry {
         state.servers.values().flat_map(live).collect()
     }
 
-    /// Returns the disks that may still have their data, even if their server is unresponsive. These are all disks
-    /// except those that have failed or that no server lists any more.
+    /// Returns the disks that may still have their data, even if their server is unresponsive. The result excludes only
+    /// the disks that have failed and the disks that no server lists any more.
     pub(crate) fn working_disks(&self) -> BTreeSet<DiskId> {
         self.state.lock().servers.values().flat_map(|server| server.working().map(|(disk, _)| disk)).collect()
     }
@@ -453,7 +455,7 @@ mod tests {
         register(3, 3);
         assert!(!hear(&registry, 1, 4), "the former self must register");
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(20), DiskId(30)]));
-        // The data directory was not mounted before and is mounted now, so its disks count again.
+        // The data directory was not mounted before and is mounted now, so the original server's disks count again.
         register(1, 5);
         assert!(hear(&registry, 1, 6) && !hear(&registry, 3, 6));
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(10), DiskId(20)]));

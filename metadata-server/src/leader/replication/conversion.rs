@@ -1,7 +1,7 @@
 //! Moves the blocks of files to the pool that their directory's replication factor requires. The new owners copy the
-//! data from the old owners. When all of them have it, a command makes the extents reference the new block, and the old
-//! block is garbage-collected as usual. The queue of files is replicated, so a new leader continues where the previous
-//! one stopped.
+//! data from the old owners. When all new owners have the data, a command makes the extents reference the new block,
+//! and the old block is garbage-collected as usual. The queue of files is replicated, so a new leader continues where
+//! the previous leader stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -143,7 +143,7 @@ async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Optio
     }
     let stored = ConvertedBlocks { blocks: blocks.clone(), table: table.epoch, generation };
     context.propose(Action::ConvertFiles { files: step.files, stored }).await?;
-    // New blocks that no file references in the end are deleted.
+    // Any new block that no file references after this step is deleted.
     leader.collection.discard(blocks.into_iter().collect());
     // A client that has cached the old block references would recover without a recall, but only after failed reads
     // from the old owners.
@@ -162,8 +162,8 @@ struct NewOwners<'s> {
 }
 
 impl NewOwners<'_> {
-    /// Makes every owner copy a block from another pool. A quorum is not enough, because the existing replicas would
-    /// then be replaced by fewer replicas.
+    /// Makes every owner of a block copy the block from the pool `from`. A write quorum is not enough, because the
+    /// conversion would then replace the existing replicas with fewer replicas.
     async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
         let replicas = self.table.replicas_of(block.pool);
         let row = self.table.row_of(&block).ok_or_else(|| {

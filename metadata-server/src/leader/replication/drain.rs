@@ -22,8 +22,8 @@ const MAX_COUNT_ATTEMPTS: usize = 10;
 /// The data that a drain moves to a disk must leave at least 1/`SPARE_PART` of that disk's free space unused.
 const SPARE_PART: u64 = 10;
 
-/// Sets the percentage of the capacity of servers or disks that counts for placement. At 0, their data moves to other
-/// disks.
+/// Sets the weight of servers or disks, which is the percentage of their capacity that placement uses. A weight of 0
+/// moves their data to other disks.
 pub(crate) async fn set_weight(
     context: &Context,
     leader: &Leader,
@@ -87,7 +87,7 @@ pub(crate) async fn remove(
         return Err(invalid(reason));
     }
     check_copies(context, leader, &name).await?;
-    // The lock prevents the server's disks from being added to a row in the meantime.
+    // The lock prevents the server's disks from being added to the partition table during the removal.
     let _unchanged = leader.table_changes.lock().await;
     let lives: Vec<_> = {
         let view = context.fresh_view().await?;

@@ -1,9 +1,9 @@
-//! The leader waits for a chunk server that is down before it re-replicates that server's data. This module reports the
-//! remaining time, and lets an administrator end the wait.
+//! When a chunk server is down, the leader waits for some time before it re-replicates that server's data. This module
+//! reports the remaining time, and lets an administrator end the wait.
 //!
-//! Ending the wait early has the same effect on placement as its expiry. Nothing is deleted: a server that returns
-//! keeps each replica until the block's owners have it, and serves as the source of blocks that only it has. The
-//! separate wait before a server is admitted at another address is not shortened.
+//! Ending the wait early has the same effect on placement as letting the wait expire. Nothing is deleted: a server that
+//! returns keeps each replica until the block's owners have the block, and supplies the blocks that no other server
+//! has. The separate wait before a server is admitted at another address is not shortened.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 
-/// Returns what repair waits for.
+/// Returns a report on the chunk servers that are down and on how long repair still waits for them.
 pub(crate) fn outlook(context: &Context, leader: &Leader) -> Result<RepairOutlook, ServiceError> {
     let (table, now) = (context.partition_table()?, context.clock.monotonic());
     Ok(outlook_of(&leader.chunk_servers.servers(), &table, &context.options.timings, now))
 }
 
-/// Ends the wait for the named servers, or for all servers that are down if `names` is empty. Returns the names of
-/// those that own partitions. A rejected request changes nothing.
+/// Ends the wait before re-replication for the servers in `names`, or for all servers that are down if `names` is
+/// empty. Returns the names of the affected servers that own partitions. A rejected request changes nothing.
 pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Result<Vec<String>, ServiceError> {
     leader.second_group.check()?;
     let (table, timings, now) = (context.partition_table()?, &context.options.timings, context.clock.monotonic());

@@ -11,7 +11,7 @@ use crate::leader::workers::{Failure, Next, Worker};
 /// The interval between two steps while moves are in progress.
 const MOVE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Checks the disks periodically, and whenever they may have changed.
+/// The worker that checks the disks periodically, and also whenever the set of disks may have changed.
 #[derive(Default)]
 pub(crate) struct Placement {
     rebalance: Rebalance,

@@ -1,6 +1,6 @@
-//! Adapts the partition table to the disks. It creates the first table, and starts moves when disks are added or
-//! removed ([`plan`]). A move sets `next`. [`super::backfill`] then copies the blocks to those owners and makes them
-//! `current`.
+//! Adapts the partition table to the disks. The module creates the first table, and starts moves when disks are added
+//! or removed ([`plan`]). A move lists the partition's future owners in `next`. [`super::backfill`] then copies the
+//! blocks to these owners and makes them the `current` owners.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -94,7 +94,8 @@ impl Rebalance {
 fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, folder_pools: &[PoolId]) -> Plan {
     let mut owner_budget = table.capacity_for_owners(table.disks.len() + disks.len());
     let mut all = Plan::default();
-    // The small pools come first, because they would otherwise wait for all moves of the default pool.
+    // The small per-directory pools are planned first, because they would otherwise wait for all moves of the default
+    // pool.
     for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
         let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
         let Some(left) =
@@ -104,8 +105,8 @@ fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, 
             continue;
         };
         let part = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows, left);
-        // A new pool must start with all its owners, because a majority of fewer owners is not a majority of the
-        // replicas. Until the pool has rows, clients use the default pool.
+        // A new pool must start with the full number of owners. With fewer owners, a write quorum would be less than a
+        // majority of the replication factor. Until the pool has rows, clients use the default pool.
         let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
         if pool != PoolId::DEFAULT && rows.is_empty() && part.changes.iter().any(|(_, row)| is_short(row)) {
             continue;
@@ -116,8 +117,8 @@ fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, 
     all
 }
 
-/// Returns whether partitions still have to be removed from the disks in `gone`. These disks keep the partitions for
-/// which there are too few other disks.
+/// Returns whether partitions still have to be removed from the disks in `gone`. A partition stays on these disks if
+/// too few other disks are available for it.
 pub(crate) async fn are_leaving(
     context: &Context,
     leader: &Leader,
@@ -149,8 +150,8 @@ pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTre
 }
 
 /// Returns whether the first table can be created from these disks. The servers of a new cluster register one after
-/// another. The leader waits briefly for one server per replica. It waits indefinitely for a write quorum of disks,
-/// because rows with fewer owners would accept data that a single failure could lose.
+/// another. The leader waits briefly until there are as many servers as replicas. It waits indefinitely for a write
+/// quorum of disks, because rows with fewer owners would accept data that a single failure could lose.
 fn suffice_for_first_table(disks: &[PlacementDisk], replicas: u8, waits_briefly: bool) -> bool {
     let nodes = disks.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
     let quorum = usize::from(replicas) / 2 + 1;

@@ -35,7 +35,7 @@ const PAGE: usize = 8192;
 /// The latest count, and the inputs for the next one.
 pub(crate) struct ReplicaCounter {
     replicas: u8,
-    /// A table epoch, and the moving partitions in that table whose new owners have every block that is not in the
+    /// A table epoch, and the moving partitions in that table whose blocks are all either on the new owners or in the
     /// repair queue.
     queued: Mutex<(TableEpoch, BTreeSet<PartitionId>)>,
     /// The time of the last request for a count.
@@ -62,7 +62,7 @@ impl ReplicaCounter {
         }
     }
 
-    /// Records the moving partitions whose blocks are all either on the new owners or in the repair queue for them.
+    /// Records the moving partitions whose blocks are all either on the new owners or in the repair queue.
     pub(crate) fn queued(&self, epoch: TableEpoch, partitions: BTreeSet<PartitionId>) {
         *self.queued.lock() = (epoch, partitions);
     }
@@ -167,7 +167,7 @@ pub(crate) struct DiskView {
     pub(crate) replicas: u8,
     /// The disks that are reported as working.
     pub(crate) present: BTreeSet<DiskId>,
-    /// The moving partitions whose new owners have every block that is not in the repair queue.
+    /// The moving partitions whose blocks are all either on the new owners or in the repair queue.
     pub(crate) queued: BTreeSet<PartitionId>,
 }
 

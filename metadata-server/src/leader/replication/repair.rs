@@ -1,7 +1,7 @@
 //! Repairs replicas. The repair queue in the replicated state lists every replica that is missing or damaged. The
 //! leader scans the queue, sends each entry as a task to the server of the affected disk, and removes the entries that
-//! servers report as repaired. Only the queue is replicated. The record of which tasks were sent
-//! ([`super::repair_tasks`]) is not.
+//! servers report as repaired. Only the queue is replicated. The leader keeps the record of sent tasks
+//! ([`super::repair_tasks`]) in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,8 +25,8 @@ use crate::namespace::{cluster, condemned, partition_blocks};
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of queue entries that one step reads.
 const PAGE: usize = 2048;
-/// The maximum number of replicas that are accepted from one client report. The client reports any others again when it
-/// next reads them.
+/// The maximum number of replicas that are accepted from one client report. The client reports the remaining replicas
+/// again when it next reads them.
 const MAX_REPLICAS_PER_REPORT: usize = 4096;
 /// The maximum number of replicas in one proposal.
 pub(crate) const PER_PROPOSAL: usize = 1024;
@@ -44,8 +44,8 @@ pub(crate) fn tasks(
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
     let due = leader.repair.hand_out(disks, &RepairInputs { table: &table, live, retry: timings.repair_retry, now });
-    // A deleted block is removed from the queue without a report. Its task is withdrawn, because no server could finish
-    // it.
+    // A deleted block is removed from the repair queue without a report from a chunk server. The block's task is
+    // withdrawn, because no server could finish the task.
     let (view, mut tasks, mut withdrawn) = (context.group.view(), Vec::with_capacity(due.len()), Vec::new());
     for task in due {
         match condemned::wanted(&*view, &task.block, task.disk).map_err(broken)? {
@@ -82,10 +82,10 @@ pub(crate) async fn record_damage(
     Ok(())
 }
 
-/// Adds the reported replicas to the queue, if the table assigns the block to that disk. Returns how many of them are
-/// new damage, which means that a file references the block and the replica was not in the queue. The other reports
-/// also occur in a healthy cluster, when a block is read just after it was deleted or before its last replica is
-/// written.
+/// Adds each reported replica to the repair queue, if the partition table assigns the block to the reported disk.
+/// Returns the number of newly damaged replicas: replicas that were not in the queue and whose block a file references.
+/// Reports of other replicas also occur in a healthy cluster, when a block is read just after it was deleted or before
+/// its last replica is written.
 pub(crate) async fn record_findings(
     context: &Context,
     request: RequestId,
@@ -97,8 +97,8 @@ pub(crate) async fn record_findings(
         let mut wanted = Vec::with_capacity(damaged.len());
         for (block, disk) in damaged {
             let is_owned = table.row_of(&block).is_some_and(|row| row.owns(disk));
-            // The repair of a deleted block asks its owners for the block, and each of them reports it as missing.
-            // Queuing those reports would cause an endless loop.
+            // A task that repairs a deleted block requests the block from its owners, and each owner then reports the
+            // block as missing. Queuing those reports would cause an endless loop.
             if is_owned && !condemned::is_deleted(&*view, &block).map_err(broken)? {
                 let is_queued = condemned::wanted(&*view, &block, disk).map_err(broken)?.is_some();
                 new += usize::from(!is_queued && condemned::is_referenced(&*view, &block).map_err(broken)?);
@@ -114,7 +114,7 @@ pub(crate) async fn record_findings(
 }
 
 /// Records the replicas that a chunk server reports as repaired. If block garbage collection is enabled, a replica
-/// counts only if its generation is high enough.
+/// counts as repaired only if its generation is at least the generation that the repair queue requires.
 pub(crate) async fn record_reported(
     context: &Context,
     leader: &Leader,
@@ -215,8 +215,9 @@ async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceEr
     Ok(at_end)
 }
 
-/// Drops the entries for disks that do not own the block. The table is locked meanwhile, because a new move could
-/// otherwise queue the same entries, which must not be dropped.
+/// Drops the repair queue entries for disks that do not own the block. The partition table is locked meanwhile.
+/// Otherwise a new partition move could queue the same entries, and this function would drop entries that the move
+/// needs.
 async fn drop_obsolete(
     context: &Context,
     leader: &Leader,

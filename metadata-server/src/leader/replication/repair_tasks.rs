@@ -1,9 +1,9 @@
 //! The repair tasks that are sent to chunk servers in heartbeat responses. The number of tasks per disk is limited. A
 //! task is sent repeatedly until the server reports the block as repaired.
 //!
-//! If no owner is known to have a block, all other disks are searched for it. Former owners keep their blocks, and a
-//! disconnected disk may return with the block. Such blocks are searched for in turns, so that permanently lost blocks
-//! do not delay the others.
+//! If no owner is known to have a block, all other disks are searched for the block. Former owners keep their blocks,
+//! and a disconnected disk may return with the block. The search handles such blocks one group at a time, so that
+//! permanently lost blocks do not delay the search for other blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,11 +18,12 @@ use parking_lot::Mutex;
 const TASKS_PER_HEARTBEAT: usize = 256;
 /// The maximum number of queue entries that are kept in memory for one disk.
 const ENTRIES_PER_DISK: usize = 2048;
-/// The corresponding maximum for blocks that none of their owners has.
+/// The maximum number of queue entries that are kept in memory for one disk, for blocks that are missing from all their
+/// owners.
 const LOST_BLOCKS_PER_DISK: usize = 256;
-/// The time for which one group of such blocks is searched for, before the next group has its turn.
+/// The time for which the leader searches for one group of lost blocks, before it continues with the next group.
 const SEARCH_PERIOD: Duration = Duration::from_secs(15);
-/// The number of disks other than the owners that one task lists as sources. The next attempt lists different disks.
+/// The maximum number of sources in one task that are not owners of the block. The next attempt lists different disks.
 const OTHERS_PER_TASK: usize = 8;
 
 /// The tasks that wait for the next heartbeat of their server.
@@ -139,8 +140,8 @@ impl RepairTasks {
         let has_turn =
             |block: &BlockId| u64::from(u16::from_le_bytes([block.hash.0[30], block.hash.0[31]])) % turns == turn;
         if state.cursor.is_none() {
-            // A new scan starts. Tasks from an old table, or for a server that is gone, must not count against the
-            // limits.
+            // A new scan starts. Tasks that were created from an old partition table, or for a server that is no longer
+            // live, must not count against the limits.
             let wanted = |block: &BlockId, disk: &DiskId| table.row_of(block).is_some_and(|row| row.owns(*disk));
             state.disks.retain(|disk, _| live.contains(disk));
             for (disk, queued) in &mut state.disks {
@@ -173,8 +174,8 @@ impl RepairTasks {
     }
 }
 
-/// Returns the owners that are believed to have a block: those that work and are not in `lacking`. While the entries of
-/// a move are still being queued, the result includes new owners that do not have the block yet.
+/// Returns the owners that are believed to have a block, which are the working owners that are not in `lacking`. While
+/// the entries of a move are still being queued, the result includes new owners that do not have the block yet.
 pub(crate) fn holders<'r>(
     row: &'r PartitionRow,
     lacking: &'r [DiskId],
@@ -183,7 +184,7 @@ pub(crate) fn holders<'r>(
     row.write_set().into_iter().filter(|disk| working.contains(disk) && !lacking.contains(disk))
 }
 
-/// Returns live disks that do not own a block but may still have it. Each retry gets different disks.
+/// Returns live disks that are not owners of a block but may still have a replica. Each retry gets different disks.
 fn other_disks(inputs: &RepairInputs<'_>, owners: &[DiskId], disk: DiskId) -> Vec<DiskId> {
     let others: Vec<DiskId> =
         inputs.live.iter().copied().filter(|other| *other != disk && !owners.contains(other)).collect();
@@ -251,7 +252,7 @@ mod tests {
             rows: vec![row],
             disks: BTreeMap::new(),
         };
-        // The queue has 5000 blocks that both owners lack, followed by one that only the second owner lacks.
+        // The queue has 5000 blocks that both owners lack, followed by a block that only the second owner lacks.
         let mut queue: Vec<_> = (0..5000).flat_map(|n| [(block(n), DiskId(1)), (block(n), DiskId(2))]).collect();
         queue.extend([(block(6000), DiskId(2)), (block(6001), DiskId(9))]);
         let disks: BTreeSet<DiskId> = (1..=20).map(DiskId).collect();

@@ -13,19 +13,19 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay after a count is at least this multiple of the count's duration, up to `COUNT_INTERVAL`.
 const THROTTLE_FACTOR: u32 = 4;
 
-/// Counts on each request, and periodically.
+/// The worker that counts replicas on each request, and also periodically.
 #[derive(Default)]
 pub(crate) struct ReplicaCount {
     /// The number of lost blocks that was last logged.
     logged: u64,
-    /// The start of the count that has just succeeded.
+    /// The start time of the count that has just succeeded.
     counted: Option<Duration>,
 }
 
 impl Worker for ReplicaCount {
     const NAME: &'static str = "replica-count";
     const TASK: &'static str = "count the replicas of blocks";
-    /// This applies only after a failure.
+    /// This interval applies only after a failed count.
     const INTERVAL: Duration = Duration::from_millis(50);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {

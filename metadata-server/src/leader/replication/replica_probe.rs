@@ -25,8 +25,8 @@ pub(crate) enum Probe {
     NoResponse,
 }
 
-/// Queries blocks that the table assigns to a disk. The server raises older replicas to the generation that is given
-/// with each block.
+/// Asks a chunk server for its replicas of blocks that the partition table assigns to `disk`. Each block comes with a
+/// generation. If a replica has an older generation, the server raises it to the given generation.
 pub(crate) async fn probe(
     context: &Context,
     table: &PartitionTable,

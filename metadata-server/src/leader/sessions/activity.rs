@@ -17,9 +17,10 @@ pub(crate) struct SessionActivity {
 struct Activity {
     /// The time from which the session's timeout is measured.
     at: Duration,
-    /// Whether the session sent a request to this leader, or is only known from the state.
+    /// True if the session has sent a request to this leader, and false if it is known only from the replicated state.
     heard: bool,
-    /// The client was restarted, so this session belongs to a dead process unless it sends further requests.
+    /// The client was restarted. The session is assumed to belong to a dead process unless further requests arrive for
+    /// it.
     superseded: bool,
 }
 
@@ -80,7 +81,7 @@ impl SessionActivity {
     }
 
     /// Extends all deadlines by `gap`. This server was stopped or starved of CPU for that time, so no client could
-    /// reach it.
+    /// reach the server.
     pub(crate) fn extend_deadlines(&self, gap: Duration) {
         self.seen.lock().values_mut().for_each(|known| known.at += gap);
     }

@@ -1,4 +1,4 @@
-//! The release that each client runs. Clients report it to every new leader.
+//! The software version that each client runs. Clients report their version to every new leader.
 
 use std::collections::HashMap;
 
@@ -6,17 +6,17 @@ use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::programs::Program;
 use parking_lot::Mutex;
 
-/// The reported release of each session's client.
+/// The software version that each session's client has reported.
 #[derive(Default)]
 pub(crate) struct ClientReleases(Mutex<HashMap<SessionId, Program>>);
 
 impl ClientReleases {
-    /// Records the release that a client has reported.
+    /// Records the software version that a client has reported.
     pub(crate) fn learn(&self, session: SessionId, program: Program) {
         self.0.lock().insert(session, program);
     }
 
-    /// Returns the release of a client, if the client has reported it.
+    /// Returns the software version of a client, if the client has reported it.
     pub(crate) fn of(&self, session: SessionId) -> Option<Program> {
         self.0.lock().get(&session).cloned()
     }

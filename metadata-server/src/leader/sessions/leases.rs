@@ -1,6 +1,6 @@
-//! Wraps the leader's lease table, and wakes the requests that wait for it: polls, keep-alives and pending mutations.
-//! The table decides which of them to wake. The rules are in [`crate::lease`]. Every call holds a single lock briefly,
-//! and never waits while it holds that lock.
+//! Wraps the leader's lease table, and wakes the requests that wait for changes to the table: polls, keep-alives and
+//! pending mutations. The table decides which requests to wake. The rules are in [`crate::lease`]. Every call holds a
+//! single lock briefly, and never waits while it holds that lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -87,8 +87,8 @@ impl Leases {
         })
     }
 
-    /// Returns the `Notify` that signals when the mutation should poll again. Get it before polling, so that no
-    /// notification is missed.
+    /// Returns the `Notify` that signals when the mutation should poll again. The caller must get the `Notify` before
+    /// polling, so that no notification is missed.
     pub(crate) fn mutation_notify(&self, id: MutationId) -> Arc<Notify> {
         self.state.lock().mutations.entry(id).or_default().clone()
     }
@@ -102,8 +102,8 @@ impl Leases {
         result
     }
 
-    /// Returns the `Notify` that signals when the session's recalls or renewal have changed, or when it has ended. Call
-    /// `notified()` on it before checking the table.
+    /// Returns the `Notify` that signals when the session's recalls or renewal have changed, or when the session has
+    /// ended. The caller must call `notified()` before it checks the table.
     pub(crate) fn session_notify(&self, session: SessionId) -> Arc<Notify> {
         self.state.lock().sessions.entry(session).or_default().clone()
     }

@@ -24,7 +24,7 @@ pub(crate) struct LockWaits {
 #[derive(Default)]
 struct State {
     queue: LockQueue,
-    /// The polls in progress. Each is notified when it may be its waiter's turn.
+    /// The polls in progress. A poll is notified when its lock request may be next in line.
     polls: HashMap<Ticket, Arc<Notify>>,
 }
 
@@ -68,8 +68,8 @@ impl LockWaits {
         files.into_iter().for_each(|inode| self.check(context, inode));
     }
 
-    /// Returns the mutation to propose. A `SetLock` is marked as `behind` if it is the turn of an earlier, conflicting
-    /// waiter. A non-blocking request, which has no ticket, may bypass the queue.
+    /// Returns the mutation to propose. A `SetLock` is marked as `behind` if an earlier, conflicting lock request
+    /// currently has priority. A non-blocking request, which has no ticket, may bypass the queue.
     pub(crate) fn enqueue(&self, context: &Context, session: SessionId, mutation: Mutation) -> Mutation {
         match mutation {
             Mutation::SetLock { lock, ticket, behind: _ } => {
@@ -94,7 +94,7 @@ impl LockWaits {
                 if matches!(result, Ok(MutationResult::Done)) {
                     self.leave(context, (session, *ticket));
                 }
-                // The request may have downgraded a lock, or released it in order to request it again.
+                // The request may have downgraded a lock, or released a lock in order to acquire it again.
                 self.check(context, lock.inode);
             }
             Mutation::Unlock { inode, .. } => self.check(context, *inode),
@@ -120,8 +120,8 @@ pub(crate) struct LockPoll<'w> {
 impl LockPoll<'_> {
     /// Returns the current state of the wait.
     pub(crate) fn check(&self, context: &Context, lock: &LockRequest) -> Result<LockWait, ServiceError> {
-        // This poll may start another waiter's turn. The queue reports a new turn only once, so that waiter must be
-        // notified now.
+        // This poll may give another waiter its turn to acquire the lock. The queue reports a new turn only once, so
+        // the other waiter must be notified now.
         self.waits.check(context, lock.inode);
         let session = self.ticket.0;
         let mut state = self.waits.state.lock();
@@ -142,7 +142,7 @@ impl LockPoll<'_> {
 impl Drop for LockPoll<'_> {
     fn drop(&mut self) {
         let mut state = self.waits.state.lock();
-        // A later poll for the same ticket may have replaced the entry, which must then stay.
+        // A newer poll for the same ticket may have replaced this poll's entry. The newer entry must not be removed.
         if state.polls.get(&self.ticket).is_some_and(|notify| Arc::ptr_eq(notify, &self.notify)) {
             state.polls.remove(&self.ticket);
         }

@@ -1,6 +1,6 @@
-//! The release checks ([`RELEASE_CHECK`]) that clients have not responded to yet. They are delivered like recalls, but
-//! are not in the lease table. A slow response therefore delays only the request that waits for it, and the client does
-//! not lose its leases.
+//! The release checks ([`RELEASE_CHECK`]) that clients have not responded to yet. A release check asks a client whether
+//! it still holds a lock. The checks are delivered like recalls, but are not in the lease table. A slow response
+//! therefore delays only the request that waits for the response, and the client does not lose its leases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +36,8 @@ impl Drop for Pending<'_> {
 }
 
 impl ReleaseChecks {
-    /// Sends a check and waits for the response. It is sent again every `redeliver`, because a poll's response can be lost.
+    /// Sends a check and waits for the response. The check is sent again at the interval `redeliver`, because the poll
+    /// response that carries the check can be lost.
     pub(crate) async fn ask(&self, leases: &Leases, session: SessionId, inode: InodeId, redeliver: Duration) {
         // The ticket is random, so that a late response to an earlier leader matches nothing.
         let key = (session, RELEASE_CHECK | RequestId::random().0);

@@ -35,8 +35,9 @@ impl WriteReserve {
         self.ledger.lock().retain(is_open);
     }
 
-    /// Handles the report in a keep-alive that carries a lease epoch of this leader. Such a client has received a
-    /// response from this leader, and no longer accepts responses from earlier leaders.
+    /// Handles a client's report on its space reservation. The report must come from a keep-alive that carries a lease
+    /// epoch of this leader. The client has then received a response from this leader, and no longer accepts responses
+    /// from previous leaders.
     pub(crate) fn report(&self, session: SessionId, report: ReserveReport) -> Option<ReserveShare> {
         self.ledger.lock().report(session, report)
     }

@@ -15,8 +15,8 @@ use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 
-/// The timeout of a session whose client was restarted. A running client would have renewed the session by then, and
-/// its shared leases have expired.
+/// The timeout of a session whose client was restarted. Within this time, a client that is still running would renew
+/// the session, and otherwise the session's shared leases expire.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
 /// The sessions in memory are synchronized with the replicated state once in this many checks.
 const CHECKS_PER_SYNC: u64 = 5;
@@ -39,8 +39,8 @@ pub(crate) async fn end(
     Ok(())
 }
 
-/// Ends a session forcibly. The leader stops renewing its leases, waits for them to expire, and then ends the session
-/// in the replicated state.
+/// Ends a session forcibly. The leader stops renewing the session's leases, waits for the leases to expire, and then
+/// ends the session in the replicated state.
 pub(crate) async fn evict(
     context: &Context,
     leader: &Leader,
@@ -49,7 +49,7 @@ pub(crate) async fn evict(
 ) -> Result<(), ServiceError> {
     if let Some(until) = leader.leases.with(|table| table.fence(session)) {
         wait_until(context, leader, until.shared).await?;
-        // Mutations that were in flight when the session was fenced have been applied by now.
+        // Mutations that were in flight when the eviction began have been applied by now.
         let holds = !cluster::held_exclusively(&*context.group.view(), session, 1).map_err(broken)?.is_empty();
         if holds {
             wait_until(context, leader, until.exclusive).await?;
@@ -63,7 +63,7 @@ pub(crate) async fn evict(
 /// Evicts the sessions that the lease table reports as stuck, one in each run.
 #[derive(Default)]
 pub(crate) struct SessionEviction {
-    /// The session that is being evicted. It stays here until the eviction succeeds.
+    /// The session that is being evicted. The field stays set until the eviction succeeds.
     stuck: Option<SessionId>,
 }
 

@@ -76,8 +76,9 @@ fn listed_bytes(view: &dyn ReadView, id: InodeId) -> Result<u64, StorageError> {
     Ok(listed)
 }
 
-/// Checks the ACLs of an inode. An ACL must exist exactly if the inode's flag is set, and must be valid and allowed for
-/// the inode's type. An access ACL must agree with the mode and contain more than the mode expresses.
+/// Checks the ACLs of an inode. An ACL must exist if and only if the inode's flag for it is set. The ACL must be valid,
+/// and allowed for the inode's type. An access ACL must agree with the mode, and must contain permissions that the mode
+/// cannot express.
 fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
     for kind in AclKind::ALL {
         let name = kind.xattr_name();
@@ -109,7 +110,8 @@ fn check_acls(view: &dyn ReadView, findings: &mut Findings, id: InodeId, inode: 
     Ok(())
 }
 
-/// Checks that deleted inodes have left only queued garbage, and that extents and back-references match.
+/// Checks that the remaining extents of deleted inodes are queued for garbage collection, and that extents and
+/// back-references match.
 fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
     each_versioned::<StoredExtent>(view, Table::Extent, &mut |mut key, _, stored| {
         let id = InodeId(key.u64()?);

@@ -18,7 +18,7 @@ use super::records::{self, Record, Versioned};
 use crate::storage::{ReadView, StorageError};
 use cairn_proto::ids::CommitSequence;
 
-/// The maximum number of reported violations. More would only describe the same damage at greater length.
+/// The maximum number of reported violations. Further violations would mostly describe the same damage.
 const MAX_VIOLATIONS: usize = 1000;
 
 /// Checks a whole state and returns a description of each violation. An error means that a record cannot be decoded at

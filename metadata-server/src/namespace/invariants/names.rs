@@ -1,5 +1,5 @@
-//! Checks the directories. The entries by name must match the entries by cookie, every inode's link count must match
-//! its entries, and every directory must be reachable from the root.
+//! Checks the directories. Each directory entry is stored under its name and under its cookie, and the two records must
+//! match. Every inode's link count must match its entries, and every directory must be reachable from the root.
 
 use std::collections::{BTreeMap, BTreeSet};
 

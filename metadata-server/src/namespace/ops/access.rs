@@ -16,7 +16,8 @@ use crate::storage::StorageError;
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
     if state.features()?.has(Feature::KeyRecords) {
         revoke_keys(state, revocation.role, &revocation.name)?;
-        // A metadata server has the key of the joining CA, so that CA alone must no longer admit new keys.
+        // The revoked metadata server has the key of the joining CA, so a signature by that CA must no longer be enough
+        // to admit a new key.
         if revocation.role == Role::Metadata {
             require_records(state)?;
         }

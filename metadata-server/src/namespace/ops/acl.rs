@@ -1,5 +1,5 @@
 //! Access control lists (ACLs). Each ACL is stored as an extended attribute of its inode. The inode has a flag for each
-//! kind, so its attributes show whether an ACL exists without another lookup. The permission bits and the access ACL
+//! kind of ACL, so no further lookup is needed to tell whether an ACL exists. The permission bits and the access ACL
 //! always change together, and only in this module.
 
 use cairn_proto::ids::InodeId;
@@ -60,8 +60,8 @@ pub(super) fn change_mode(state: &mut State<'_, '_>, id: InodeId, inode: &mut In
     Ok(())
 }
 
-/// Applies what a new inode inherits from its parent directory. If the parent has a default ACL, it determines the
-/// inode's ACLs and mode. Otherwise the umask is applied to the mode.
+/// Applies what a new inode inherits from its parent directory. If the parent has a default ACL, that ACL determines
+/// the inode's ACLs and mode. Otherwise the umask is applied to the mode.
 pub(super) fn inherit(
     state: &mut State<'_, '_>,
     (parent_id, parent): (InodeId, &Inode),

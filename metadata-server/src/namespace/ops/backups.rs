@@ -1,4 +1,4 @@
-//! Begins, ends and forgets metadata backups. [`crate::namespace::kept_blocks`] retains their blocks.
+//! Begins and ends metadata backups, and removes their records. [`crate::namespace::kept_blocks`] retains their blocks.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{BackupId, CommitSequence};
@@ -12,7 +12,7 @@ use crate::namespace::records::Backup;
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Begins a backup. No block that the state references is deleted until the backup is forgotten.
+/// Begins a backup. No block that the state references is deleted until the backup's record is removed.
 pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outcome, StorageError> {
     if !state.features()?.has(Feature::Backups) {
         return Ok(Outcome::Done);
@@ -24,7 +24,7 @@ pub(crate) fn begin(state: &mut State<'_, '_>, until: Timestamp) -> Result<Outco
     Ok(Outcome::Backup(backup))
 }
 
-/// Ends a backup, which therefore contains nothing that is written later.
+/// Ends a backup. The backup contains nothing that is written after this command.
 pub(crate) fn end(state: &mut State<'_, '_>, backup: BackupId) -> Result<Outcome, StorageError> {
     let key = keys::backup(backup);
     match read::plain::<Backup>(state.view(), &key)? {
@@ -38,7 +38,7 @@ pub(crate) fn end(state: &mut State<'_, '_>, backup: BackupId) -> Result<Outcome
     }
 }
 
-/// Forgets a backup, so that its blocks may be deleted.
+/// Removes the record of a backup, so that the blocks that were retained for the backup may be deleted.
 pub(crate) fn forget(state: &mut State<'_, '_>, backup: BackupId) -> Result<(), StorageError> {
     state.delete(keys::backup(backup));
     note_newest(state)

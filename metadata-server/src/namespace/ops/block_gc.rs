@@ -14,7 +14,8 @@ use crate::namespace::records::{Marker, Number};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Condemns each of the blocks that no file references, all in one generation.
+/// Marks the given blocks for deletion, except for blocks that a file references. All marked blocks get the same
+/// generation.
 pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<Outcome, StorageError> {
     let (mut batch, mut count) = (None, 0);
     if state.features()?.has(Feature::BlockGc) {
@@ -40,8 +41,8 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
     Ok(Outcome::Condemned { generation: batch, blocks: count })
 }
 
-/// Removes the records of one generation of condemned blocks. The generation floor then records that older replicas may
-/// have been deleted.
+/// Removes the deletion records of the blocks that were condemned in one generation. The generation floor is raised,
+/// which records that replicas from older generations may have been deleted.
 pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result<(), StorageError> {
     let mut watermark = watermark(state.view())?;
     if !state.features()?.has(Feature::BlockGc) || generation > watermark.generation {

@@ -12,7 +12,8 @@ use crate::namespace::state::State;
 use crate::storage::StorageError;
 
 /// Registers a server or updates its record. The epoch of the partition table increases if the location of a known disk
-/// changes, that is, if its server has a new name or address or the disk has moved to another server.
+/// changes. This happens when the disk's server has a new name or address, or when the disk has moved to another
+/// server.
 pub(crate) fn register(state: &mut State<'_, '_>, new: &Registration) -> Result<Outcome, StorageError> {
     let (node, known) = node_of(state, new)?;
     let mut moved = known.is_some_and(|known| known.address != new.address || known.name != new.name);
@@ -39,7 +40,8 @@ pub(crate) fn register(state: &mut State<'_, '_>, new: &Registration) -> Result<
     Ok(Outcome::Registered { node, disks })
 }
 
-/// Returns the ID of the incarnation, allocating one if necessary, and its previous record.
+/// Returns the server ID that belongs to the incarnation, and the server's previous record. Allocates an ID if the
+/// incarnation is new.
 fn node_of(state: &mut State<'_, '_>, new: &Registration) -> Result<(ChunkNodeId, Option<ChunkNode>), StorageError> {
     let key = keys::chunk_node_by_incarnation(new.incarnation);
     if let Some(Number(number)) = read::plain(state.view(), &key)? {
@@ -53,7 +55,7 @@ fn node_of(state: &mut State<'_, '_>, new: &Registration) -> Result<(ChunkNodeId
     Ok((ChunkNodeId(narrow(number)?), None))
 }
 
-/// Returns the ID of the disk, allocating one if necessary, and whether the disk has moved from another server.
+/// Returns the ID of the disk, and whether the disk has moved from another server. Allocates an ID if the disk is new.
 fn register_disk(
     state: &mut State<'_, '_>,
     node: ChunkNodeId,

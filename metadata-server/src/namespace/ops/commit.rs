@@ -77,7 +77,8 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     }
     inode.size = size;
     inode.mtime = written.unwrap_or(inode.mtime);
-    // Applications have already seen the time of the write. Committing it later is not a separate change.
+    // Applications have already seen the time of the write, so the later commit does not count as another change of the
+    // file.
     inode.ctime = written.map_or(last_change, |written| written.min(state.time).max(last_change));
     state.put_inode(id, &inode);
     Ok(MutationResult::Committed {
@@ -86,8 +87,8 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     })
 }
 
-/// Rejects blocks whose replicas may have been deleted or may be about to be deleted. This runs before any extent is
-/// replaced, because the file may hold the only reference to a block.
+/// Rejects blocks whose replicas may have been deleted or may be about to be deleted. This check runs before any extent
+/// is replaced, because a replaced extent may be the only reference to a block.
 fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(), Fault> {
     if commit.generations.is_some_and(|generations| generations.len() != commit.extents.len()) {
         return Err(FsError::Invalid.into());

@@ -1,6 +1,7 @@
-//! The conversion queue. If a file has a block in a pool other than that of its directory, the queue contains the file
-//! or one of its ancestors. Every operation that could violate this invariant queues the affected inodes. A conversion
-//! does not change a file's contents, timestamps or version, so it needs no lease.
+//! The queue of files whose blocks must be converted (moved to another pool). If a file has a block outside the pool of
+//! the file's directory, the queue contains the file or one of its ancestors. Every operation that could violate this
+//! invariant queues the affected inodes. A conversion does not change a file's contents, timestamps or version, so it
+//! needs no lease.
 
 use std::ops::ControlFlow;
 
@@ -24,13 +25,13 @@ use crate::storage::StorageError;
 /// A pseudo-directory in the queue that represents all open, unlinked files. No inode has this number.
 const ORPHANS: InodeId = InodeId(0);
 
-/// Queues the open, unlinked files after a directory loses its replication factor, because no other directory may still
-/// require that pool.
+/// Queues the open, unlinked files after a directory loses its replication factor. Their blocks may be in a pool that
+/// no directory requires any more.
 pub(super) fn queue_orphans(state: &mut State<'_, '_>) {
     queue(state, true, ORPHANS);
 }
 
-/// Queues a whole directory or file for examination.
+/// Queues a whole directory or file, so that its blocks are checked for being in the wrong pool.
 pub(super) fn queue(state: &mut State<'_, '_>, is_directory: bool, inode: InodeId) {
     state.put(keys::conversion(is_directory, inode), &Number(0));
 }
@@ -58,7 +59,8 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     if folder_pools::pools(view)?.is_empty() {
         return Ok(());
     }
-    // During a directory walk, the entry may have moved from an unvisited place to one that was already visited.
+    // While queued directories are being scanned, the entry may have moved from a place that the scan has not reached
+    // to a place that the scan has already passed.
     if folder_pools::pool_of(view, from)? != folder_pools::pool_of(view, to)?
         || read::any(view, keys::conversions(true))?
     {
@@ -67,9 +69,9 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     Ok(())
 }
 
-/// Returns whether new extents of a file have fewer replicas than both its directory and the default pool require,
-/// which means that the client chose the pool from outdated information. Such extents are unsafe, because an
-/// administrator who was told that the conversion is complete may remove their only disk.
+/// Returns whether new extents of a file have fewer replicas than the file's directory requires, and also fewer than
+/// the default pool has. In that case, the client chose the pool from outdated information. Such extents are unsafe: an
+/// administrator who was told that the conversion is complete may remove the only disk that stores them.
 pub(super) fn have_too_few_replicas(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -141,7 +143,8 @@ pub(crate) fn walk_directories(state: &mut State<'_, '_>) -> Result<(), StorageE
     Ok(())
 }
 
-/// Points the extents of queued files at the same blocks in the correct pool, where those blocks have been stored.
+/// Makes the extents of queued files reference the copies of their blocks in the correct pool, if these copies have
+/// been stored.
 pub(crate) fn convert_files(
     state: &mut State<'_, '_>,
     files: &[InodeId],

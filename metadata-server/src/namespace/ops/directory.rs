@@ -19,7 +19,8 @@ use crate::storage::StorageError;
 pub(super) struct NewEntry {
     pub(super) inode: InodeId,
     pub(super) kind: NodeKind,
-    /// The position to reuse, from a replaced entry or from the inode's previous entry. `None` appends the entry.
+    /// The position to reuse, which comes from a replaced entry or from the inode's previous entry. `None` appends the
+    /// entry.
     pub(super) cookie: Option<u64>,
 }
 

@@ -27,8 +27,8 @@ pub(super) fn next(state: &mut State<'_, '_>) -> Result<InodeId, Fault> {
     record_created(state, id)
 }
 
-/// Uses one of the session's reserved numbers for a new inode. A session must use its numbers in ascending order, and
-/// loses any that it skips.
+/// Uses one of the session's reserved numbers for a new inode. A session must use its numbers in ascending order.
+/// Skipped numbers cannot be used later.
 pub(super) fn take(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<InodeId, Fault> {
     let key = keys::reserved_inodes(session);
     let mut reserved = read::plain::<ReservedInodes>(state.view(), &key)?.unwrap_or_default();
@@ -47,7 +47,7 @@ fn record_created(state: &mut State<'_, '_>, id: InodeId) -> Result<InodeId, Fau
     Ok(id)
 }
 
-/// Reserves a range of numbers for a session. If the session then has too many ranges, it loses the oldest.
+/// Reserves a range of numbers for a session. If the session then has too many ranges, the oldest range is dropped.
 pub(super) fn reserve(state: &mut State<'_, '_>, session: SessionId, count: u32) -> Result<MutationResult, Fault> {
     if !state.features()?.has(Feature::OperationLog) {
         return Err(FsError::NotSupported.into());

@@ -14,7 +14,8 @@ use crate::namespace::read;
 use crate::namespace::records::Orphan;
 use crate::namespace::state::State;
 
-/// Creates the link. As in Linux's link(2), it checks the file, then the new name, then whether linking is allowed.
+/// Creates the link. Errors are checked in the same order as in Linux's link(2): first the file, then the new name, and
+/// then whether linking is allowed.
 pub(super) fn link(
     state: &mut State<'_, '_>,
     session: SessionId,

@@ -1,5 +1,5 @@
 //! File locks. A new lock replaces the owner's existing locks in the same range. A conflict is reported as a result and
-//! not as an error, because the rejection itself may change the state and an error would roll that back.
+//! not as an error. A rejected request may still change the state, and an error would roll that change back.
 
 use std::collections::BTreeMap;
 

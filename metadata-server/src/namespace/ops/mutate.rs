@@ -1,5 +1,5 @@
-//! Applies a client's mutation exactly once. The slot records the last mutation and its outcome, even if that outcome
-//! is an error.
+//! Applies a client's mutation exactly once. The session's request slot records the last mutation and its outcome, even
+//! if that outcome is an error.
 
 use bytes::Bytes;
 use cairn_proto::codec;
@@ -68,7 +68,8 @@ pub(crate) fn mutate(
     }
     let performed = state.atomically(|own| {
         own.affected.fenced = conditions.fenced.iter().copied().collect();
-        // Check this even if the mutation would fail, because only a delegation's holder knows the current entries.
+        // The delegation is checked even if the mutation would fail, because only the holder of a directory delegation
+        // knows the directory's current entries.
         for directory in plan::directories(mutation).into_iter().flatten() {
             if read::exclusive_holder(own.view(), directory)?.is_some_and(|holder| holder != stamp.session) {
                 return Err(Fault::OutsideFence(vec![directory]));
@@ -96,13 +97,13 @@ pub(crate) fn mutate(
     Ok(Outcome::Mutated { result, changed, remembered: false })
 }
 
-/// Returns `Stale` if a name does not refer to the directory that the client's kernel expects. Otherwise Linux would
-/// mark the expected directory as removed, although the mutation removed or replaced a different directory, or renamed
-/// something to a name that the expected directory no longer has.
+/// Returns `Stale` if a name does not refer to the directory that the client's kernel has cached for that name. Without
+/// this check, Linux would mark the cached directory as removed by mistake. That would happen if the mutation removed
+/// or replaced a different directory, or renamed something to a name that the cached directory no longer has.
 fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &TakenFor) -> Result<(), Fault> {
     let is_other = match read::entry(state.view(), taken.parent, taken.name.as_bytes())? {
         Some(entry) => entry.kind == NodeKind::Directory && entry.inode != taken.inode,
-        // If the name does not exist, there is nothing to remove or rename, and the mutation itself reports that.
+        // If the name does not exist, there is nothing to remove or rename, and the mutation itself returns the error.
         None => matches!(mutation, Mutation::Rename { new_parent, new_name, .. }
             if (*new_parent, new_name) == (taken.parent, &taken.name)),
     };
@@ -114,15 +115,16 @@ fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &Tak
 pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::Release { .. } | Mutation::GiveUpExclusive { .. } => false,
-        // No client caches the locks of other clients. The plan separately covers the holder of an exclusive lease.
+        // No client caches the locks of other clients. `plan` handles the holder of an exclusive lease separately.
         Mutation::SetLock { .. } | Mutation::Unlock { .. } => false,
-        // An access time update does not justify a lease recall.
+        // An access time update is not important enough to recall leases for it.
         Mutation::Accessed { .. } | Mutation::ReserveInodes { .. } => false,
         _ => true,
     }
 }
 
-/// Performs a mutation. `number` is the number for the inode that it creates, if the session has reserved one.
+/// Performs a mutation. If the mutation creates an inode with a number that the session has reserved, `number` is that
+/// number.
 pub(crate) fn perform(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -222,7 +224,8 @@ fn batch(
     }
     let (mut stored, mut refused) = (Vec::new(), Vec::new());
     for (number, operation) in (0..).zip(operations) {
-        // Later operations may affect the same inodes as earlier ones, so they all share one set of affected inodes.
+        // Several operations of the batch may affect the same inodes, so all operations share one set of affected
+        // inodes.
         let mut affected = std::mem::take(&mut state.affected);
         let mut removals_left = state.removals_left;
         let result = state.atomically(|own| {

@@ -1,5 +1,5 @@
-//! The index from each inode to its directory entries. It has one row per entry, so that a path can be followed
-//! upwards. Clusters at an older feature level have no such rows, and build them in steps once the level is raised.
+//! The index from each inode to its directory entries. The index has one row per entry, so that a path can be followed
+//! upwards. A cluster at an older feature level has no index, and builds the index in steps once the level is raised.
 
 use std::ops::ControlFlow;
 
@@ -38,7 +38,8 @@ pub(super) fn removed(
     Ok(())
 }
 
-/// Records that an inode that still exists may have left a directory, which invalidates cached inode locations.
+/// Records that an inode may have been moved or unlinked from a directory without being deleted. This invalidates the
+/// cached locations of inodes.
 pub(super) fn moved(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     if state.features()?.has(Feature::AccessControl) {
         state.next(Counter::Moves, 0)?;

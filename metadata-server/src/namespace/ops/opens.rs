@@ -80,7 +80,7 @@ pub(super) fn hold(state: &mut State<'_, '_>, session: SessionId, inodes: &[Inod
 }
 
 /// Acquires the exclusive lease on an inode that is not open. The lease lasts until it is released or the session ends.
-/// Returns whether the session now holds it.
+/// Returns whether the session now holds the lease.
 pub(super) fn hold_unopened(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, Fault> {
     if !state.features()?.has(Feature::OperationLog) {
         return Ok(false);
@@ -105,8 +105,8 @@ pub(super) fn release_exclusive(
     Ok(MutationResult::Done)
 }
 
-/// Takes the exclusive lease if the inode is new or has a mutation fence. The leader sets no such fence on a file whose
-/// lease keeps moving between clients.
+/// Takes the exclusive lease if the inode is new or has a mutation fence. The leader sets no mutation fence for this
+/// purpose on a file whose lease keeps moving between clients.
 fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
@@ -120,7 +120,7 @@ fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
 fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     if read::exclusive_holder(state.view(), id)? == Some(session) {
         state.delete(keys::exclusive(id));
-        // If the session does not have the inode open, the lease was its only reference to the inode.
+        // If the session does not have the inode open, the lease was the session's only reference to the inode.
         if read::plain::<Open>(state.view(), &keys::open(id, session))?.is_none() {
             state.delete(keys::session_open(session, id));
         }
@@ -133,8 +133,8 @@ pub(super) fn holds(state: &State<'_, '_>, session: SessionId, id: InodeId) -> R
     Ok(read::exclusive_holder(state.view(), id)? == Some(session))
 }
 
-/// Counts one more open and, if requested for an open for writing, takes the exclusive lease. Returns whether the
-/// session now holds the file exclusively.
+/// Increments the session's open count for a file. If the file is opened for writing and `exclusive_lease` is true,
+/// also takes the exclusive lease. Returns whether the session now holds the exclusive lease.
 fn register(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -151,7 +151,7 @@ fn register(
     holds(state, session, id)
 }
 
-/// Does the same as `register` for a newly created file, which no session has open or holds yet.
+/// Does the same as `register` for a newly created file, which no session has opened or leased yet.
 pub(super) fn register_made(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -184,7 +184,7 @@ pub(super) fn keep(state: &mut State<'_, '_>, id: InodeId, openers: &[SessionId]
     Ok(())
 }
 
-/// Returns all extents of a file, if they are few and small enough.
+/// Returns all extents of a file, or `None` if the file has too many extents or too much inline data.
 fn few_extents(view: &dyn ReadView, id: InodeId, inode: &Inode) -> Result<Option<Vec<Extent>>, StorageError> {
     let (mut extents, mut inline, mut fits) = (Vec::new(), 0, true);
     file_map::visit(view, id, inode, (0, u64::MAX), &mut |extent| {
@@ -201,7 +201,7 @@ fn few_extents(view: &dyn ReadView, id: InodeId, inode: &Inode) -> Result<Option
     Ok(fits.then_some(extents))
 }
 
-/// Counts one more open. Returns false if the count would overflow.
+/// Increments the session's open count for a file. Returns false if the count would overflow.
 fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId, mode: OpenMode) -> Result<bool, StorageError> {
     let key = keys::open(id, session);
     let mut open = read::plain::<Open>(state.view(), &key)?.unwrap_or_default();
@@ -216,7 +216,7 @@ fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId, mode: OpenMod
     Ok(true)
 }
 
-/// Releases opens. Unknown opens are ignored.
+/// Decrements the session's open counts for files that were closed. Files that are not registered as open are ignored.
 pub(super) fn release(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -242,7 +242,8 @@ pub(super) fn release(
     Ok(MutationResult::Done)
 }
 
-/// Removes the session's last open of a file, and deletes the file if it is an orphan that no other session has open.
+/// Records that the session no longer has a file open. Deletes the file if it is unlinked and no other session has it
+/// open.
 pub(super) fn close(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     drop_exclusive(state, session, id)?;
     state.delete(keys::open(id, session));

@@ -17,8 +17,8 @@ use crate::storage::{ReadView, StorageError};
 /// The maximum number of disks in each list of a row.
 const ROW_DISKS_MAX: usize = 64;
 
-/// Installs the rows if `base` is the current epoch and every row is valid. A row is valid if its partition exists, it
-/// has owners, and its disks are known.
+/// Installs the rows if `base` is the current epoch and every row is valid. A row is valid if its partition exists, and
+/// the row lists at least one owner and only known disks.
 pub(crate) fn install_rows(
     state: &mut State<'_, '_>,
     base: TableEpoch,

@@ -92,7 +92,8 @@ fn is_directory(entry: &Entry) -> bool {
     entry.kind == cairn_proto::protocol::metadata::NodeKind::Directory
 }
 
-/// Returns whether `directory` is in the subtree whose root is `top`. Fails with `Invalid` if it is nested too deeply.
+/// Returns whether `directory` is in the subtree whose root is `top`. Fails with `Invalid` if `directory` is nested too
+/// deeply.
 fn lies_within(view: &dyn ReadView, directory: InodeId, top: InodeId) -> Result<bool, Fault> {
     match ancestry::search(view, directory, |at| Ok((at == top).then_some(())))? {
         Search::Found(()) => Ok(true),
@@ -143,7 +144,7 @@ fn exchange(
     Ok(update_moved_inode(state, target, to.parent, from.parent)?)
 }
 
-/// Updates the ctime of a moved inode and, if it is a directory, its parent.
+/// Updates the ctime of a moved inode. For a directory, also updates the recorded parent.
 fn update_moved_inode(
     state: &mut State<'_, '_>,
     entry: &Entry,

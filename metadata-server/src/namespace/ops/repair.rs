@@ -35,17 +35,18 @@ impl Owners {
         }
     }
 
-    /// Queues a replica for every disk to which the block's partition is moving, because the client may have placed the
-    /// block using a table from before the move. A disk that already has the block reports this to repair.
+    /// Queues a replica for every disk to which the block's partition is moving, because the client may have stored the
+    /// block according to a partition table from before the move. If a disk already has the block, its server reports
+    /// the replica as repaired.
     pub(super) fn note_moving(&mut self, state: &mut State<'_, '_>, block: &BlockId) -> Result<(), StorageError> {
         let Some(OwnedRow { row, .. }) = self.row(state, block)? else { return Ok(()) };
         let new: Vec<DiskId> = row.next.iter().filter(|disk| !row.current.contains(disk)).copied().collect();
         new.into_iter().try_for_each(|disk| queue(state, block, disk))
     }
 
-    /// Returns whether a block that was written using the table epoch `table` is on a write quorum of its owners. This
-    /// is false if the block's pool was removed, or if its partition has since gained owners, which might never receive
-    /// the block (`docs/design/placement.md`).
+    /// Returns whether a block that was written using the table epoch `table` is on a write quorum of its owners.
+    /// Returns false if the block's pool was removed. Also returns false if the block's partition has gained owners
+    /// since that epoch, because the new owners might never receive the block (`docs/design/placement.md`).
     pub(super) fn have_block(
         &mut self,
         state: &mut State<'_, '_>,
@@ -87,7 +88,8 @@ fn queue(state: &mut State<'_, '_>, block: &BlockId, disk: DiskId) -> Result<(),
             }
         }
     }
-    // Every replica has generation 1 or newer, so such an entry is encoded the same way at every feature level.
+    // Every replica has generation 1 or newer, so an entry that requires at most generation 1 omits the generation.
+    // Such an entry is encoded the same way at every feature level.
     match wanted {
         Generation(..=1) => state.put(key, &Marker),
         wanted => state.put(key, &Repair { wanted }),
@@ -99,8 +101,8 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
     let mut owners = Owners::default();
     for (block, disk) in damaged {
         owners.note_missing(state, block, *disk)?;
-        // The block's commit may still be in flight, in which case the replica is needed. Otherwise garbage collection
-        // condemns the block.
+        // The block's commit may still be in flight, in which case the replica is needed. If no commit arrives, garbage
+        // collection marks the block for deletion.
         if state.features()?.has(Feature::BlockGc) && !read::any(state.view(), keys::backrefs_of(block))? {
             state.put(keys::unreferenced(block), &Marker);
         }
@@ -113,7 +115,7 @@ pub(crate) fn record_repair(state: &mut State<'_, '_>, repaired: &[(BlockId, Dis
     repaired.iter().try_for_each(|(block, disk)| dequeue(state, block, *disk, None))
 }
 
-/// Removes the entries whose replicas have at least the required generation from the queue.
+/// Removes an entry from the queue if the repaired replica has at least the generation that the entry requires.
 pub(crate) fn record_repaired(
     state: &mut State<'_, '_>,
     repaired: &[(BlockId, DiskId, Generation)],

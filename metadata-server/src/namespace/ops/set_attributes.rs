@@ -68,7 +68,8 @@ fn changed(change: Option<TimeChange>, now: Timestamp, old: Timestamp) -> Result
     }
 }
 
-/// Validates the time that a client reports for an earlier operation, and limits how far ahead it may be.
+/// Validates the time that a client reports for an operation that it has already performed. A time in the future is
+/// limited to `MAX_STAMP_AHEAD` after the command's time.
 pub(super) fn stamped(state: &State<'_, '_>, stamp: Timestamp) -> Result<Timestamp, FsError> {
     Ok(checked_time(stamp)?.min(state.time.plus(MAX_STAMP_AHEAD)))
 }

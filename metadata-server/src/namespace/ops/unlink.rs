@@ -53,9 +53,9 @@ fn entry_to_remove(state: &State<'_, '_>, parent: InodeId, name: &Name) -> Resul
     Ok(read::entry(state.view(), parent, name.as_bytes())?.ok_or(FsError::NotFound)?)
 }
 
-/// Updates an inode after one of its entries was removed. The inode loses a link and is deleted if that was the last
-/// one, unless it is open, in which case it becomes an orphan. `openers` are sessions that have the file open but have
-/// not registered it yet. A directory must be empty and has no other entry.
+/// Updates an inode after one of its directory entries was removed. The inode loses a link. If that was the last link,
+/// the inode is deleted, or becomes an orphan if it is still open. `openers` are sessions that have the file open but
+/// have not registered the open yet. A directory has only one entry, so it is always deleted, and must be empty.
 pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[SessionId]) -> Result<(), StorageError> {
     let id = entry.inode;
     let mut inode = read::named_inode(state.view(), id)?;

@@ -31,9 +31,9 @@ pub(crate) fn set_weight(
     Ok(())
 }
 
-/// Removes a chunk server. Its IDs remain reserved, so that the removed server cannot return as a member that is
-/// assumed to have its blocks. The table's epoch increases, so a row that was computed earlier and lists the server's
-/// disks can no longer be installed.
+/// Removes a chunk server. The server's IDs remain reserved, so that the server cannot rejoin as a member that is
+/// assumed to still have its blocks. The epoch of the partition table increases. Rows that were computed before the
+/// removal, and that may list the server's disks, can therefore no longer be installed.
 pub(crate) fn remove_chunk_server(
     state: &mut State<'_, '_>,
     base: TableEpoch,

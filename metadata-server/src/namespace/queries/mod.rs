@@ -1,4 +1,4 @@
-//! Namespace queries. Each reads one view, changes nothing, and does only the work that its response requires.
+//! Namespace queries. Each query reads one view, changes nothing, and does only the work that its response requires.
 
 mod extents;
 mod names;

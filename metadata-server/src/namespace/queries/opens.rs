@@ -12,7 +12,8 @@ use crate::namespace::read::{self, Direction};
 use crate::namespace::records::Open;
 use crate::storage::ReadView;
 
-/// Returns the files whose data is kept for a session's readers, in inode order starting after `after`.
+/// Returns the files that a session has registered as open for reading, in inode order starting after `after`. The
+/// cluster keeps the data of these files even if they are unlinked.
 pub(super) fn readers(
     view: &dyn ReadView,
     session: SessionId,

@@ -1,5 +1,5 @@
-//! Reads the extended attributes of an inode. The lookup is skipped for an inode that has none, because Linux requests
-//! `security.capability` before every write.
+//! Reads the extended attributes of an inode. The lookup is skipped if the inode has no extended attributes. This case
+//! is frequent, because Linux requests `security.capability` before every write.
 
 use std::ops::ControlFlow;
 

@@ -10,7 +10,7 @@ use super::wire::{Reader, Writer};
 /// The revocation of the certificates with one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RevokedCertificates {
-    /// The latest start of validity that a revoked certificate can have, in seconds since 1970.
+    /// Certificates whose validity starts at or before this time are revoked. The time is in seconds since 1970.
     pub(crate) valid_from_s: i64,
     /// The time of the revocation.
     pub(crate) at: Timestamp,

@@ -1,5 +1,5 @@
-//! The records for metadata backups and the blocks that are retained for them. The sequence numbers are those of the
-//! commands that wrote and removed the references to a block.
+//! The records for metadata backups and for the blocks that are retained for backups. The sequence numbers in these
+//! records identify commands, such as the commands that wrote and removed the references to a block.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::CommitSequence;
@@ -15,12 +15,13 @@ pub(crate) struct Backup {
     pub(crate) until: Timestamp,
     /// The backup contains everything that was written before this command.
     pub(crate) first: CommitSequence,
-    /// The backup contains nothing that was written after this command. The value is `u64::MAX` while it is being
-    /// taken.
+    /// The backup contains nothing that was written after this command. The value is `u64::MAX` while the backup is
+    /// being taken.
     pub(crate) last: CommitSequence,
 }
 
-/// The range of commands in which files referenced a retained block. It covers the references that files have dropped.
+/// The range of commands during which files referenced a retained block. The range covers the references that files
+/// have since dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeptBlock {
     pub(crate) from: CommitSequence,

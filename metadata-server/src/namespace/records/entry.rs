@@ -13,11 +13,11 @@ use super::{Record, Versioned};
 pub(crate) struct Entry {
     pub(crate) inode: InodeId,
     pub(crate) kind: NodeKind,
-    /// The entry's key in the order table.
+    /// The entry's position in the listing, which is its key in `Table::EntryOrder`.
     pub(crate) cookie: u64,
 }
 
-/// The same entry, stored under its cookie.
+/// A directory entry, stored under its cookie (its position in the listing).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OrderedEntry {
     pub(crate) inode: InodeId,

@@ -13,8 +13,8 @@ use super::{Record, Versioned};
 /// The first cookie of a real entry. Lower cookies are reserved for `.` and `..`.
 pub(crate) const FIRST_COOKIE: u64 = 3;
 
-/// Describes truncated extents that have not been removed yet: those at or after the offset `from` whose commit
-/// sequence is below `before`. They are invisible to all readers.
+/// Describes truncated extents that have not been removed yet. These are the extents at or after the offset `from`
+/// whose commit sequence is below `before`. Such extents are invisible to all readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trim {
     pub(crate) from: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Inode {
     pub(crate) data_version: DataVersion,
     /// The length of the list of extended attribute names, including those of ACLs. Each name counts one extra byte.
     pub(crate) xattr_list_bytes: u32,
-    /// Whether the inode has an access ACL that contains more than its mode expresses.
+    /// Whether the inode has an access ACL with permissions that the mode cannot express.
     pub(crate) access_acl: bool,
     /// For a directory, whether it has a default ACL.
     pub(crate) default_acl: bool,
@@ -234,7 +234,7 @@ mod v1 {
     }
 }
 
-/// Version 1, then `{lists u8: 1 for an access list, 2 for a default list}`.
+/// Version 2 has the fields of version 1, followed by `{lists u8: 1 for an access list, 2 for a default list}`.
 mod v2 {
     use super::*;
 

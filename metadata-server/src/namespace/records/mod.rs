@@ -1,9 +1,9 @@
 //! The values of the state machine. Every value begins with a one-byte record version, starting at 1, so that old
-//! values remain readable forever. A new version is a new module next to `v1`, which never changes.
+//! values remain readable forever. Each new record version gets a new module next to `v1`, and `v1` never changes.
 //!
-//! Values that file system snapshots must be able to preserve are *versioned*. After the record version, they carry the
-//! commit sequence of the command that wrote them (`docs/design/namespace.md`, snapshots), and they are read only
-//! through [`super::read::latest`].
+//! Values that file system snapshots must be able to preserve are called *versioned*. In such a value, the record
+//! version is followed by the commit sequence of the command that wrote the value (`docs/design/namespace.md`,
+//! snapshots). Versioned values are read only through [`super::read::latest`].
 
 mod access;
 mod backup;

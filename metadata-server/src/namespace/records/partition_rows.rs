@@ -7,18 +7,20 @@ use super::Record;
 use super::wire::{Reader, Writer};
 use crate::storage::StorageError;
 
-/// A row, with the epoch since which it has had its owners.
+/// A row of the partition table, with the table epoch at which the row got its owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnedRow {
     pub(crate) row: PartitionRow,
-    /// A write quorum according to the table of this epoch, or of a later one, is a write quorum of the current row.
+    /// The oldest table epoch whose write quorums are still valid. If a block was stored on a write quorum according to
+    /// this epoch or a later epoch, the block is also on a write quorum of the current row.
     pub(crate) since: TableEpoch,
 }
 
 impl OwnedRow {
-    /// Replaces the row as of the table with the given epoch.
+    /// Replaces the row. `epoch` is the epoch of the table that contains the new row.
     pub(crate) fn install(&mut self, row: &PartitionRow, epoch: TableEpoch) {
-        // Completing or cancelling a move keeps `since`, because a quorum of both owner sets is a quorum of each.
+        // Completing or cancelling a move does not change `since`. During the move, every write needed a quorum of the
+        // current owners and also a quorum of the next owners.
         let had = |owners: &Vec<DiskId>| owners.is_empty() || *owners == self.row.current || *owners == self.row.next;
         if !had(&row.current) || !had(&row.next) {
             self.since = epoch;

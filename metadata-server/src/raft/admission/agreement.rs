@@ -1,6 +1,7 @@
-//! Checks that a leader's log is consistent with the entries that this server has committed. Raft guarantees this, so a
-//! mismatch means that servers that lost their data have formed a second group. openraft would trust the leader about
-//! committed entries, and the two states would differ forever. This server therefore stops and keeps its data.
+//! Checks that a leader's log is consistent with the entries that this server has committed. Raft guarantees this
+//! consistency, so a mismatch means that some servers have lost their data and formed a second group. openraft would
+//! trust the leader about committed entries, and this server's state would differ from the leader's forever. On a
+//! mismatch, this server therefore stops and keeps its data.
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -35,7 +36,7 @@ impl Agreement {
             return true;
         }
         let Some(previous) = previous else { return true };
-        // A Raft instance that has stopped rejects the request itself.
+        // If the Raft instance has stopped, the instance rejects the request later, so no check is needed here.
         let Ok(here) = self.raft.where_stands(previous.index).await else { return true };
         match contradiction(&here, leader, previous) {
             None => {

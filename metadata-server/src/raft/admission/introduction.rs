@@ -1,5 +1,5 @@
-//! Asks the other members what they know about this server. Depending on their responses, the server opens its gate and
-//! forms a new group, continues to ask, or stops participating in the group permanently.
+//! Asks the other members what they know about this server. Depending on their responses, the server starts to accept
+//! Raft messages and forms a new group, continues to ask, or stops participating in the group permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -55,8 +55,8 @@ pub(in crate::raft) struct Introduction {
 }
 
 impl Introduction {
-    /// Starts the task, which ends with the runtime. The gate is open from the start if the server has Raft state, or
-    /// if it is waiting to be added and knows no peer to ask.
+    /// Starts the task, which ends with the runtime. The returned gate accepts Raft messages immediately if the server
+    /// has Raft state, or if the server is waiting to be added and knows no peer to ask.
     pub(in crate::raft) fn start(self, past: Past) -> Arc<Gate> {
         let knows_nobody = self.first.is_empty() && self.contacts(&BTreeMap::new()).is_empty();
         let gate = Arc::new(Gate::new(past == Past::Some || knows_nobody));
@@ -72,7 +72,8 @@ impl Introduction {
         gate
     }
 
-    /// Decides whether this server, an initial member without Raft state, may form the group or join it late.
+    /// Decides whether this server, an initial member without Raft state, may form the group or may join the group that
+    /// the other members have already formed.
     async fn found(&self, gate: &Gate) {
         let (mut answers, mut logged) = (BTreeMap::new(), Instant::now());
         loop {
@@ -114,7 +115,8 @@ impl Introduction {
         }
     }
 
-    /// Admits a server that is waiting to be added. It accepts messages only from peers that have never seen it.
+    /// Admits a server that is waiting to be added. The server accepts messages only from peers that have no record of
+    /// having seen it before.
     async fn join(&self, gate: &Gate) {
         let own = MemberIncarnation::of(self.raft.member());
         let mut answers = BTreeMap::new();
@@ -143,7 +145,7 @@ impl Introduction {
         }
     }
 
-    /// Checks that the Raft state of this server is its latest state and not an older copy.
+    /// Checks that this server's Raft state is up to date and was not restored from an older copy.
     async fn compare(&self, gate: &Gate) {
         let (mut answers, begun) = (BTreeMap::new(), Instant::now());
         while begun.elapsed() < PEER_TIMEOUT {
@@ -151,7 +153,8 @@ impl Introduction {
             if self.stop_if_superseded(gate, &answers).await {
                 return;
             }
-            // Read the index after the responses, so that it covers everything acknowledged since the start.
+            // The last log index is read after the responses have arrived, so that the index covers every entry that
+            // this server has acknowledged since it started.
             let Ok(last) = self.raft.last_index().await else { return };
             let ahead = answers.values().find(|said| said.held.is_some_and(|held| held > last.unwrap_or(0)));
             if let Some(said) = ahead {
@@ -179,14 +182,15 @@ impl Introduction {
         while !gate.is_refused() {
             self.network.refused.notified().await;
             let mut answers = BTreeMap::new();
-            // The responses that have arrived count even if one server refuses to respond.
+            // Even if one peer rejects the query, the responses of the other peers are used.
             let _ = self.ask(&mut answers).await;
             self.stop_if_superseded(gate, &answers).await;
             tokio::time::sleep(RETRY_INTERVAL * 10).await;
         }
     }
 
-    /// Stops this server permanently if another one belongs to a group of a later lineage that does not include it.
+    /// Stops this server permanently if a peer belongs to a restored or recovered group (a later lineage) that does not
+    /// include this server.
     async fn stop_if_superseded(&self, gate: &Gate, answers: &BTreeMap<u64, Acquaintance>) -> bool {
         let (metrics, own) = (self.raft.metrics(), self.raft.member());
         // A server that has no term yet is waiting to be added.
@@ -208,8 +212,8 @@ impl Introduction {
         true
     }
 
-    /// Queries all peers that have not responded yet, and returns how many still have not. Returns an error if a peer
-    /// rejects this server.
+    /// Queries all peers that have not responded yet. Returns the number of peers that still have not responded, or an
+    /// error if a peer rejects this server.
     async fn ask(&self, answers: &mut BTreeMap<u64, Acquaintance>) -> Result<usize, String> {
         let known: BTreeSet<SocketAddr> = answers.values().map(|said| said.member.address).collect();
         let contacts: Vec<SocketAddr> =
@@ -251,7 +255,8 @@ impl Introduction {
         }
     }
 
-    /// Queries a server whose release does not record its peers. Its applied index shows whether it has Raft state.
+    /// Queries a server whose software version does not record its peers. The server's applied index shows whether it
+    /// has Raft state.
     async fn query_older_peer(&self, address: SocketAddr) -> Option<Acquaintance> {
         let (transport, id) = (&*self.network.transport, RequestId::random());
         let asked = request(transport, address, Service::Admin, id, ANSWER_TIMEOUT, &AdminRequest::Local, Vec::new());

@@ -1,7 +1,7 @@
-//! Prevents a server from participating in its group before that is safe. A server whose data was wiped or replaced by
-//! an older copy has forgotten which entries it acknowledged and how it voted, and only its peers can detect this.
-//! Every server therefore introduces itself when it starts ([`introduction`]). A server without Raft state neither
-//! votes nor acknowledges entries until the [`rules`] admit it.
+//! Prevents a server from participating in its group before participation is safe. A server whose data was wiped or
+//! replaced by an older copy has forgotten which entries it acknowledged and how it voted. Only the server's peers can
+//! detect this. Every server therefore introduces itself to its peers when it starts ([`introduction`]). A server
+//! without Raft state neither votes nor acknowledges entries until the [`rules`] admit it.
 
 mod agreement;
 mod introduction;

@@ -5,9 +5,10 @@
 //! records the peers with which it has exchanged entries and votes, which allows these rules:
 //! - If any peer remembers this server, the server is rejected.
 //! - If no responding peer has Raft state, a majority of empty servers forms a new group.
-//! - Otherwise the server may join late if no unresponsive peer can remember it. A leader needs a majority. If the
-//!   unresponsive peers and this server together are fewer than a majority, every majority that one of them led
-//!   included a peer that is responding now, and that peer would remember its leader.
+//! - Otherwise the server may join the existing group if no unresponsive peer can have a record of the server. A leader
+//!   needs a majority. Suppose that the unresponsive peers and this server together are fewer than a majority. If one
+//!   of these servers was ever the leader, its majority included a peer that is responding now, and that peer would
+//!   remember the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ pub(super) struct Answer {
     /// Whether the member has received entries from a leader.
     pub(super) has_past: bool,
     /// The IDs of the peers with which the member has exchanged entries or votes. `None` if the member runs an older
-    /// release that does not record them.
+    /// version that does not record its peers.
     pub(super) knows: Option<BTreeSet<u64>>,
 }
 
@@ -26,9 +27,9 @@ pub(super) struct Answer {
 pub(super) enum Verdict {
     /// The server has never contributed to a majority and may participate.
     Admitted,
-    /// The server must wait for these members, which may remember it.
+    /// The server must wait for responses from these members, because they may have a record of the server.
     Waits(BTreeSet<u64>),
-    /// The server has participated and lost its state. The given member remembers it.
+    /// The server has participated before and has lost its state. The given member has a record of the server.
     Refused(u64),
 }
 
@@ -89,7 +90,7 @@ mod tests {
         assert_eq!(judged(3, 3, &[first.clone(), second.clone()]), Verdict::Admitted);
         assert_eq!(judged(3, 3, std::slice::from_ref(&first)), waits(&[2]));
         assert_eq!(judged(2, 3, &[first]), Verdict::Refused(1));
-        // The fifth of five servers has never participated, so the fourth need not wait for it.
+        // The fifth of five servers has never participated, so the fourth server need not wait for the fifth.
         let five = [1, 2, 3].map(|node| (node, answer(true, &[1, 2, 3])));
         assert_eq!(judged(4, 5, &five), Verdict::Admitted);
         let five = [1, 2, 3].map(|node| (node, answer(true, &[1, 2, 3, 5])));
@@ -118,7 +119,7 @@ mod tests {
 
     proptest! {
         /// A server that was part of a majority is never admitted without its data, as long as one peer with Raft state
-        /// responds. Any other server is admitted as soon as all peers respond.
+        /// responds. A server that was never part of a majority is admitted as soon as all peers respond.
         #[test]
         fn nobody_is_taken_back_who_counted(
             count in prop::sample::select(vec![3u64, 5]),

@@ -2,9 +2,9 @@
 //!
 //! One thread ([`writer`]) performs all writes in order, and one sync covers all waiting writes. Everything that was
 //! reported to openraft as flushed survives a power loss, in order and without holes. A log with a hole or a damaged
-//! record fails to open. A torn write at the end of the write-ahead log was never acknowledged and is dropped
+//! record fails to open. A torn write at the end of RocksDB's write-ahead log was never acknowledged and is dropped
 //! ([`torn_tail`]). Damage before the end is an error (`TolerateCorruptedTailRecords`), whereas RocksDB's default would
-//! silently drop everything after it.
+//! silently drop everything after the damage.
 
 mod reader;
 pub(in crate::raft) mod record;
@@ -37,7 +37,7 @@ use super::types::{Entry, LogId, TypeConfig, Vote};
 /// The size of the block cache, in bytes. Old entries are read for followers that lag behind.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Returns the highest index that may be purged. A restart still needs the entries above it.
+/// A function that returns the highest index that may be purged. A restart still needs the entries above that index.
 pub type PurgeLimit = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// The log of this server.
@@ -112,7 +112,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.positions.lock().committed = committed;
-        // The writer picks the position up later. Waking it now would add a thread switch to every commit.
+        // The writer thread stores the committed position later. Waking the thread now would add a thread switch to
+        // every commit.
         Ok(())
     }
 
@@ -128,7 +129,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let entries: Vec<Entry> = entries.into_iter().collect();
         {
             let mut tail = self.shared.tail.write();
-            // openraft's test suite starts logs at index 1. Such a log is rejected when it is opened again.
+            // An empty log accepts any first index, because openraft's test suite starts logs at index 1. Such a log is
+            // rejected when it is opened again.
             if self.shared.positions.lock().last.is_none()
                 && let Some(first) = entries.first()
             {

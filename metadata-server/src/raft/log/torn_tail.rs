@@ -1,8 +1,8 @@
 //! Repairs the end of RocksDB's write-ahead log after a power loss. Any subset of the sectors of the last,
-//! unacknowledged write may have reached the disk. RocksDB's `TolerateCorruptedTailRecords` accepts a truncated last
-//! write but rejects one that contains a hole. This module truncates such a write, unless another write follows the
-//! damage. Every write to this log is synced before the next one begins ([`super::writer`]), so a later record proves
-//! that the damaged one had reached the disk.
+//! unacknowledged write may have reached the disk. RocksDB's `TolerateCorruptedTailRecords` accepts a last write that
+//! is truncated, but rejects a last write that contains a hole. This module truncates such a write, unless another
+//! write follows the damage. Every write to this log is synced before the next write begins ([`super::writer`]), so a
+//! later record proves that the damaged record had reached the disk.
 //!
 //! The format is RocksDB's (`db/log_format.h`): blocks of 32 KiB contain little-endian records of the form `{checksum
 //! u32}{length u16}{type u8}{bytes}`. The checksum is a masked CRC-32C of the type and the bytes. A write that crosses

@@ -20,7 +20,8 @@ use super::tail::{entry_bytes, index_of};
 use crate::raft::metrics;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
-/// How long a new committed position waits to be batched with an operation before it is written alone.
+/// How long the thread waits for an operation with which it can write a new committed position. After this time, the
+/// position is written separately.
 const COMMITTED_WAIT: Duration = Duration::from_secs(1);
 /// A batch takes no further operations once it has this many bytes.
 const BATCH_BYTES: usize = 8 << 20;
@@ -108,8 +109,8 @@ impl Thread {
 
     fn write(&mut self, first: Option<Operation>, operations: &Receiver<Operation>) {
         let mut batch = Batch::default();
-        // Read the position before draining the queue. The entries up to it, and any truncation that preceded them,
-        // have been queued by now.
+        // The committed position is read before the queue is drained. The entries up to that position, and any
+        // truncation that preceded those entries, have been queued by now.
         let committed = self.shared.positions.lock().committed;
         let mut next = first.or_else(|| operations.try_recv().ok());
         let mut result = Ok(());

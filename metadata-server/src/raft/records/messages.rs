@@ -52,7 +52,7 @@ pub struct Handover {
     pub from: VoteRecord,
     /// The server that should become the leader.
     pub to: u64,
-    /// The last entry that this server must have.
+    /// The last entry that the server `to` must have.
     pub last: Option<Position>,
 }
 

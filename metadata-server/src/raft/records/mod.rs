@@ -1,9 +1,9 @@
-//! Cairn's own record types for the Raft log, the mark of the state, snapshots, and the messages between members.
-//! openraft's types are converted to and from these records ([`Recorded`]), so that an upgrade of openraft changes no
-//! byte on disk or on the network.
+//! Cairn's own record types for the Raft log, the applied position of the state, snapshots, and the messages between
+//! members. openraft's types are converted to and from these records ([`Recorded`]), so that an upgrade of openraft
+//! changes no byte on disk or on the network.
 //!
 //! The encoding is frozen, which `tests` verifies: a field is never added, removed or moved. A change requires a new
-//! record alongside the old one, under a different version or key.
+//! record type alongside the old type, under a different version or key.
 
 mod messages;
 mod stored;

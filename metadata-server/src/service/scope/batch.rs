@@ -1,5 +1,5 @@
-//! Authorizes a batch as if its operations were sent one by one. Each operation is checked against the state after the
-//! earlier operations. A forbidden operation fails without affecting the others.
+//! Authorizes a batch as if its operations were sent one by one. Each operation is checked against the state that
+//! results from the preceding operations. A forbidden operation fails without affecting the others.
 
 use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, OpenMode};
 
@@ -18,7 +18,8 @@ impl Check<'_> {
         let mut dry_run = DryRun::new(self.view, self.session);
         // The leader's cache must not record inode locations from a dry run, whose state may never become real.
         let locations = Locations::default();
-        // An inode number that was not reserved may be assigned to another client's inode before the batch is applied.
+        // An inode number that is not in use or reserved yet counts as absent, because another client's new inode may
+        // receive that number before the batch is applied.
         let last_inode = access::last_inode(self.view)?;
         let count = operations.len();
         for (number, operation) in (0..).zip(operations) {

@@ -10,14 +10,14 @@ use crate::leader::access::cache::Locations;
 use crate::namespace::{self, access};
 use crate::storage::{ReadView, StorageError};
 
-/// An inode number that is never assigned. It replaces the number of an absent inode in a request. The request then
-/// fails as it does for any removed inode, and cannot reach an inode that is assigned the original number after the
-/// check.
+/// An inode number that is never assigned. If a request refers to an inode that does not exist, this number replaces
+/// the inode's number. The request then fails as it does for any removed inode. The replacement keeps the request from
+/// reaching a new inode that receives the original number after the check.
 pub(super) const NO_INODE: InodeId = InodeId(0);
 
-/// Why a request is not admitted.
+/// The reason why a request is not admitted.
 pub(super) enum Refusal {
-    /// The grant does not allow it, for this reason.
+    /// The grant does not allow the request, for the given reason.
     Forbidden(String),
     /// The state could not be read.
     Storage(StorageError),
@@ -35,7 +35,7 @@ pub(super) struct Check<'c> {
     locations: &'c Locations,
     pub(super) grant: Grant,
     pub(super) session: SessionId,
-    /// Inodes with a larger number count as absent.
+    /// An inode whose number is larger than this is treated as if it did not exist.
     pub(super) last_inode: InodeId,
     /// Whether absent inodes are replaced by [`NO_INODE`] or collected in `absent`.
     pub(super) hides_absent: bool,
@@ -54,7 +54,7 @@ impl<'c> Check<'c> {
         self.grant == Grant::ALL
     }
 
-    /// Refuses the request unless the condition holds. `otherwise` completes "this certificate ...".
+    /// Rejects the request unless the condition holds. The error message is "this certificate" followed by `otherwise`.
     pub(super) fn ensure(&self, condition: bool, otherwise: &str) -> Result<(), Refusal> {
         if condition { Ok(()) } else { Err(Refusal::Forbidden(format!("this certificate {otherwise}"))) }
     }
@@ -63,8 +63,8 @@ impl<'c> Check<'c> {
         self.ensure(!self.grant.read_only, "allows only read access")
     }
 
-    /// Rejects the request unless the grant allows this use of the inode, or the inode is absent. Returns the
-    /// attributes of the inode if further checks may need them, that is, if it exists and the grant is restricted.
+    /// Rejects the request if the inode exists and the grant does not allow this use of it. Returns the inode's
+    /// attributes if the inode exists and the grant is restricted, because further checks may then need the attributes.
     pub(super) fn require(&mut self, inode: &mut InodeId, need: Need) -> Result<Option<Attributes>, Refusal> {
         if self.is_unlimited() {
             if !namespace::exists(self.view, *inode)? {
@@ -101,7 +101,7 @@ impl<'c> Check<'c> {
         Ok(())
     }
 
-    /// Keeps only the allowed items of a request that treats each inode separately. An inode that was moved or removed
+    /// Removes the forbidden items from a request that treats each inode separately. An inode that was moved or removed
     /// must not make the request fail for the other inodes.
     pub(super) fn retain<T>(
         &self,
@@ -120,7 +120,8 @@ impl<'c> Check<'c> {
         Ok(())
     }
 
-    /// Returns `None` for an inode that is absent for this session.
+    /// Returns the properties of an inode that the grant rules need, or `None` if the inode does not exist for this
+    /// session.
     fn facts(&self, inode: InodeId) -> Result<Option<InodeFacts>, StorageError> {
         let Some(mut facts) = access::facts(self.view, self.session, inode)?.filter(|_| inode <= self.last_inode)
         else {

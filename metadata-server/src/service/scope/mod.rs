@@ -1,7 +1,6 @@
 //! Decides what a client's request may do under the grant of its certificate. Every request passes [`admit`] before it
 //! has any effect. `rules` has one rule for each kind of request, `check` applies the rules to the state, and `batch`
-//! does so for each operation of a batch. The permissions on a single inode are defined in
-//! [`cairn_proto::grant_rules`].
+//! checks each operation of a batch. The permissions on a single inode are defined in [`cairn_proto::grant_rules`].
 
 // A new kind of request must not compile until it has a rule.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -48,7 +47,8 @@ pub(super) async fn admit(
     let mut admission = Admission { grant, session: message.session().unwrap_or_default(), denied: Vec::new() };
     let absent = decide(context, leader, &mut admission, message, false)?;
     if !absent.is_empty() {
-        // The rest of the request is allowed. Another client may have created these inodes and not sent them yet.
+        // The request is allowed for the inodes that exist. The absent inodes may have been created by another client
+        // that has not sent them yet.
         unsent_inodes::flush_creators(context, leader, deadline, (admission.session, grant.folder), &absent).await?;
         if grant != Grant::ALL {
             decide(context, leader, &mut admission, message, true)?;
@@ -76,9 +76,9 @@ fn decide(
         }
         Err(Refusal::Storage(error)) => Err(broken(error)),
         Err(Refusal::Forbidden(reason)) => {
-            // A mutation can remove the permission that it needed. Its retry must still get the remembered result,
-            // because the client would otherwise reuse the sequence number. The state machine ignores the mutation in a
-            // retry.
+            // A mutation can remove the permission that it needed. A retry of that mutation must still get the
+            // remembered result, because the client would otherwise reuse the sequence number. The state machine does
+            // not apply a retry, so the mutation is replaced with an empty one.
             if let MetadataRequest::Mutate { stamp, mutation, taken_for, .. } = message
                 && access::was_applied(&*view, stamp).map_err(broken)?
             {
@@ -112,7 +112,8 @@ pub(super) fn limit_reply(
     if let MetadataReply::Answered { answer: Ok(QueryResult::Names(names)), .. } = reply {
         names.retain(|name| need_to_read_xattr(name) != Need::Administer);
     }
-    // A client can also open a file that it may only write, and must then not receive its extents.
+    // A client can open a file that its grant allows it to write but not to read. The client must then not receive the
+    // file's extents.
     if let MetadataReply::Mutated { result: Ok(MutationResult::Opened { attributes, extents, .. }), .. } = reply {
         let facts = access::facts(&*context.group.view(), *session, attributes.inode).map_err(broken)?;
         if !facts.is_some_and(|facts| facts.allow(grant, Need::Read)) {
@@ -123,8 +124,8 @@ pub(super) fn limit_reply(
 }
 
 /// Returns the sessions that may read all these files. When the last link to a file is removed, a session is registered
-/// as a reader if it reports the file as open or does not respond. That must not give the session access that it did
-/// not have.
+/// as a reader if it reports the file as open or does not respond. This registration must not give the session access
+/// that it did not have before.
 pub(super) fn permitted_readers(
     context: &Context,
     leader: &Leader,

@@ -39,7 +39,7 @@ impl Check<'_> {
                 }
                 Ok(())
             }
-            // These concern only the client's own session.
+            // These requests concern only the client's own session.
             MetadataRequest::OpenSession { .. }
             | MetadataRequest::CloseSession { .. }
             | MetadataRequest::ReturnLeases { .. }
@@ -130,9 +130,9 @@ impl Check<'_> {
                 self.require_removal(new_parent, new_name)
             }
             Mutation::SetLock { lock, .. } => self.lock(lock),
-            // These release only what the session holds, and ignore anything else.
+            // These mutations release only the session's own leases and locks, and ignore anything else.
             Mutation::GiveUpExclusive { .. } | Mutation::Unlock { .. } => Ok(()),
-            // This needs a check because, in a batch, it recalls the leases on an unlinked file.
+            // Closing a file needs a check because, in a batch, the close recalls the leases on an unlinked file.
             Mutation::Release { opens } => self.retain(opens, |(inode, _)| *inode, Need::Reach),
             Mutation::Accessed { accesses } => {
                 self.ensure_writable()?;
@@ -142,8 +142,8 @@ impl Check<'_> {
                 self.ensure_writable()?;
                 self.retain(inodes, |inode| *inode, Need::Write)
             }
-            // A client with reserved inode numbers acknowledges namespace operations before the server has checked
-            // them.
+            // A client with reserved inode numbers acknowledges namespace operations before the server has checked the
+            // operations.
             Mutation::ReserveInodes { .. } => {
                 self.ensure_writable()?;
                 self.ensure(
@@ -201,8 +201,8 @@ impl Check<'_> {
             *id = NOBODY;
         }
         let Some(directory) = self.require(parent, Need::ChangeEntries)? else { return Ok(()) };
-        // New files inherit the group of a setgid directory. The directory's owner could set that bit between this
-        // check and the mutation.
+        // New files inherit the group of a directory that has the setgid bit. Even if the bit is not set now, the
+        // directory's owner could set it between this check and the mutation.
         let may_inherit = directory.mode & SETGID != 0 || self.grant.speaks_for(directory.uid);
         if may_inherit && *node != NewNode::Directory && !may_set_setgid(&self.grant, NodeKind::File, directory.gid) {
             *mode &= !SETGID;

@@ -20,8 +20,8 @@ use crate::leader::replication::replica_probe::{Probe, probe};
 use crate::namespace::condemned;
 use crate::namespace::feature_level::Feature;
 
-/// An older client that must put blocks again first waits for a newer partition table. The leader creates one for it,
-/// but at most once in this interval.
+/// If an older client must put blocks again, it first waits for a newer partition table. The leader creates a newer
+/// table for such clients, but at most once in this interval.
 const NEW_TABLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the mutation to propose. A commit is converted to a form that this cluster can store and that has all
@@ -49,7 +49,7 @@ pub(in crate::service) async fn translate_commit(
 }
 
 /// Converts the response to a form that an older client understands. If the client must put blocks again, also creates
-/// the newer partition table that it waits for.
+/// the newer partition table that the client waits for.
 pub(in crate::service) async fn commit_reply(
     context: &Context,
     leader: &Leader,
@@ -72,8 +72,8 @@ pub(in crate::service) async fn commit_reply(
 type OwnerRequests = BTreeMap<DiskId, Vec<(BlockId, Generation, usize)>>;
 
 /// Determines which owners have each block, and returns the generation of the oldest usable replica for each extent.
-/// Marks the other owners as missed. Returns None, and leaves the extents unchanged, if a block is not on a write
-/// quorum.
+/// Owners that lack a usable replica are added to the extent's `missed` list. Returns None, and leaves the extents
+/// unchanged, if a block is not on a write quorum.
 async fn query_owners(context: &Context, extents: &mut [NewExtent]) -> Result<Option<Vec<Generation>>, ServiceError> {
     let table = context.partition_table()?;
     let (newest, requests) = {
@@ -110,7 +110,7 @@ async fn query_owners(context: &Context, extents: &mut [NewExtent]) -> Result<Op
     Ok(count(&table, newest, extents, &counted))
 }
 
-/// Checks that the owners that have each block form a write quorum. Returns the oldest generation for each extent.
+/// Checks that every block is stored on a write quorum of its owners. Returns the oldest generation for each extent.
 fn count(
     table: &PartitionTable,
     newest: Generation,

@@ -33,8 +33,8 @@ pub(in crate::service) fn heartbeat_reply(Instructions { table, tasks, register 
     ChunkControlReply::Heard { table, tasks, register }
 }
 
-/// Checks that no process runs the first release, which cannot find blocks in a per-directory pool. Once such a pool
-/// exists, the leader rejects clients of that release.
+/// Checks that no process runs version 0.1.0, which cannot find blocks in a per-directory pool. Once such a pool
+/// exists, the leader rejects clients of that version.
 pub(in crate::service) async fn check_absent(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
     if !context.partition_table()?.folder_pools.is_empty() {
         return Ok(());

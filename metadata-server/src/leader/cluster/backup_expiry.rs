@@ -35,8 +35,8 @@ impl Worker for BackupExpiry {
         let read = leader.backups.drop_abandoned(now);
         let mut kept = Vec::new();
         for status in all {
-            // A recent backup may have been started under a previous leader. The program that reads it will start
-            // again.
+            // A recent backup is not treated as abandoned, because it may have been started under a previous leader.
+            // The program that takes the backup then starts again.
             let is_abandoned =
                 !status.is_complete && !read.contains(&status.backup) && status.made.plus(IDLE_TIMEOUT) < time;
             // The cluster may have been restored from this backup under a newer metadata group. An expired backup is

@@ -58,7 +58,7 @@ impl Record for RevokedCertificates {
 }
 
 /// `{folder u64}{read only u8}{first user u32}{last user u32}`
-pub(super) fn space_reservation(grant: &Grant, out: &mut Writer) {
+pub(super) fn write_grant(grant: &Grant, out: &mut Writer) {
     out.u64(grant.folder.0);
     out.u8(grant.read_only.into());
     out.u32(grant.users.0);
@@ -81,7 +81,7 @@ impl Record for Granted {
         out.time(self.at);
         out.u8(self.grant.is_some().into());
         if let Some(grant) = &self.grant {
-            space_reservation(grant, out);
+            write_grant(grant, out);
         }
     }
 

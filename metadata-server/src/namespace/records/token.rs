@@ -3,7 +3,7 @@
 use cairn_proto::protocol::joining::TokenTerms;
 
 use super::Record;
-use super::access::{read_grant, space_reservation};
+use super::access::{read_grant, write_grant};
 use super::wire::{Reader, Writer};
 use crate::namespace::keys::ROLES;
 
@@ -20,7 +20,7 @@ impl Record for Token {
         out.u8((0..).zip(ROLES).filter(|(_, role)| roles.contains(role)).map(|(place, _)| 1 << place).sum());
         out.u32(*uses);
         out.time(*until);
-        space_reservation(grant, out);
+        write_grant(grant, out);
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {

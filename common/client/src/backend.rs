@@ -24,7 +24,8 @@ pub trait Backend: Send + Sync + 'static {
     /// response.
     async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError>;
     /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
-    /// future is dropped. `memory` describes what this client has cached about the affected inodes.
+    /// future is dropped. `memory` gives access to this client's cache entries for the inodes that the mutation
+    /// affects.
     fn submit(
         &self,
         request: RequestId,
@@ -46,8 +47,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the space reservation, which limits how much data may be acknowledged to applications before it is
     /// committed.
     fn space_reservation(&self) -> Arc<SpaceReservation>;
-    /// Notifies the leader that the client has dropped all state that it cached in earlier lease epochs, and has
-    /// reclaimed the leases on its open files.
+    /// Notifies the leader that the client has switched to the lease epoch `generation`. The client must already have
+    /// dropped everything that it cached in previous epochs, and reclaimed the leases on its open files.
     fn check_in(&self, generation: LeaseGeneration);
     /// Makes a block durable on a write quorum; see [`ChunkClient::put`].
     async fn put(
@@ -109,8 +110,8 @@ pub trait Backend: Send + Sync + 'static {
     async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError>;
     /// Ends the session.
     async fn close(&self, bound: Duration) -> Result<(), ClientError>;
-    /// Waits at most `wait` until no other lock conflicts with `lock`. To continue waiting, the caller repeats the call
-    /// with the same ticket.
+    /// Waits until no other lock conflicts with `lock`, but for at most `wait`. `ticket` identifies the caller's place
+    /// in the leader's queue. To continue waiting, the caller repeats the call with the same ticket.
     async fn await_lock(
         &self,
         request: RequestId,

@@ -99,7 +99,8 @@ pub async fn run_detached<T: Send + 'static, U: Future<Output = ()> + Send + 'st
 /// Switching to the runtime and back takes longer than most calls do. Returns whether the task had to wait.
 pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send + 'static) -> bool {
     let mut task = Box::pin(task);
-    // A no-op waker loses no wake-up, because a pending task is spawned and then polled again in any case.
+    // Polling with a no-op waker is safe. If the task is pending, it is spawned on the runtime, which polls the task
+    // again with a real waker.
     match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(Waker::noop())))) {
         Ok(Poll::Ready(())) => false,
         Ok(Poll::Pending) => {
@@ -115,8 +116,9 @@ pub fn spawn_eagerly(what: &'static str, task: impl Future<Output = ()> + Send +
     }
 }
 
-/// Checks that the current call has not timed out. A call that may have waited must check this before it changes
-/// anything. After a timeout, the application may already have made a newer change, which the old call would overwrite.
+/// Checks that the current call has not timed out. A call that may have waited must run this check before changing
+/// anything. Otherwise a call that has timed out could overwrite a newer change that the application made after the
+/// timeout.
 ///
 /// # Errors
 /// Returns `TimedOut` if the call has timed out for the application.

@@ -29,7 +29,8 @@ impl ExtentPage {
         else {
             return None;
         };
-        // The server sends `u64::MAX` when it has reached the end of the requested range, not the end of the file.
+        // The server sets `complete_to` to `u64::MAX` when it has reached the end of the requested range, even if the
+        // file continues. The covered range must therefore be limited to the requested range.
         let covered = *from..*complete_to.min(to);
         let extents = extents.iter().filter_map(|extent| extent.slice(covered.start, covered.end)).collect();
         (!covered.is_empty()).then_some(Self { version: *data_version, file_size: *size, covered, extents })

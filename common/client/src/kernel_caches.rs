@@ -1,14 +1,14 @@
-//! The interface through which the core (`Filesystem`) invalidates the kernel's caches when a lease ends. The FUSE
-//! adapter implements this interface. A client that runs without a kernel uses [`NoKernel`].
+//! The interface through which the `Filesystem` invalidates the kernel's caches when a lease ends. The FUSE adapter
+//! implements this interface. A client that runs without a kernel uses [`NoKernel`].
 
 use async_trait::async_trait;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 
 /// The caches of the kernel. When an invalidation returns, the kernel no longer uses any reply that the client sent
-/// before the call, including replies that were still in flight. An invalidation may wait for kernel locks, so the core
-/// starts invalidations only from tasks that do not block any request. While the pages of a file are being invalidated,
-/// the core continues to accept writes and serve reads of that file.
+/// before the call, including replies that were still in flight. An invalidation may wait for kernel locks, so the
+/// client starts invalidations only from tasks that do not block any request. While the pages of a file are being
+/// invalidated, the client continues to accept writes and serve reads of that file.
 #[async_trait]
 pub trait KernelCaches: Send + Sync + 'static {
     /// Invalidates the attributes and access control lists (ACLs) of an inode.
@@ -26,9 +26,10 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// file. Returns whether the invalidation succeeded.
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool;
     /// Starts to invalidate all pages of a file, after a WRITE has been executed and just before its reply is sent. The
-    /// kernel keeps the pages of that WRITE locked until the reply. This call returns once the invalidation is waiting
-    /// only for locked pages, so the kernel will not discard the reply to any later request. `gone` is called when the
-    /// pages have been dropped. An implementation may also do nothing.
+    /// invalidation cannot finish yet, because the kernel keeps the pages of that WRITE locked until the reply. This
+    /// call returns as soon as the invalidation is waiting only for locked pages. From that point on, the invalidation
+    /// can no longer make the kernel discard the reply to a new request. `gone` is called when the pages have been
+    /// dropped. An implementation may also do nothing.
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>);
     /// Returns whether the inode is currently in the kernel's cache, in which case the kernel may also have cached
     /// pages of the inode.
@@ -36,7 +37,7 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Returns the directory that a name refers to in the kernel's dentry cache, if the client has a record of that
     /// dentry.
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId>;
-    /// Waits until the core has received the release of every listed handle that was closed before this call. Waiting
+    /// Waits until the client has received the release of every listed handle that was closed before this call. Waiting
     /// is necessary only with a real kernel, which can report a release after `close` has returned.
     async fn await_releases(&self, _handles: &[u64]) {}
 }

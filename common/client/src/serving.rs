@@ -1,5 +1,5 @@
-//! Holds the core (a [`Filesystem`]) that serves the kernel's requests. A core lasts as long as its session, and is
-//! then replaced by a new core (see `session_recovery` in [`crate::filesystem`]). Applications notice only a delay.
+//! Holds the [`Filesystem`] that serves the kernel's requests. A `Filesystem` lasts as long as its session, and is then
+//! replaced by a new instance (see `session_recovery` in [`crate::filesystem`]). Applications notice only a delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,22 +11,23 @@ use crate::filesystem::Filesystem;
 /// The interval at which a waiting call checks whether it can continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The core that currently serves requests.
+/// The `Filesystem` that currently serves requests.
 pub struct Serving(RwLock<Arc<Filesystem>>);
 
 impl Serving {
-    /// Starts serving with this core.
+    /// Starts serving requests with this `Filesystem`.
     pub fn new(core: Arc<Filesystem>) -> Self {
         Self(RwLock::new(core))
     }
 
-    /// Returns the current core, for requests that are served from memory or do not need the cluster.
+    /// Returns the current `Filesystem`, for requests that are served from memory or do not need the cluster.
     pub fn core(&self) -> Arc<Filesystem> {
         self.0.read().clone()
     }
 
-    /// Returns the core for a call that needs the cluster. If the session may have ended, waits until there is a usable
-    /// session, because the call would fail now but can succeed on a new session. The caller must apply a timeout.
+    /// Returns the `Filesystem` for a call that needs the cluster. If the session may have ended, waits until there is
+    /// a usable session, because the call would fail now but can succeed on a new session. The caller must apply a
+    /// timeout.
     pub async fn ready(&self) -> Arc<Filesystem> {
         loop {
             let core = self.core();
@@ -47,7 +48,7 @@ impl Serving {
         self.0.read().release_directory(handle);
     }
 
-    /// Switches to a new core, which has already taken over the open files and directories.
+    /// Switches to a new `Filesystem`, which has already taken over the open files and directories.
     pub fn replace(&self, successor: Arc<Filesystem>) {
         // The write lock prevents handles from being released during the switch.
         let mut core = self.0.write();

@@ -1,5 +1,5 @@
-//! Starts and stops the client. Startup sets up the identity, the session, the core (`Filesystem`) and the kernel
-//! mount, in that order. Shutdown uses the reverse order.
+//! Starts and stops the client. Startup sets up the identity, the session, the `Filesystem` and the kernel mount, in
+//! that order. Shutdown uses the reverse order.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -90,7 +90,8 @@ impl Connector {
         let identity = Identity::load(&config.identity)?;
         identity.watch(Arc::new(SystemClock));
         let transport: Arc<dyn Transport> = Arc::new(QuicTransport::new(&identity)?);
-        // A client does not share its certificate files with other processes.
+        // The client can renew its certificate itself, because it does not share the certificate files with other
+        // processes.
         let (file, clock) = (config.identity.certificate.clone(), Arc::new(SystemClock));
         let servers = KnownServers::kept_beside(&file, config.metadata.clone());
         let known = servers.clone();
@@ -104,7 +105,7 @@ impl Connector {
         Ok(Self { transport, metadata, settings, folder: folder.to_owned(), root: OnceLock::new() })
     }
 
-    /// Opens a session and starts a core on it.
+    /// Opens a session and starts a `Filesystem` that uses the session.
     pub async fn connect(&self) -> Result<Arc<Filesystem>, StartError> {
         let transport = self.transport.clone();
         let (events, received) = mpsc::unbounded_channel();
@@ -120,7 +121,7 @@ impl Connector {
             None => match chosen_root::find(&metadata, &self.folder).await {
                 Ok(root) => root,
                 Err(error) => {
-                    // If the request to close the session is lost, the cluster ends the session when the session times
+                    // An error is ignored here, because the cluster ends an unclosed session when the session times
                     // out.
                     let _ = metadata.close(CLOSE_TIMEOUT).await;
                     return Err(error.into());
@@ -182,7 +183,8 @@ impl Connector {
     }
 }
 
-/// Publishes the core's internal counters to the metrics recorder once per second, until the core is dropped.
+/// Publishes the internal counters of a `Filesystem` to the metrics recorder once per second, until the `Filesystem` is
+/// dropped.
 async fn publish_metrics(filesystem: Weak<Filesystem>) {
     let mut counted = (0, 0);
     while let Some(filesystem) = filesystem.upgrade() {

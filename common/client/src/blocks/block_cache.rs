@@ -1,6 +1,6 @@
-//! An in-memory LRU cache of verified block data, in units of one verification group. Blocks never change, so entries
-//! never become stale. Each group has its own allocation, because a slice of a block would keep the whole block in
-//! memory.
+//! An in-memory LRU cache of verified block data. The unit of caching is a verification group, which is the smallest
+//! part of a block that can be verified against the block hash. Blocks never change, so entries never become stale.
+//! Each group has its own allocation, because a slice of a block would keep the whole block in memory.
 
 use std::collections::{BTreeMap, HashMap};
 

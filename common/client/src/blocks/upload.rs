@@ -35,8 +35,8 @@ pub struct Upload {
     bytes: Bytes,
     /// Whether the bytes are sent in the commit itself instead of to chunk servers.
     inline: bool,
-    /// The space that is reserved for these bytes. The space is released only when no task can upload the bytes any
-    /// longer, even if an application has overwritten them before then.
+    /// The space that is reserved for these bytes. The space stays reserved for as long as a task may still upload the
+    /// bytes, even if an application has already overwritten that range of the file.
     charge: Charge,
     state: Mutex<State>,
     /// Whether a file references the block, or has referenced it.
@@ -88,8 +88,9 @@ impl Upload {
     }
 
     /// Makes the block durable on a write quorum. Concurrent callers share one upload. If the directory's pool does not
-    /// accept the block promptly, the block goes to the default pool, which tolerates the loss of a server and has the
-    /// write reserve. The leader later moves the block to the directory's pool.
+    /// accept the block promptly, the block goes to the default pool. The default pool tolerates the loss of a server,
+    /// and has the write reserve (disk space that is set aside for acknowledged writes). The leader later moves the
+    /// block to the directory's pool.
     ///
     /// # Errors
     /// For bytes that are not charged to the space reservation, `NoSpace` means that nothing was changed. For charged
@@ -149,8 +150,8 @@ impl Upload {
         if !grant.is_full() {
             match put(SpaceAllowance::Free).await {
                 Err(ClientError::NoSpace { reason }) => {
-                    // Stop buffering writes before any of the write reserve is used, so that no further data depends on
-                    // the reserve.
+                    // The client stops buffering writes before it uses any of the write reserve. Otherwise it would
+                    // acknowledge more data that can be stored only in the reserve.
                     if grant.mark_full(backend.leases().now()) {
                         tracing::warn!(%request, reason, "the disks are full; writes are no longer buffered");
                     }
@@ -185,7 +186,7 @@ impl Upload {
             Refusal::OtherOwners => (state.terms.newer_than, state.needs_default_pool) = (Some(table), true),
             Refusal::TooFewReplicas if block.pool != PoolId::DEFAULT => state.needs_default_pool = true,
             Refusal::TooOld(newest) if generation < newest => state.terms.at_least = newest,
-            // The commit was rejected because of a different block.
+            // The commit was rejected because of a different block, so this block need not be uploaded again.
             Refusal::TooOld(_) | Refusal::TooFewReplicas => return,
         }
         if let Some(discards) = &state.discards
@@ -251,8 +252,8 @@ impl Refusal {
     }
 }
 
-/// Waits until the session is known to be alive. The share of the write reserve that an ended session had belongs to
-/// other clients.
+/// Waits until the leader has confirmed that the session is alive. A client must not use the write reserve after its
+/// session has ended, because the leader gives that session's share of the reserve to other clients.
 async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
     let leases = backend.leases();
     let begun = leases.now();

@@ -13,16 +13,17 @@ const DRAIN_TIME: Duration = Duration::from_secs(3);
 const FIRST_BYTES: u64 = 16 << 20;
 /// The lowest buffer limit in bytes, which covers one block and its memory overhead.
 const LEAST_BYTES: u64 = 5 << 20;
-/// The smallest block that is used to measure throughput. The upload time of smaller blocks depends on disk syncs.
+/// The minimum size of a block that is used to measure throughput. The upload time of a smaller block depends on disk
+/// syncs, so it says little about the bandwidth.
 const MIN_SAMPLE_BYTES: usize = 1 << 20;
-/// Blocks up to this size share an upload slot, because their uploads are limited by latency rather than by bandwidth.
-/// With a round-trip time of 20 ms, eight concurrent uploads store only 400 blocks per second, and a source tree has
-/// thousands of small blocks.
+/// Several blocks of up to this size can be uploaded at once in place of one large block, because latency rather than
+/// bandwidth limits their uploads. With a round-trip time of 20 ms, eight concurrent uploads store only 400 blocks per
+/// second. That rate is too low for a source tree, which has thousands of small blocks.
 const SMALL_BYTES: usize = 128 << 10;
-/// The number of small blocks that share one slot.
+/// The number of small blocks that together count as one upload toward the limit on concurrent uploads.
 const SMALL_IN_PLACE: u32 = 4;
 
-/// The slots for concurrent block uploads.
+/// Limits the number of concurrent block uploads. Each running upload occupies a slot or a part of a slot.
 #[derive(Debug)]
 pub struct UploadSlots {
     /// The free upload capacity. This field and `count` are measured in small blocks.
@@ -46,13 +47,14 @@ impl UploadSlots {
         drained.map_or(FIRST_BYTES, |drained| drained.max(LEAST_BYTES)).min(self.most_bytes)
     }
 
-    /// Waits for a slot for a block of this size. The result is never `None` in practice, and a result of `None` would
-    /// only let the upload bypass the concurrency limit.
+    /// Waits until the limit on concurrent uploads allows a block of this size to be uploaded. In practice the result
+    /// is never `None`. If it were, the only effect would be that the upload bypasses the limit.
     pub(super) async fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
         self.free.acquire_many(if bytes <= SMALL_BYTES { 1 } else { SMALL_IN_PLACE }).await.ok()
     }
 
-    /// Updates the measured throughput after a block has been stored. The caller must still hold its slot.
+    /// Updates the measured throughput after a block has been stored. The caller must still hold the permit that `take`
+    /// returned.
     pub(super) fn stored(&self, bytes: usize, took: Duration) {
         if bytes < MIN_SAMPLE_BYTES {
             return;

@@ -60,9 +60,9 @@ enum Miss {
 
 impl ChunkClient {
     /// Reads the verification groups that cover `[offset, offset + length)` of a block that is `block_bytes` long. The
-    /// read times out after `call_timeout` without progress. It fails with `NoReplica` if every owner responded but no
-    /// owner returned the correct bytes. It fails with `Refused` if no owner returned the bytes and most owners denied
-    /// access.
+    /// read times out if it makes no progress for `call_timeout`. It fails with `NoReplica` if every owner responded
+    /// but no owner returned the correct bytes. It fails with `Refused` if no owner returned the bytes and most owners
+    /// denied access.
     pub async fn read(
         &self,
         request: RequestId,
@@ -82,7 +82,8 @@ impl ChunkClient {
                 Ok(range) => return Ok(range),
                 Err(misses) => {
                     let all_bad = !misses.is_empty() && misses.iter().all(|miss| matches!(miss, Miss::Bad(_)));
-                    // One denial is not conclusive, because a single server may have an outdated access list.
+                    // The read counts as forbidden only if most owners deny access, because a single server may have an
+                    // outdated access list.
                     let forbidden = misses.iter().filter(|miss| matches!(miss, Miss::Forbidden(_))).count();
                     let is_forbidden = table.row_of(&block).is_some_and(|row| forbidden > row.write_set().len() / 2);
                     let said: Vec<String> = misses
@@ -107,7 +108,8 @@ impl ChunkClient {
             if left.is_zero() {
                 return Err(ClientError::TimedOut { what: "read a block", waited, tried });
             }
-            // If every owner reported a bad replica, waiting is pointless. Only a newer partition table can help.
+            // If every owner reported a bad replica, the client retries without a delay, because only a newer partition
+            // table can help.
             if !all_bad {
                 tracing::warn!(%request, %block, tried, "no replica has answered yet");
                 tokio::time::sleep(back_off.min(left)).await;
@@ -177,8 +179,8 @@ async fn read_round(
 }
 
 /// Waits for a server's response. Returns `None` when the caller should also send the request to a second server (a
-/// hedged read). Normally that happens when the first server is slower than usual. If the budget for hedged reads is
-/// used up, it happens only when the first server sends nothing at all.
+/// hedged read). Normally a read is hedged when the first server is slower than usual. If the budget for hedged reads
+/// is used up, a read is hedged only when the first server sends nothing at all.
 async fn until_slow<T>(
     shared: &Shared,
     wanted: ReadRequest,
@@ -261,8 +263,9 @@ async fn read_replica(
     };
     match got {
         GotRange::Missing => {
-            // A missing replica is normal for a block that was just written or deleted. The leader can recognize those
-            // cases, and logs a warning in all other cases.
+            // The client reports the missing replica but logs no warning, because a replica can be missing simply
+            // because its block was just written or deleted. The leader checks for those two causes, and logs a warning
+            // if neither applies.
             shared.report_damage(block, disk);
             Err(Miss::Bad(say("block is missing")))
         }
@@ -318,7 +321,8 @@ impl ChunkClient {
             let mut bytes = vec![0; length];
             let read = |bytes: &mut [u8]| Some(local.find(block, block_bytes, &replicas)?.read(offset, bytes, true));
             if !read(&mut bytes)? {
-                // The block may have been moved, which leaves a hole at its old location.
+                // The chunk server may have moved the block, which leaves a hole at the old location. The client
+                // therefore looks up the location again and retries once.
                 let old = local.forget(&block)?;
                 if !read(&mut bytes)? {
                     return Some(Err(old.replica().0));

@@ -65,7 +65,8 @@ pub enum SpaceAllowance {
 pub struct PutTerms {
     /// The put must use a partition table that is newer than this epoch.
     pub newer_than: Option<TableEpoch>,
-    /// The minimum generation that the replicas must have. Garbage collection may delete replicas of older generations.
+    /// The minimum garbage collection generation that the replicas must have. Replicas of older generations may be
+    /// deleted.
     pub at_least: Generation,
 }
 
@@ -76,7 +77,7 @@ pub struct Placed {
     pub table: TableEpoch,
     /// The owners, according to that partition table, that did not confirm the block.
     pub missed: Vec<DiskId>,
-    /// The oldest generation among the confirmed replicas.
+    /// The oldest garbage collection generation among the confirmed replicas.
     pub generation: Generation,
 }
 
@@ -110,7 +111,7 @@ enum Round {
 }
 
 impl ChunkClient {
-    /// Makes a block durable on a write quorum. The put times out after `call_timeout` without progress.
+    /// Makes a block durable on a write quorum. The put times out if it makes no progress for `call_timeout`.
     ///
     /// # Errors
     /// Returns `NoSpace` if full disks, alone or together with unresponsive servers, prevent a quorum. Some disks may
@@ -176,7 +177,8 @@ impl ChunkClient {
                 tokio::time::sleep(back_off.min(left)).await;
                 back_off = (back_off * 2).min(BACK_OFF.1);
             }
-            // Only the first table refresh after a rejected commit happens without a delay.
+            // After a rejected commit, the client fetches a newer partition table without a delay. Every further
+            // attempt waits first.
             pause = true;
             if let Some(known) = refresh {
                 let left = time_limit.left();
@@ -380,8 +382,8 @@ impl<'a> Put<'a> {
                                 TransportError::Refused { error: ServiceError::Forbidden { .. }, .. } => {
                                     self.forbidden.insert(disk);
                                 }
-                                // If the client's certificate was revoked, the request for a new partition table fails,
-                                // which ends the put.
+                                // These errors can mean that the client's certificate was revoked. In that case, the
+                                // request for a new partition table is refused too, and that refusal ends the put.
                                 TransportError::Unreachable { .. } | TransportError::Identity { .. } => {
                                     refresh = Some(table.epoch);
                                 }

@@ -25,8 +25,8 @@ use cairn_runtime::telemetry::metric_names::MOUNT_FAILOVERS;
 /// The initial and the maximum delay after a failed attempt.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 
-/// The client suspects that the leader is dead if a request that involves no waiting gets no response for this long.
-/// The value is a tenth of the failover time, and many times the normal response time.
+/// The client suspects that the leader is dead if the leader takes this long for a request that it normally answers
+/// immediately. The value is a tenth of the failover time, and many times the normal response time.
 const SLOW_LEADER_THRESHOLD: Duration = Duration::from_millis(150);
 /// The interval between two rounds of searching for another leader, and the timeout of each request in a round.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -129,7 +129,8 @@ impl Channel {
         match error {
             TransportError::Refused { error, .. } => match error {
                 ServiceError::NotLeader { leader } => Ok(!self.route.not_leader(address, leader)),
-                // The server is alive, and may be a new leader that is not ready yet.
+                // The server is not marked as failed, because it is alive and may be a new leader that is not ready
+                // yet.
                 ServiceError::Unavailable { .. } => Ok(!self.route.not_leader(address, None)),
                 ServiceError::Internal { .. } => {
                     self.route.failed(address);
@@ -147,7 +148,7 @@ impl Channel {
                 self.route.failed(address);
                 Ok(false)
             }
-            // The caller falls back to an older request type.
+            // The server does not support this request type. The error lets the caller fall back to an older type.
             TransportError::TooOld { .. } => Err(ClientError::TooOld { reason }),
             TransportError::NoAnswer { .. } if self.has_answered(address, attempted) => Ok(true),
             TransportError::Unreachable { .. } | TransportError::NoAnswer { .. } | TransportError::Invalid { .. } => {
@@ -244,8 +245,8 @@ impl Channel {
 enum Attempt {
     Answered(MetadataReply),
     /// The attempt was abandoned for a reason unrelated to the server's health. The server must not be marked as
-    /// failed, because it may be the next leader. This client would then avoid the server for one second, and the whole
-    /// cluster would wait for this client.
+    /// failed, because it may be the next leader. If the next leader were marked as failed, this client would avoid
+    /// that server for one second, and the whole cluster would wait for this client.
     GivenUp(&'static str),
     Failed(TransportError),
 }

@@ -60,9 +60,10 @@ pub(super) struct Put {
     pub(super) payload: Vec<Bytes>,
 }
 
-/// Sends a put with `send` to a chunk server that does not support the generations that garbage collection uses. Such a
-/// server never deletes blocks, so its replicas count as having the generation `newest`, which was known before the
-/// put. That assumption is wrong if the server was upgraded during the put, so the put fails in that case.
+/// Uses `send` to store blocks on a chunk server that does not support garbage collection generations. Such a server
+/// never deletes blocks, so the client treats the server's replicas as having the generation `newest`, which the client
+/// knew before the put. That assumption is wrong if the server was upgraded during the put, so the put fails in that
+/// case.
 pub(super) async fn put<F: Future<Output = Result<ChunkReply, TransportError>>>(
     address: SocketAddr,
     Put { table, blocks, at_least, payload }: Put,

@@ -44,7 +44,8 @@ pub(super) async fn report_periodically(session: Arc<Session>) {
 
 /// Returns the round-trip time to each of the other servers that responds.
 async fn measure_others(session: &Session) -> Vec<(std::net::SocketAddr, Duration)> {
-    // The connection itself measures the round-trip time, so any request that only the leader serves is suitable.
+    // The request is sent only so that the connection measures the round-trip time. The response does not matter, so
+    // any request that only the leader serves is suitable.
     let message = MetadataRequest::PartitionTable { known: TableEpoch(u64::MAX) };
     let mut found = Vec::new();
     for server in session.channel.route.others() {

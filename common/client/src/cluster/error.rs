@@ -52,7 +52,8 @@ pub enum ClientError {
         reason: String,
     },
     /// The cluster and the client disagree about the last mutation in one of the session's request slots, which
-    /// indicates a bug. The slot is not used again.
+    /// indicates a bug. A request slot numbers its mutations so that the cluster can detect retries. The affected slot
+    /// is not used again.
     #[error("slot out of sequence: {reason}")]
     OutOfSequence {
         /// The server's error message.

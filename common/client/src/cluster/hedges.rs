@@ -1,6 +1,6 @@
-//! Decides when to hedge a read, that is, to ask a second server while the first server may still respond. A hanging
-//! server must not delay reads for long, but a low-bandwidth link cannot carry all data twice. A budget therefore
-//! limits the number of bytes in hedged reads.
+//! Decides when to hedge a read, that is, to ask a second server while the first server may still respond. Hedging
+//! keeps a hanging server from delaying reads for long. However, a low-bandwidth link cannot carry all data twice, so a
+//! budget limits the number of bytes in hedged reads.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;

@@ -19,11 +19,12 @@ use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 
 /// The timeout of a probe. It is short because a probe must not take longer than sending the block would.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
-/// The timeout of a probe that raises the generation of a replica, which requires a disk sync.
+/// The timeout of a probe that raises the garbage collection generation of a replica. Such a probe takes longer,
+/// because the server must sync its disk.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the owners that have an intact, durable replica of generation `at_least` or newer, with the generation of
-/// each replica.
+/// Returns the owners that have an intact, durable replica whose garbage collection generation is `at_least` or newer.
+/// The result includes the generation of each replica.
 pub(super) async fn holders(
     shared: &Arc<Shared>,
     request: RequestId,
@@ -60,7 +61,8 @@ pub(super) async fn holders(
     while let Some(answer) = questions.next().await {
         match answer.ok().flatten().filter(|(_, generation)| *generation >= at_least) {
             Some((disk, generation)) => drop(holders.insert(disk, generation)),
-            // The block is most likely new, so the client does not wait for the other owners.
+            // One owner did not confirm that it has the block, so the block is most likely new. The client therefore
+            // does not wait for the other owners.
             None if at_least == Generation(0) => break,
             None => {}
         }

@@ -94,7 +94,8 @@ impl LeaseClock {
     pub(super) fn set_cluster_time(&self, time: Timestamp, sent: Duration) {
         let under_way = self.clock.monotonic().saturating_sub(sent).as_nanos() as i128;
         let ahead = time.as_nanos() + under_way / 2 - self.clock.wall().as_nanos();
-        // The leader's time represents a majority of the servers, so it counts twice and outvotes the local clock.
+        // The leader's time represents a majority of the servers, so the client counts that time twice. The two votes
+        // then outweigh the one vote of the local clock.
         self.time.agree(&[ahead, ahead]);
     }
 
@@ -104,16 +105,17 @@ impl LeaseClock {
     }
 
     /// Returns whether the session may have expired, which is the case if the leader has not confirmed the session for
-    /// the duration of an exclusive lease. The session of an unresponsive client never expires sooner than that.
+    /// the duration of an exclusive lease. The leader waits at least that long before it ends the session of an
+    /// unresponsive client.
     pub fn is_session_uncertain(&self) -> bool {
         let confirmed = self.confirmed.load(Ordering::SeqCst);
         confirmed != 0 && self.now() >= Duration::from_nanos(confirmed) + limits::EXCLUSIVE_LEASE
     }
 
-    /// Takes a snapshot of the expiry times, the lease epoch and the current time, in that order. Because the expiry
-    /// times are read first, they belong to the epoch in the snapshot or to an earlier epoch that was valid when they
-    /// were read. The current time is read last, so that a process that was suspended between the reads sees its leases
-    /// as expired.
+    /// Takes a snapshot of the expiry times, the lease epoch and the current time, in that order. The expiry times are
+    /// read first, so they never belong to a newer epoch than the epoch in the snapshot. They can belong to an older
+    /// epoch only if that epoch was valid when they were read. The current time is read last, so that a process that
+    /// was suspended between the reads sees its leases as expired.
     pub fn read(&self) -> LeaseTime {
         let shared_expiry = Duration::from_nanos(self.shared_expiry.load(Ordering::SeqCst));
         let exclusive_expiry = Duration::from_nanos(self.exclusive_expiry.load(Ordering::SeqCst));
@@ -136,8 +138,8 @@ impl LeaseClock {
         self.exclusive_expiry.fetch_max(nanos(sent + exclusive), Ordering::SeqCst);
     }
 
-    /// Invalidates all shared leases, because the leader does not know about them. Exclusive leases are part of the
-    /// replicated state and remain valid.
+    /// Invalidates all shared leases, because the leader has no record of them. Exclusive leases remain valid, because
+    /// they are part of the metadata servers' replicated state.
     pub(super) fn lose_shared(&self) {
         self.shared_expiry.store(0, Ordering::SeqCst);
     }

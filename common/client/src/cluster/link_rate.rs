@@ -45,7 +45,8 @@ impl LinkRate {
     }
 
     fn sent(&self, bytes: usize, took: Duration) {
-        // Other puts in flight shared the link's bandwidth with the measured put.
+        // The measured put shared the link with the other puts in flight, so its rate is multiplied by the number of
+        // puts.
         let at_once = f64::from(self.under_way.load(Ordering::Relaxed).max(1));
         let now = bytes as f64 * at_once / took.as_secs_f64().max(1e-6);
         let mut rate = self.bytes_a_second.lock();

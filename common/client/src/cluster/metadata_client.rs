@@ -1,5 +1,5 @@
 //! A session with the metadata group. The client finds the leader and follows leader changes. Every call except
-//! `submit` has a timeout, and a mutation takes effect exactly once, no matter how many servers it had to be sent to.
+//! `submit` has a timeout. A mutation takes effect exactly once, even if the client has to send it to several servers.
 //! The client caches only the partition table, and does not order concurrent calls.
 
 use std::sync::Arc;
@@ -238,9 +238,9 @@ impl MetadataClient {
             let result = session.settle(request, &slot, &mutation, &*memory).await;
             match &result {
                 Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
-                // The mutation was rejected before it was proposed to Raft, so its sequence number is still unused. The
-                // slot is also released if the session has ended, because tasks that wait for a slot learn of the
-                // session's end only after they get a slot.
+                // If the mutation was rejected before it was proposed to Raft, the next mutation in this request slot
+                // can reuse the sequence number. The slot is also released if the session has ended. Otherwise the
+                // tasks that wait for a slot would never get one, and would never learn that the session has ended.
                 Err(
                     ClientError::SessionFenced { .. }
                     | ClientError::Refused { .. }
@@ -288,8 +288,8 @@ impl MetadataClient {
         self.session.done("respond to a recall", RequestId::random(), &message, self.session.channel.deadline()).await
     }
 
-    /// Waits for at most `wait` until no other lock conflicts with `lock`. To continue waiting, call this again with
-    /// the same `ticket`.
+    /// Waits until no other lock conflicts with `lock`, but for at most `wait`. `ticket` identifies the caller's place
+    /// in the leader's queue. To continue waiting, call this again with the same `ticket`.
     pub async fn await_lock(
         &self,
         request: RequestId,

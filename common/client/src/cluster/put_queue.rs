@@ -30,7 +30,7 @@ const REQUESTS_PER_SERVER: usize = 6;
 /// The maximum total size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The lowest generation that a replica can have.
+/// The lowest garbage collection generation that a replica can have.
 const FIRST_GENERATION: Generation = Generation(1);
 
 /// A block for one disk.
@@ -74,7 +74,7 @@ pub struct PutQueues {
     health: Arc<ServerHealth>,
     attempt_timeout: Duration,
     queues: Mutex<HashMap<SocketAddr, Queue>>,
-    /// The newest generation that any response has reported.
+    /// The newest garbage collection generation that any response has reported.
     newest: AtomicU64,
     link: LinkRate,
 }

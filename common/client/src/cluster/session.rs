@@ -29,8 +29,8 @@ pub enum ClientEvent {
     FromLeader(SessionEvent),
     /// The leader has no record of this session's shared leases, and now issues leases in the given lease epoch. All
     /// existing shared leases are invalid. The client must drop what it cached under those leases,
-    /// [adopt](LeaseClock::adopt) the new epoch, reclaim the leases on its open files, and [check
-    /// in](super::MetadataClient::check_in).
+    /// [adopt](LeaseClock::adopt) the new epoch, and reclaim the leases on its open files. The client then [confirms
+    /// the new epoch](super::MetadataClient::check_in) to the leader.
     NewGeneration(LeaseGeneration),
 }
 
@@ -132,8 +132,8 @@ impl Session {
             };
             match self.call("change", request, &message, self.channel.deadline()).await {
                 Ok(MetadataReply::Mutated { result, effects }) => return Ok(Changed { result, effects }),
-                // The retry keeps the stamp that identifies the mutation, because an earlier attempt may have been
-                // applied although its response was lost.
+                // The retry identifies the mutation by the same stamp as before, so that the leader can detect a
+                // duplicate. A previous attempt may have been applied although its response was lost.
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
                 Ok(other) => return Err(unexpected("change", &other)),
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {

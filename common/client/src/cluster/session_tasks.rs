@@ -67,7 +67,8 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
         let reserve = session.reservation.report(sent);
         let message =
             MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve };
-        // A response that takes longer than one lease period is useless, because the lease is timed from `sent`.
+        // The request times out after one lease period. The lease is timed from `sent`, so a slower response would
+        // contain a lease that has already expired.
         let deadline = Instant::now() + limits::SHARED_LEASE;
         let renewal = tokio::select! {
             answer = session.call("renew the session", RequestId::random(), &message, deadline) => answer,
@@ -112,7 +113,8 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
             () = tokio::time::sleep(pause) => {}
             () = session.renew_now.notified() => {}
             () = session.reservation.needs_more() => {}
-            // There may be a new leader, which delays mutations until this client has confirmed the new lease epoch.
+            // The client renews immediately when it switches to another server. That server may be a new leader, which
+            // delays mutations until this client has confirmed the new lease epoch.
             _ = route.changed() => {}
         }
     }

@@ -1,5 +1,6 @@
-//! The request slots of a session, as in NFSv4.1. A slot carries one mutation at a time, and the slot's sequence number
-//! makes a retry harmless. A slot is released only when its mutation has a definite response.
+//! The request slots of a session, as in NFSv4.1. A slot carries one mutation at a time and numbers its mutations, so
+//! that the server can recognize a retry and does not apply the mutation twice. A slot is released only when its
+//! mutation has a definite response.
 //!
 //! A mutation keeps its slot while the server waits for another client to return a lease. Returning a lease also
 //! requires mutations. If all slots of two clients were occupied by waiting mutations, neither client could return a
@@ -31,7 +32,8 @@ impl SlotClass {
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
             | Mutation::ReserveInodes { .. } => true,
-            // Until a batch is stored, the sender keeps its leases on all inodes that the batch changes.
+            // A batch never waits for another client, because the sender keeps its leases on all affected inodes until
+            // the batch is stored.
             Mutation::Batch { .. } => true,
             _ => sender.is_write_back(),
         };
@@ -95,7 +97,8 @@ impl SlotPool {
         self.unused(Slot { sequence: slot.sequence + 1, ..slot });
     }
 
-    /// Releases a slot whose mutation was rejected before it could take effect. The sequence number is reused.
+    /// Releases a request slot whose mutation was rejected before the mutation could take effect. The next mutation in
+    /// the slot reuses the sequence number.
     pub fn unused(&self, slot: Slot) {
         self.free.lock().push((slot.id, slot.sequence));
         self.available.add_permits(1);

@@ -18,9 +18,9 @@ const IDLE_BYTES: u64 = 4 << 20;
 const WRITER_WINDOW: Duration = Duration::from_secs(10);
 /// The maximum time that a write waits for the leader to increase a reservation that is too small for the write.
 const GROWTH_TIMEOUT: Duration = Duration::from_millis(100);
-/// After a client has encountered full disks, it ignores reports of free space in the responses to requests that it
-/// sends within this time. Later responses are based on chunk server heartbeats that were sent after the disks became
-/// full.
+/// The minimum time for which a client treats the disks as full after it has encountered full disks. If a keep-alive is
+/// sent within this time, the client ignores any free space that the response reports. Only the responses to later
+/// keep-alives are based on chunk server heartbeats that were sent after the disks became full.
 const FULL_AT_LEAST: Duration = CHUNK_SERVER_TIMEOUT.saturating_add(CHUNK_HEARTBEAT_INTERVAL);
 
 /// A client's space reservation, and the bytes that are charged to it.
@@ -142,8 +142,9 @@ impl SpaceReservation {
         matches!(self.attempt(bytes), Attempt::Charged).then(|| Charge::of(self.clone(), bytes))
     }
 
-    /// Charges `bytes` to the reservation. Waits if the commits of other writes or one keep-alive can provide the
-    /// missing space. Returns `None` if the bytes cannot be buffered now. The caller is responsible for any timeout.
+    /// Charges `bytes` to the reservation. If the bytes do not fit, waits for other writes to be committed or for the
+    /// next keep-alive to enlarge the reservation, provided that waiting can help. Returns `None` if the bytes cannot
+    /// be buffered now. The caller is responsible for any timeout.
     pub async fn charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         let asking = tokio::time::sleep(GROWTH_TIMEOUT);
         tokio::pin!(asking);
@@ -204,8 +205,8 @@ impl SpaceReservation {
         self.needs_more.notified().await;
     }
 
-    /// Builds the reservation report for a keep-alive that is sent at `now`. Only one report may be outstanding. The
-    /// caller must either have processed the response to the previous report or ignore that response.
+    /// Builds the reservation report for a keep-alive that is sent at `now`. Only one report may be outstanding. If the
+    /// caller has not yet processed the response to the previous report, the caller must ignore that response.
     pub fn report(&self, now: Duration) -> ReserveReport {
         let mut state = self.state.lock();
         state.number += 1;

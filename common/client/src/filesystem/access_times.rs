@@ -1,6 +1,7 @@
 //! Updates access times on reads, following the relatime rule. A new access time is visible on this client immediately,
 //! and is sent to the cluster shortly afterwards in a batch. The client does not see reads that the kernel serves from
-//! its page cache. A read-only open of a file whose cached pages are kept therefore counts as a read.
+//! its page cache. If the kernel keeps a file's cached pages at a read-only open, the client therefore counts the open
+//! itself as a read.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -69,8 +70,9 @@ impl AccessTimes {
         changed.is_some()
     }
 
-    /// Records that an application is about to read a file from the page cache. Must be called before the reply to the
-    /// open. If the kernel were notified after that reply, it would discard the reply to the application's next call.
+    /// Records that an application is about to read a file from the page cache. If the access time changes, this
+    /// function invalidates the kernel's cached attributes. It must be called before the reply to the open, because a
+    /// later invalidation would make the kernel discard the reply to the application's next call.
     pub(super) fn opened_to_read(&self, handle: &FileHandle) {
         if self.handle_accessed(handle) {
             let _runtime = self.shared.runtime.enter();

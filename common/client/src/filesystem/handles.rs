@@ -128,7 +128,8 @@ impl Handles {
     ) -> Result<(Attributes, u64), ClientError> {
         self.registrations.register(caller.request, &reference).await?;
         if options.truncate {
-            // Linux assumes that the file is new, and does not truncate it.
+            // After a create request, Linux assumes that the file is new and does not truncate it. The client must
+            // therefore truncate the existing file itself.
             let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
             shown = self.updates.set_attributes(caller, shown.inode, changes).await?;
         }
@@ -185,7 +186,7 @@ impl Handles {
         let time = self.shared.leases.time();
         let is_alone = !self.cache.recent_recalls().contains(file.inode, time.now);
         let may_cache = match options.mode() {
-            // Only the cluster knows where the file ends.
+            // Appends bypass the page cache, because the kernel may not know where the file currently ends.
             OpenMode::Write if options.append => false,
             OpenMode::Write => is_alone && file.lock().exclusive_lease.may_buffer(&time),
             OpenMode::Read => is_alone,

@@ -100,17 +100,20 @@ impl KernelWrites {
         }
         let is_at_end = || self.cache.try_attributes(write.inode).is_some_and(|shown| shown.size == write.offset);
         if write.appends_through_pages() && !is_at_end() {
-            // The pages of this write must be dropped, which requires waiting.
+            // The kernel may have copied the bytes to the wrong offset, so its pages must be dropped. Dropping pages
+            // requires waiting, which this function must not do.
             return None;
         }
         let handle = self.handles.handle(write.handle).ok()?;
-        // After a rejected write the pages must be dropped, which requires waiting.
+        // A rejected write is left to `write_for_kernel`, because the pages of such a write must be dropped, and
+        // dropping pages requires waiting.
         let written = self
             .writer
             .try_write_to(caller, handle.file(), Place::new(write.offset, write.append), data)
             .filter(Result::is_ok);
         if written.is_some() && write.past_pages && self.cache.pages().was_read_recently(write.inode) {
-            // A concurrent READ may have filled pages with older data.
+            // A concurrent READ may have filled pages with the data from before this write, so the pages must be
+            // dropped.
             self.cache.pages().fills_unleased(write.inode);
             let (this, inode) = (self.clone(), write.inode);
             self.shared.runtime.spawn(async move { this.cache.pages().drop_pages_after_write(inode).await });
@@ -126,12 +129,13 @@ impl KernelWrites {
         let waiting = self.cache.pages().write_waits(write.inode);
         let written = self.write_and_sync(caller, &write, data).await;
         if written.is_err() && !write.past_pages && !write.stores_mapping {
-            // Linux has already copied the bytes into its cached pages, and not every Linux version reverts the pages
-            // after an error.
+            // The pages must be dropped after a failed write. Linux has already copied the bytes into its cached pages,
+            // and not every Linux version reverts the pages after an error.
             self.cache.pages().fills_unleased(write.inode);
         }
         if write.appends_through_pages() {
-            // The cluster may have stored the bytes at a different offset than the kernel's pages show.
+            // The pages must be dropped, because the cluster may have appended the bytes at a different offset than the
+            // kernel's pages show.
             self.cache.pages().fills_unleased(write.inode);
         }
         drop(waiting);
@@ -152,8 +156,8 @@ impl KernelWrites {
         Ok(written)
     }
 
-    /// Returns whether a WRITE contains pages from an earlier session, which would overwrite other clients' newer
-    /// writes.
+    /// Returns whether a WRITE contains pages that the kernel cached in a previous session. Storing such pages would
+    /// overwrite newer writes by other clients.
     fn has_inherited_pages(&self, write: &KernelWrite) -> bool {
         write.stores_mapping && self.cache.pages().has_inherited(write.inode)
     }

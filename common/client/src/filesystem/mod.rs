@@ -70,7 +70,7 @@ use crate::settings::MountSettings;
 
 pub use caller::{Caller, CallerGroups};
 
-/// A mounted file system for the duration of one session. Other comments call this structure the core.
+/// A mounted file system for the duration of one session. Variables and methods call this structure `core`.
 pub struct Filesystem {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,

@@ -120,11 +120,13 @@ impl Names {
         let Some(file) = self.shared.files.get(inode) else { return };
         {
             let mut inner = file.lock();
-            // A later open finds that the file is gone ([`OpenReference::came_too_late`]).
+            // An open that starts after this check cannot read the incomplete data, because it finds that the file is
+            // gone ([`OpenReference::came_too_late`]).
             if inner.is_open() || !inner.exclusive_lease.is_unseen(&self.shared.leases.time()) {
                 return;
             }
-            // An older response may still be in flight, and would show the file without the discarded bytes.
+            // The client keeps the attributes that applications last saw. Otherwise a response that is still in flight
+            // would show the file without the discarded bytes.
             if let Some(known) = inner.known.filter(|_| !inner.is_clean()) {
                 inner.discarded = Some(self.cache.unlinked().keep(inner.shown(known)));
             }
@@ -176,7 +178,8 @@ impl Names {
         }
         let known = |parent, name| self.cache.try_lookup(parent, name).and_then(Result::ok);
         let replaced = if mode == RenameMode::Replace { known(new_parent, &new_name) } else { None };
-        // A rename onto another name of the same inode changes nothing.
+        // A rename onto another name of the same inode changes nothing. The target therefore counts as unlinked only if
+        // the moved inode is known to be a different inode.
         let moved = replaced.and_then(|_| known(parent, &name)).map(|moved| moved.inode);
         let mutation = Mutation::Rename { parent, name, new_parent, new_name, mode };
         self.policy.submit_expecting(caller.request, mutation, expected_dentries).await?;

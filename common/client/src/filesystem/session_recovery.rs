@@ -1,5 +1,5 @@
-//! Recovers from the loss of a session. The client starts a new core (a `Filesystem`) on a new session, and transfers
-//! the applications' open handles where that is safe:
+//! Recovers from the loss of a session. The client starts a new `Filesystem` on a new session, and transfers the
+//! applications' open handles where that is safe:
 //!
 //! - An open file stays usable. If written data was lost, each handle reports the loss once.
 //! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. Another client may have held
@@ -29,12 +29,13 @@ const FILES_AT_ONCE: usize = 64;
 /// The delay before the recovery of a file is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The entries that the kernel may still have cached from the previous core.
+/// The entries that the kernel may still have cached from the previous session.
 #[derive(Debug)]
 pub struct KernelLeftovers(Vec<(InodeId, KernelCached)>);
 
 impl Filesystem {
-    /// Returns whether the cluster has ended this core's session, after which every call fails.
+    /// Returns whether the cluster has ended the session of this `Filesystem`. After the session has ended, every call
+    /// fails.
     pub fn has_lost_its_session(&self) -> bool {
         self.shared.backend.is_fenced()
     }
@@ -44,12 +45,12 @@ impl Filesystem {
         self.has_lost_its_session() || self.shared.leases.clock().is_session_uncertain()
     }
 
-    /// Takes over the open handles of a core that has lost its session, and keeps the handle numbers that the kernel
-    /// knows. Afterwards this core may serve requests, and the caller must [invalidate the kernel's remaining cache
-    /// entries](Self::drop_leftovers).
+    /// Takes over the open handles of the `Filesystem` `lost`, whose session has ended, and keeps the handle numbers
+    /// that the kernel knows. Afterwards this `Filesystem` may serve requests, and the caller must [invalidate the
+    /// kernel's remaining cache entries](Self::drop_leftovers).
     ///
     /// # Errors
-    /// Fails if this core's session is also lost. The old core is then unchanged.
+    /// Fails if the new session has also ended. `lost` is then unchanged.
     pub async fn inherit(&self, lost: &Self) -> Result<KernelLeftovers, ClientError> {
         self.first_leases().await;
         let mut files: BTreeMap<InodeId, Vec<(u64, Arc<FileHandle>)>> = BTreeMap::new();
@@ -76,9 +77,9 @@ impl Filesystem {
         Ok(KernelLeftovers(cached))
     }
 
-    /// Waits until the new session has leases. While the core has no open files, adopting the lease epoch does not
-    /// invalidate any of the kernel's pages. That matters because calls that are waiting for this core may have locked
-    /// some pages.
+    /// Waits until the new session has leases. This wait comes before any open file is transferred, because adopting
+    /// the first lease epoch would otherwise invalidate the kernel's pages of those files. The invalidation could block
+    /// on pages that are locked by calls that are themselves waiting for the recovery.
     async fn first_leases(&self) {
         let has_some = async {
             while !self.shared.leases.time().shared_valid() && !self.has_lost_its_session() {
@@ -125,8 +126,8 @@ impl Filesystem {
         loop {
             match self.registrations.keep_open(RequestId::random(), reference).await {
                 Ok(_) => return Ok(true),
-                // The new session may have a different grant (access rule), or the file was moved out of the granted
-                // directory.
+                // The open can be refused because the new session has a different grant (access rule), or because the
+                // file was moved out of the granted directory.
                 Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. })) => {
                     tracing::info!(
                         inode = %reference.file().inode, %error,
@@ -141,7 +142,8 @@ impl Filesystem {
         }
     }
 
-    /// Releases the handles that the old core no longer has, because applications closed them during the recovery.
+    /// Releases the handles that applications closed during the recovery, which are the handles that `lost` no longer
+    /// has.
     pub fn release_what_was_closed(&self, lost: &Self) {
         for (number, _) in self.handles.table().all() {
             if lost.handles.table().get(number).is_err() {
@@ -155,8 +157,8 @@ impl Filesystem {
         }
     }
 
-    /// Invalidates what the kernel has cached from the previous core. Calls by applications may block the invalidation,
-    /// so this core must already be serving requests.
+    /// Invalidates what the kernel has cached from the previous session. The invalidation may have to wait for calls by
+    /// applications, so this `Filesystem` must already be serving requests.
     pub async fn drop_leftovers(&self, leftovers: KernelLeftovers) {
         self.cache.invalidate_kernel_caches(&leftovers.0).await;
         let files = stream::iter(self.cache.pages().inherited());

@@ -81,7 +81,8 @@ impl Filesystem {
         if let Err(error) = released.await {
             tracing::warn!(%error, "cannot release files; the cluster releases them when the session ends");
         }
-        // After any other error the file's changes were discarded.
+        // A timeout or a lack of space leaves the changes buffered, where `has_unstored` finds them. Any other error
+        // means that changes were discarded.
         let is_kept = matches!(stored, Ok(()) | Err(ClientError::TimedOut { .. } | ClientError::NoSpace { .. }));
         let is_complete = is_kept && !self.has_unstored();
         let bytes = self.report_losses();

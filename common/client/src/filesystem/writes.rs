@@ -142,7 +142,7 @@ impl Writer {
     ) -> Result<u32, ClientError> {
         let request = caller.request;
         if self.shared.backend.is_fenced() {
-            // The session has ended, so buffered data could never be stored.
+            // The session has ended, so buffered data could never be stored. This lookup makes the write fail instead.
             self.lookups.attributes(request, file.inode).await?;
         }
         let waited = file.wait_while_ending().await;

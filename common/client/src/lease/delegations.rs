@@ -28,8 +28,8 @@ impl DelegatedInodes {
         self.directories.contains(&directory)
     }
 
-    /// Returns whether the inode is a delegated directory or a leased file. A recall of one such inode releases all
-    /// delegations and all leased files.
+    /// Returns whether the inode is a delegated directory or a leased file. If any such inode is recalled, the client
+    /// releases all of its delegations and the leases on all of those files.
     pub fn includes(&self, inode: InodeId) -> bool {
         self.holds(inode) || self.leased.contains(&inode)
     }
@@ -77,8 +77,8 @@ impl DelegatedInodes {
         was_held
     }
 
-    /// If the number of inodes has reached its limit, removes and returns the oldest inodes until the number is half of
-    /// the limit.
+    /// If the number of tracked inodes has reached its limit, removes the oldest inodes until only half of the limit is
+    /// used. Returns the removed inodes.
     pub fn release_surplus(&mut self) -> Vec<InodeId> {
         if self.directories.len() + self.leased.len() < tunables().held_inodes {
             return Vec::new();

@@ -108,8 +108,8 @@ impl ExclusiveLease {
             return LeaseOutcome::Held;
         }
         if self.leaving > 0 {
-            // Whatever this response says, the cluster may have processed the release of the lease after the request
-            // for the lease.
+            // A release of the lease is in flight, so the response is ignored. Even if the response includes the lease,
+            // the cluster may have processed the release afterwards.
             return LeaseOutcome::None;
         }
         match (exclusive, recalled) {

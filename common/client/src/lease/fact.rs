@@ -128,7 +128,8 @@ impl Fact {
             ) => {
                 let attributes = entries.iter().filter_map(|entry| entry.attributes);
                 let attributes = attributes.flat_map(|attributes| Self::of_entry(*inode, attributes));
-                // `end` only marks the end of the requested range, and the directory may have newer entries.
+                // `end` only marks the end of the requested range. The page therefore counts as the last page only if
+                // the directory has no newer entries beyond that range.
                 let end = *end && up_to >= last_cookie;
                 let page = Self::Page { inode: *inode, after: *after, entries: entries.clone(), end };
                 std::iter::once(page).chain(attributes).collect()

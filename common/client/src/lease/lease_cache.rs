@@ -80,8 +80,8 @@ pub struct LeaseCache {
     /// the directory entries. This map includes inodes that are not in the lease cache.
     kernel_ttls: BTreeMap<InodeId, (Duration, Duration)>,
     /// The inodes for which the kernel may have cached access control lists (ACLs), or the fact that there are no ACLs.
-    /// Unlike attributes, ACLs have no TTL. The kernel requests ACLs again whenever it requests the attributes, but for
-    /// open files it enforces the cached ACLs without a request.
+    /// Unlike attributes, ACLs have no TTL. The kernel requests the ACLs again whenever it requests the attributes. For
+    /// an open file, however, the kernel enforces the cached ACLs without sending any request.
     kernel_acls: BTreeSet<InodeId>,
     /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
     pub(super) accesses: UnsentAccesses,
@@ -605,7 +605,8 @@ impl LeaseCache {
     /// one of those leases again just before processing the return, so responses to earlier requests are not cached for
     /// these inodes.
     pub fn returned(&mut self, epoch: LeaseGeneration, inodes: &[InodeId]) {
-        // If the lease epoch has changed, the client may be returning new leases on the same inodes.
+        // A confirmation from a previous lease epoch is ignored. The client may be returning new leases on the same
+        // inodes, and the leader has not confirmed that return yet.
         if epoch != self.epoch {
             return;
         }

@@ -172,8 +172,8 @@ impl NameEffect {
                 vec![Self::Xattr(*inode, name.clone(), Some(value.clone()))]
             }
             (Mutation::RemoveXattr { inode, name }, _) => vec![Self::Xattr(*inode, name.clone(), None)],
-            // The server may not store the access control list exactly as it was set. The attributes show whether the
-            // server stored a list at all.
+            // The new access control list is not cached, because the server may not store the list exactly as it was
+            // set. The attributes show whether the server stored a list at all.
             (Mutation::SetAcl { inode, kind, .. }, _) => vec![Self::UnknownAcl(*inode, *kind)],
             (Mutation::SetAttributes { inode, changes }, _) if changes.mode.is_some() => {
                 vec![Self::UnknownAcl(*inode, AclKind::Access), Self::UnknownCapability(*inode)]
@@ -277,7 +277,8 @@ impl LeaseCache {
         }
         for effect in names {
             let effect = match effect {
-                // Another mutation may have made the old name refer to a different inode before the rename.
+                // Another mutation may have made the old name refer to a different inode before the rename, so the
+                // client cannot know which inode was moved.
                 NameEffect::Moved { from, to, .. }
                     if contested.names.contains(&from) || self.requests.was_recalled(&mutation.request, from.0) =>
                 {
@@ -288,7 +289,8 @@ impl LeaseCache {
             // An effect can be applied only if the earlier state is cached and the client still holds a lease.
             match effect.inode() {
                 Some(inode) if kept.contains(&inode) => self.apply(inode, effect, &contested),
-                // The response includes no lease, so other clients may already have changed the inode again.
+                // The effect is not cached. The response includes no lease, so other clients may already have changed
+                // the inode again.
                 Some(_) => {}
                 None => self.forget_parents(&effects.changed),
             }

@@ -292,7 +292,8 @@ impl Draft<'_> {
             self.removed(new_parent, replaced.kind)?;
             self.drop_name(replaced)?;
         }
-        // All names of a file with several links must stay in one directory.
+        // A file with several hard links is renamed locally only within its directory, because the client relies on all
+        // names of such a file being in one directory.
         let mut settled = self.known(moved).filter(|known| parent == new_parent || known.links == 1)?;
         self.removed(parent, kind)?;
         self.added(new_parent, kind)?;

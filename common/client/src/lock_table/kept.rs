@@ -169,8 +169,8 @@ impl FileLocks {
 
 impl Using {
     /// Returns whether the caller should ask the cluster if other clients hold locks on the file. The query is useful
-    /// only if no other local owner holds or requests a lock, because the response then concerns only other clients.
-    /// After a result of true, the caller must call [`Self::asked`].
+    /// only if no other lock owner on this client holds or requests a lock on the file. Only then does every lock in
+    /// the response belong to another client. After a result of true, the caller must call [`Self::asked`].
     pub fn begin_asking(&self) -> bool {
         let mut files = self.table.files.lock();
         let Some(file) = files.get_mut(&self.inode) else { return false };

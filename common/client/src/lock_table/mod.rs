@@ -163,7 +163,7 @@ impl LockTable {
         let _ = self.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
     }
 
-    /// Returns a new ticket, which identifies one wait for a lock.
+    /// Returns a new number (a ticket) that identifies one wait for a lock in the leader's queue.
     pub fn ticket(&self) -> u64 {
         self.tickets.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -202,9 +202,10 @@ impl Using {
         lock_spans::replace(&held.spans, range, set).len().saturating_sub(held.spans.len())
     }
 
-    /// Reserves capacity for locking or unlocking a range. The client enforces the session's limit on locked ranges,
-    /// because the server does not count locally granted locks. Otherwise the server could use up the limit for other
-    /// locks, and then reject the locally granted locks when the client reports them.
+    /// Reserves capacity for locking or unlocking a range. The client itself enforces the session's limit on locked
+    /// ranges, because the server does not count locally granted locks. If only the server enforced the limit, the
+    /// locks that the server grants could use up the limit. The server would then reject the locally granted locks when
+    /// the client reports them.
     ///
     /// # Errors
     /// Returns `NoLocks` if the change would exceed the limit.

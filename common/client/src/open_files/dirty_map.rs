@@ -148,8 +148,8 @@ impl DirtyMap {
         self.segments.last_key_value().map(|(start, segment)| start + segment.len())
     }
 
-    /// Returns whether all dirty data belongs to uploads, except for one segment at the start of the last block-sized
-    /// window.
+    /// Returns whether all dirty data belongs to uploads, except for one segment that begins at the start of the file's
+    /// last dirty block.
     pub fn is_frozen_but_for_last_window(&self) -> bool {
         let last = self.segments.last_key_value();
         self.open_segments == 1
@@ -417,7 +417,7 @@ impl DirtyMap {
         }
     }
 
-    /// Returns the distinct uploads that the frozen segments belong to.
+    /// Returns the distinct uploads that contain dirty data of this file.
     pub fn uploads(&self) -> Vec<Arc<Upload>> {
         let mut uploads: Vec<Arc<Upload>> = Vec::new();
         for segment in self.segments.values() {

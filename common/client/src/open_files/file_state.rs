@@ -36,11 +36,13 @@ pub struct FileState {
     /// The file's inode.
     pub inode: InodeId,
     /// Orders an application's changes to the size or the data. This lock is held until the outcome of a change is
-    /// definite, and is taken before `changing`. The lock is not held for a flush that another client waits for,
-    /// because two clients that truncate the same file would then deadlock.
+    /// definite, and is taken before `changing`. A flush that another client is waiting for does not take this lock. If
+    /// such a flush needed the lock, two clients that truncate the same file would deadlock.
     pub ordering: tokio::sync::Mutex<()>,
     /// Held while buffered bytes are committed, until the outcome is definite, so that only one commit runs at a time.
-    /// A recall waits for this lock, so its holder must not wait for another client or for an unreserved request slot.
+    /// A recall waits for this lock, so the task that holds the lock must not wait for another client. For the same
+    /// reason, the task must be allowed to use the reserved request slots, because mutations that wait for other
+    /// clients can occupy all other slots.
     pub changing: tokio::sync::Mutex<()>,
     /// Held while a registration or the exclusive lease is being requested or released.
     pub registering: Arc<tokio::sync::Mutex<()>>,
@@ -226,8 +228,8 @@ impl FileInner {
         let order = |attributes: &Attributes| (attributes.data_version, attributes.ctime);
         let known = self.known.as_ref().map(order);
         if known.is_none_or(|known| known <= order(&fresh)) {
-            // The attributes stay marked as stale. The request for `fresh` may have been executed before the mutation
-            // that made the attributes stale, even though the response arrived later.
+            // If the attributes are marked as stale, merging `fresh` does not remove the mark. The leader may have read
+            // `fresh` before it applied the mutation that made the attributes stale, even though `fresh` arrived later.
             self.known = Some(fresh);
             self.newer_bytes = self.newer_bytes.filter(|(version, _)| *version > fresh.data_version);
         }

@@ -22,8 +22,8 @@ pub enum KernelPages {
     /// The kernel drops the cached pages, and then caches pages again as they are read or written.
     Renew,
     /// Every read and write goes to the client, and only memory mappings use the page cache. This mode is used when
-    /// another client is also using the file. The client assumes that if, at the open, the file has no lease or its
-    /// lease was recently recalled.
+    /// another client is also using the file. The client assumes such sharing if the file has no lease when it is
+    /// opened, or if the file's lease was recently recalled.
     ///
     /// The page cache would cause two problems for such a file. The kernel requests the file's length before a cached
     /// read, and discards the reply if the attributes are invalidated in the meantime. In addition, a WRITE that waits

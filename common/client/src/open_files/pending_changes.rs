@@ -21,15 +21,16 @@ pub struct PendingChanges {
 }
 
 impl PendingChanges {
-    /// Returns whether these changes may be buffered for a file that has the attributes `known` in the cluster. Data
-    /// that is written after a buffered change reaches the cluster before that change, and the client may crash in
-    /// between. A buffered change therefore must not revoke any user's access, or change the owner or the privileges of
-    /// a setuid or setgid file. A new size is not buffered either, nor is a mode that also changes an access control
-    /// list.
+    /// Returns whether these changes may be buffered for a file that has the attributes `known` in the cluster.
+    ///
+    /// Buffered attribute changes are sent last, so even data that is written after such a change reaches the cluster
+    /// first. If the client crashes in between, the new data is stored with the old attributes. A buffered change
+    /// therefore must not revoke any user's access, or change the owner or the privileges of a setuid or setgid file. A
+    /// new size is not buffered either, nor is a mode that also changes an access control list.
     pub fn may_wait(changes: &AttributeChanges, known: &Attributes) -> bool {
         let AttributeChanges { mode, uid, gid, size, atime: _, mtime: _, clear_suid_sgid, ctime: _ } = *changes;
         let only_gives = |mode: u32| known.mode & 0o7777 & !mode == 0 && !known.xattrs.access_acl;
-        // Root loses no access, because it can read every file anyway.
+        // Changing the owner of a file that belongs to root revokes no access, because root can read every file anyway.
         let is_same_owner = uid.is_none_or(|uid| uid == known.uid || known.uid == 0);
         let is_same_group = gid.is_none_or(|gid| gid == known.gid || known.mode & 0o070 == 0);
         let takes = clear_suid_sgid || uid.is_some() || gid.is_some();
@@ -37,8 +38,9 @@ impl PendingChanges {
         size.is_none() && mode.is_none_or(only_gives) && is_same_owner && is_same_group && !runs_as_others
     }
 
-    /// Adds changes that were made at `now`. Applications have already seen the ctime `before`, and the clock may have
-    /// been set back since then. Like the cluster, the client gives each change a later ctime than the previous change.
+    /// Adds changes that were made at `now`. `before` is the ctime that applications have already seen. Like the
+    /// cluster, the client gives each change a later ctime than the previous change, even if the clock has been set
+    /// back.
     pub fn add(&mut self, changes: &AttributeChanges, now: Timestamp, before: Timestamp) {
         let AttributeChanges { mode, uid, gid, size: _, atime, mtime, clear_suid_sgid, ctime: _ } = changes;
         self.mode = mode.or(self.mode);
@@ -89,8 +91,9 @@ impl PendingChanges {
             size: None,
             atime: self.atime.map(TimeChange::At),
             mtime: self.mtime.map(TimeChange::At),
-            // The setuid and setgid bits have already been cleared from a buffered mode. A change that clears those
-            // bits from the mode in the cluster is never buffered.
+            // The cluster never has to clear the setuid and setgid bits for these changes. If the changes include a
+            // mode, the client has already cleared the bits in that mode. Any change that would clear the bits in the
+            // cluster's mode is sent immediately instead of being buffered.
             clear_suid_sgid: false,
             ctime: Some(self.ctime),
         }

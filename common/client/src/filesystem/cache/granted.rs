@@ -8,8 +8,9 @@ use cairn_proto::protocol::metadata::{AttributeChanges, Attributes};
 use super::MetadataCache;
 
 impl MetadataCache {
-    /// Returns whether a lease alone suffices to open a file for reading. Another client can move a file out of the
-    /// granted directory at any time. The server then serves the file only to the sessions that have registered it as
+    /// Returns whether a lease is sufficient to open a file for reading, without registering the open with the cluster.
+    /// If the client's grant (access rule) is limited to a directory, another client can move a file out of that
+    /// directory at any time. The server then serves the file only to the sessions that have registered the file as
     /// open.
     pub(super) fn may_read_unregistered(&self, file: &Attributes) -> bool {
         let known = &self.shared.settings.grant;

@@ -103,7 +103,8 @@ impl MetadataCache {
             let shown = self.try_attributes(inode)?;
             return Some((shown, self.attribute_ttl_of(&shown)));
         }
-        // If an application opens the file after this point, the kernel itself tracks that application's changes.
+        // The file is not in use, so the lease cache has its current attributes. An application may open and change the
+        // file after the check above, but the kernel itself tracks those changes.
         let (attributes, ttl) = self.shared.leases.read_cached(|cache, time| {
             let attributes = cache.attributes(inode, time)?;
             Some((attributes, cache.attribute_ttl(inode, time)))
@@ -148,9 +149,9 @@ impl MetadataCache {
         Some(inner.shown(known))
     }
 
-    /// Returns whether the exclusive lease allows requests to be served from a file's cached state. That is not allowed
-    /// while a mutation of the file is in flight, because other clients see the mutation as soon as the leader applies
-    /// it.
+    /// Returns whether the exclusive lease allows requests to be served from a file's cached state. The cached state
+    /// must not be used while a mutation of the file is in flight, because other clients see the result as soon as the
+    /// leader has applied the mutation.
     pub(super) fn may_answer_exclusively(&self, inode: InodeId, inner: &FileInner) -> bool {
         inner.exclusive_lease.may_answer(&self.shared.leases.time())
             && !self.shared.leases.lock().has_unpredicted_mutation(inode)
@@ -191,13 +192,14 @@ impl MetadataCache {
     }
 
     /// Returns the TTL for attributes that the kernel receives now. The TTL is zero if the attributes are not leased,
-    /// or are being changed or recalled. The TTL counts from this call, so a reply that is sent much later must be
-    /// invalidated.
+    /// or are being changed or recalled. The TTL is measured from this call. If the caller sends the reply much later,
+    /// the caller must invalidate the attributes in the kernel.
     pub fn attribute_ttl(&self, inode: InodeId) -> Duration {
         if let Some(file) = self.shared.files.get(inode) {
             let time = self.shared.leases.time();
             let inner = file.lock();
-            // Bytes that an unbuffered write has not committed yet must not be visible.
+            // The attributes get no TTL while an unbuffered write is uncommitted, because the bytes of that write must
+            // not be visible yet.
             if !inner.is_clean() && !inner.exclusive_lease.may_buffer(&time) {
                 return Duration::ZERO;
             }
@@ -216,9 +218,10 @@ impl MetadataCache {
     /// Returns the TTL for attributes that were read before this call. The TTL is zero unless the attributes are still
     /// current.
     pub fn attribute_ttl_of(&self, shown: &Attributes) -> Duration {
-        // The TTL is computed before `shown` is compared with the current attributes. If the attributes have changed
-        // since `shown` was read, a later recall would not apply to `shown`. This order also ensures that the lease
-        // covers all later READs.
+        // The TTL is computed first, and only then is `shown` compared with the current attributes. A recall after the
+        // computation invalidates the kernel's copy. A change before the computation causes no further recall, so the
+        // comparison must detect that change. This order also ensures that the lease covers all READs that arrive after
+        // the computation.
         let ttl = self.attribute_ttl(shown.inode);
         let current = !ttl.is_zero() && self.try_attributes(shown.inode).as_ref() == Some(shown);
         if current { ttl } else { Duration::ZERO }
@@ -266,8 +269,9 @@ impl MetadataCache {
     pub fn kernel_forgot(&self, inode: InodeId) {
         self.unlinked.forget(inode);
         if self.shared.leases.lock().unused(inode) {
-            // The kernel may have cached the access control lists again. They are invalidated here, because no later
-            // recall would invalidate them.
+            // The kernel may have looked up the inode again and cached its access control lists. The client has just
+            // dropped its record of those lists, so no later recall would invalidate them. They are therefore
+            // invalidated here.
             let kernel = self.shared.kernel();
             self.shared.runtime.spawn(async move { kernel.invalidate_acls(inode) });
         }
@@ -280,10 +284,11 @@ impl MetadataCache {
         let time = self.shared.leases.time();
         let file = reference.file();
         let registered = match file.registering.try_lock() {
-            // The lock prevents a concurrent release of the registration, and any later release sees the reference.
+            // While this task holds the `registering` lock, the registration cannot be released. A task that tries to
+            // release the registration afterwards sees the caller's reference and keeps the registration.
             Ok(_guard) => file.lock().registration(reference.mode()).registered,
-            // The client may be releasing the registration. Until the release completes, an unlink would not detect a
-            // new reader.
+            // Another task holds the lock and may be releasing the registration, so the open must not be served from
+            // memory. Until the release completes, an unlink would not detect a new reader.
             Err(_) if file.lock().registration(reference.mode()).registered => return None,
             Err(_) => false,
         };
@@ -354,8 +359,9 @@ impl MetadataCache {
         for (inode, _) in cached.iter().filter(|(_, cached)| cached.acls && !cached.attributes) {
             kernel.invalidate_acls(*inode);
         }
-        // The invalidations run concurrently. If the kernel has dropped an inode, the notification for that inode is
-        // retried after delays, and `rm -r` leaves thousands of such inodes.
+        // The invalidations run concurrently, because running them one by one could take very long. The notification
+        // for an inode that the kernel has dropped is retried after delays, and `rm -r` leaves thousands of such
+        // inodes.
         let with_attributes = cached.iter().filter(|(_, cached)| cached.attributes);
         let invalidations: Vec<_> = with_attributes.map(|(inode, _)| kernel.invalidate_attributes(*inode)).collect();
         join_all(invalidations).await;

@@ -17,7 +17,8 @@ use crate::filesystem::shared::Shared;
 const RECENT_READ: Duration = Duration::from_secs(60);
 /// The number of tracked files at which expired entries are removed from `read_at`.
 const FILES_READ: usize = 1024;
-/// The time for which a write that bypasses the page cache waits for the affected pages to be dropped.
+/// The maximum time that the client waits for the kernel to drop the pages that a write has made stale by bypassing the
+/// page cache.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The client's record of the kernel's cached pages, per file.
@@ -195,16 +196,19 @@ impl PageCache {
         let mut unleased = self.unleased.lock();
         let Some(pages) = unleased.get_mut(&inode) else { return false };
         if std::mem::replace(&mut pages.is_notified, true) {
-            // The kernel discards at most one of these replies, so the second reply is certain to drop the pages.
+            // This is the second reply that tells the kernel to drop the pages. The kernel discards at most one of the
+            // two replies, so the pages are certain to be dropped and the record can be removed.
             unleased.remove(&inode);
         }
         true
     }
 
-    /// Makes the kernel drop the unleased pages at the end of a WRITE, because applications can read those pages
-    /// through memory mappings without a request. The invalidation starts before the reply to the WRITE. The
-    /// application's next call may be the first to fetch a file length that another client has changed. If the
-    /// invalidation started later, it would make the kernel discard the reply with that length.
+    /// Makes the kernel drop the pages that no lease covers at the end of a WRITE. Otherwise applications could read
+    /// those pages through memory mappings, which causes no request to the client.
+    ///
+    /// The invalidation starts before the reply to the WRITE. If the invalidation started later, it could make the
+    /// kernel discard the reply to the application's next call. That reply may be the first to contain a file length
+    /// that another client has changed.
     pub(crate) async fn drop_pages_after_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.newest_unleased(inode) else { return };
         // The invalidation would block on the pages of other WRITEs that are waiting for the cluster, so only the last
@@ -232,14 +236,15 @@ impl PageCache {
     /// Invalidates a file's pages because the lease that covers them is ending.
     pub(crate) async fn recall_pages(&self, inode: InodeId) {
         let running = PageRecall::Running(self.fills.fetch_add(1, Ordering::Relaxed));
-        // The kernel has the inode of an open file, so it will send a FORGET later, which removes this entry.
+        // Only open files are recorded, because the kernel is certain to have their inodes. The kernel therefore sends
+        // a FORGET later, and the FORGET removes this entry.
         if self.shared.files.get(inode).is_some_and(|file| file.is_open()) {
             self.recalled.lock().insert(inode, running);
         }
         if self.writes.lock().contains_key(&inode) {
-            // The kernel keeps the pages of a WRITE locked until the reply. That WRITE may be waiting for another
-            // client, which is in turn waiting for this recall. To avoid a deadlock, the pages are dropped later,
-            // before the kernel serves them to an application.
+            // The kernel keeps the pages of a WRITE locked until the reply, so invalidating the pages now would wait
+            // for the WRITE. The WRITE may be waiting for another client, which is in turn waiting for this recall. To
+            // avoid that deadlock, the pages are dropped later, before the kernel serves them to an application.
             self.fills_unleased(inode);
             self.shared.kernel().invalidate_attributes(inode).await;
         } else {
@@ -250,12 +255,13 @@ impl PageCache {
         }
     }
 
-    /// Drops the cached pages in a range that was changed by a write that bypassed the page cache. This happens before
-    /// the write is acknowledged. Linux drops those pages before it sends the write. It drops them again after the
-    /// write only if the application waits for the write. Without this function, pages that were read during an
-    /// asynchronous write would stay cached.
+    /// Drops the cached pages in the range of a write that bypassed the page cache. The pages are dropped before the
+    /// write is acknowledged. Linux itself drops those pages before sending the write, and drops them again after a
+    /// write that the application waits for. Without this function, pages that were read during an asynchronous write
+    /// would stay cached.
     pub(crate) async fn written_past_pages(&self, inode: InodeId, (offset, length): (u64, u64)) {
-        // Any read that starts from now on returns the new data.
+        // If the file was not read recently, the kernel has no stale pages. Any read that starts from now on returns
+        // the new data.
         if !self.was_read_recently(inode) {
             return;
         }

@@ -17,14 +17,14 @@ use crate::filesystem::access_pattern::AccessPattern;
 use crate::lease::{DelegatedInodes, ListingEntry};
 
 /// If a request for leases succeeded within this time, the client makes the next request without waiting for a new
-/// burst, and may request more leases.
+/// burst of removals or renames. The next request may also ask for more leases.
 const RECENT_SUCCESS: Duration = Duration::from_secs(1);
 /// The number of inodes in the first request for leases. The number is small because other clients may need those
 /// inodes. Later requests grow to a full batch.
 const HELD_AT_FIRST: usize = 64;
-/// The number of leases that each removal or rename adds to the budget for requesting leases. An application that does
-/// not follow the order of the listing uses few of the requested leases. Without this budget, every call of such an
-/// application would wait for a whole batch of leases.
+/// The number of leases that each removal or rename adds to the budget for requesting leases. The client requests
+/// leases in the order of the directory listing, so an application that visits the entries in another order uses few of
+/// those leases. Without this budget, every call of such an application would wait for a whole batch of leases.
 const HELD_PER_CHANGE: usize = 4;
 /// The number of directory entries that can be listed for about the cost of acquiring one lease.
 const LISTED_PER_HELD: usize = 8;
@@ -62,8 +62,8 @@ struct Level {
 }
 
 impl Level {
-    /// Skips to the matching entry. If the current page has no match, the entry is far away in a large directory, and
-    /// all entries are skipped.
+    /// Skips to the matching entry. If the current page has no match, the directory is large and the entry is on a
+    /// later page. In that case, all entries of the directory are skipped.
     fn skip_to(&mut self, is_it: impl Fn(&ListingEntry) -> bool) {
         match self.entries.as_slice().iter().position(is_it) {
             Some(0) => {}
@@ -91,15 +91,17 @@ impl ChangedNames {
     /// client. Returns the number of leases to request, or `None` if no request should be made.
     fn add(&self, directory: InodeId, is_held: bool) -> Option<usize> {
         let mut changes = self.0.lock();
-        // Some debt is allowed, so that the client can keep requesting leases in a directory whose entries can all be
-        // leased at once, in whatever order the application visits the entries.
+        // The budget for lease requests may be overdrawn by a limited amount. The client can then keep requesting
+        // leases in a directory that is small enough to be leased completely, regardless of the order in which the
+        // application visits the entries.
         if changes.debt > 2 * tunables().held_inodes {
             return None;
         }
         let recent = changes.held.filter(|(at, _)| at.elapsed() < RECENT_SUCCESS);
         if let Some((_, count)) = recent {
-            // The application may have left the tree that it was removing. The request then stays small, so that the
-            // client does not take leases on unrelated inodes from other clients.
+            // If the directory is not delegated, the application may have left the tree that it was removing. The
+            // request then stays small, so that this client does not take leases on unrelated inodes away from other
+            // clients.
             return Some(if is_held { (count * 4).min(tunables().operations_per_batch) } else { HELD_AT_FIRST });
         }
         changes.directories.record(directory)?.is_attempt_due().then_some(HELD_AT_FIRST)
@@ -181,8 +183,8 @@ impl DelegationPolicy {
         let now = self.shared.leases.time().now;
         let is_wanted_elsewhere = self.cache.recent_recalls().contains(parent, now)
             || to.is_some_and(|(to, _)| self.cache.recent_recalls().contains(to, now));
-        // If the client already holds the leases on all of these inodes, missing leases are not what prevents the local
-        // change.
+        // If the client already holds the leases on all of these inodes, something other than a missing lease prevents
+        // the local change, so requesting leases would not help.
         let is_eager = self.shared.settings.holds_eagerly;
         if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
             return false;
@@ -265,8 +267,8 @@ impl DelegationPolicy {
     /// Requests the exclusive leases. Returns whether any were obtained.
     async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
-        // The lease on a file in use is managed by the code that opens the file. An open that starts after this point
-        // can see that this request is in flight.
+        // Files in use are left out of the request, because the code that opens a file manages that file's lease. The
+        // request is registered first, so an open that starts after this check can see that the request is in flight.
         wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();

@@ -37,7 +37,8 @@ impl Delegations {
         };
         let Some((result, effects)) = made else { return Ok(None) };
         self.cache.update_open_files(&effects);
-        // An older reply may still be on its way to the kernel. The notification makes the kernel discard that reply.
+        // A reply with the attributes from before the mutation may still be on its way to the kernel. Invalidating the
+        // attributes makes the kernel discard that reply.
         let cached = self.shared.leases.lock().kernel_cached_among(&effects.changed, self.shared.leases.time().now);
         let kernel = self.shared.kernel();
         for inode in cached {
@@ -56,14 +57,16 @@ impl Delegations {
         let mut cache = self.shared.leases.lock();
         let time = self.shared.leases.time();
         let mut log = self.log.lock();
-        // The state of the files was read before these locks were taken, so a flush may have completed in between.
+        // The state of the files was read before these locks were taken. If a flush has completed in between, that
+        // state is outdated and the caller must retry.
         let is_outdated = !in_use.is_empty() && log.settlements() != settlements;
         if is_outdated || log.is_unsettled(|| MutationScope::of(mutation, &cache).inodes) {
             return Err(Unsettled);
         }
         let now = self.shared.leases.clock().time_of_day();
         let (touches, result, effects, made) = match mutation {
-            // The release of an open file cannot fail, and other clients cannot observe when the release happens.
+            // The release of an open file can always be logged, because it cannot fail and other clients cannot observe
+            // when it happens.
             Mutation::Release { opens } => {
                 let touches = opens.iter().map(|(inode, _)| *inode).collect();
                 (touches, MutationResult::Done, ChangeEffects::default(), None)
@@ -111,7 +114,9 @@ impl Delegations {
             let is_registered = [OpenMode::Read, OpenMode::Write].map(|mode| inner.registration(mode).registered);
             let is_registered = is_registered.contains(&true);
             let is_read = inner.registration(OpenMode::Read).references > 0;
-            // The cluster must learn that the file is open, or buffered changes must be stored first.
+            // Two cases are left to the cluster. If a removed file has a reader that is not registered, the cluster
+            // must learn that the file is open. If the attributes of a file with buffered changes are set, the buffered
+            // changes must be stored first.
             let has_unregistered_reader = is_read && !inner.registration(OpenMode::Read).registered;
             let waits = matches!(mutation, Mutation::SetAttributes { .. }) && !inner.is_clean();
             if (removed == Some(inode) && has_unregistered_reader) || waits {

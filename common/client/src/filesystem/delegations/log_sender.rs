@@ -101,9 +101,9 @@ impl Delegations {
         }
     }
 
-    /// Removes the attributes of inodes that have unsent changes from a listing. A response that consists only of such
-    /// attributes is useless. In that case, returns the number of the operation up to which the operation log must be
-    /// stored before the query is repeated.
+    /// Removes from a listing the attributes of inodes that have unsent changes, because those attributes are outdated.
+    /// If the whole response consists of such attributes, the query must be repeated. In that case, returns the number
+    /// of the last logged operation that must be stored first.
     pub(crate) fn strip_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
         let log = self.log.lock();
         match answer {
@@ -166,8 +166,9 @@ impl Delegations {
                 let MutationResult::Attributes(mut attributes) = result else { return result };
                 let shown = cache.remembered(attributes.inode);
                 if let Some(shown) = shown.filter(|_| !is_newest) {
-                    // The response does not reflect hard links that later operations in the operation log have added or
-                    // removed.
+                    // Later operations in the operation log may have added or removed hard links, which the response
+                    // does not reflect. The client therefore keeps its cached link count, and the later of the two
+                    // ctimes.
                     (attributes.links, attributes.ctime) = (shown.links, shown.ctime.max(attributes.ctime));
                 }
                 if !effects.changed.contains(&attributes.inode) && (is_newest || shown.is_some()) {

@@ -84,7 +84,8 @@ impl Delegations {
         held: Option<InodeId>,
     ) -> Option<LeaseRelease<'_>> {
         let was_recalled = {
-            // Both updates happen under one lock, so a concurrent recall finds either the request or the delegation.
+            // The request is ended and the delegation is recorded under one lock. A concurrent recall therefore finds
+            // either the in-flight request or the delegation, and cannot miss both.
             let mut cache = self.shared.leases.lock();
             let was_recalled = cache.exclusive_answered(in_flight, held);
             if let Some(directory) = held.filter(|_| !was_recalled) {
@@ -94,7 +95,8 @@ impl Delegations {
         };
         let directory = held.filter(|_| was_recalled)?;
         Some(self.shared.leases.begin_lease_release(|| {
-            // Another request may have acquired the delegation since.
+            // Another request may have acquired and recorded the same delegation in the meantime. That record is
+            // removed, because the delegation is about to be released.
             self.log.lock().held.release(directory);
             vec![directory]
         }))
@@ -108,7 +110,8 @@ impl Delegations {
         held: &[InodeId],
         places: &BTreeMap<InodeId, InodeId>,
     ) {
-        // Both locks are held together, so a concurrent recall finds either the request or the recorded leases.
+        // Both locks are held while the leases are recorded and the request is ended. A concurrent recall therefore
+        // finds either the in-flight request or the recorded leases, and cannot miss both.
         let mut cache = self.shared.leases.lock();
         let mut log = self.log.lock();
         for inode in held {

@@ -20,8 +20,8 @@ use crate::lease::DelegatedInodes;
 const OPERATION_BYTES: usize = 96;
 
 /// The time for which an operation is held back if no application is waiting for it, so that other operations can join
-/// the same batch. A call that changes the same file must wait for the held operation, and therefore [ends the
-/// delay](OperationLog::hurry).
+/// the same batch. Another call that changes the same file would have to wait for the delayed operation, so such a call
+/// [ends the delay](OperationLog::hurry).
 const GATHER: Duration = Duration::from_millis(40);
 
 /// The channel that delivers an operation's result to the task that is waiting for the operation to be stored.
@@ -88,7 +88,8 @@ pub(super) struct LogState {
     pub(super) numbers: VecDeque<(u64, u64)>,
     /// Whether the cluster's feature level supports the operation log and the features that were introduced with it.
     is_offered: bool,
-    /// Whether a caller has asked for `is_offered`, in which case the client must determine its value.
+    /// Whether a caller has asked for `is_offered`. If so, the client must find out whether the cluster supports the
+    /// operation log.
     is_wanted: bool,
     waiting: VecDeque<(Instant, Waiting)>,
     /// The number of the newest operation.
@@ -296,8 +297,8 @@ impl LogState {
         self.numbers.iter().map(|(next, end)| end - next).sum()
     }
 
-    /// Appends an operation. Returns the operation's number, and the inodes for which it is the first unstored
-    /// operation.
+    /// Appends an operation. Returns the operation's number, and those affected inodes that had no unstored operation
+    /// before.
     pub(super) fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
         self.newest += 1;
         let number = self.newest;

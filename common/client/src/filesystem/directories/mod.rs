@@ -379,9 +379,10 @@ impl Directories {
         Ok(())
     }
 
-    /// Returns the entries for an offset that comes from an earlier listing in the order of name hashes. No two names
-    /// in that listing had the same hash. If two entries have the same hash now, the entry with the larger cookie was
-    /// created after the offset was issued and may be omitted.
+    /// Returns a directory's entries in the order of their name hashes, to continue a listing from an offset that was
+    /// issued in that order. When the offset was issued, no two names had the same hash. If two entries have the same
+    /// hash now, the entry with the larger server cookie must have been created since then, so the listing may omit
+    /// that entry.
     async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
         if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
             return Ok(entries);
@@ -397,8 +398,8 @@ impl Directories {
         Ok(Arc::new(all))
     }
 
-    /// Fetches the attributes of the next entry, which are not covered by a lease. `fresh` means that the attributes
-    /// were also missing from the page that was just fetched, because another client holds the exclusive lease.
+    /// Fetches the attributes of the next entry when no lease covers them. `fresh` means that even the page that was
+    /// just fetched lacked these attributes, because another client holds the inode's exclusive lease.
     async fn fetch_attributes(
         &self,
         request: RequestId,
@@ -514,7 +515,7 @@ impl Directories {
         if after == 0
             && let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode)
         {
-            // This is the order in which a shell expands `*`.
+            // The entries are sorted by name, because a shell expands `*` in that order.
             let mut entries = Arc::unwrap_or_clone(entries);
             entries.sort_unstable_by(|one, other| one.name.cmp(&other.name));
             return Ok((entries, None));

@@ -21,15 +21,17 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum Attempt {
     /// The application does not wait.
     Once,
-    /// If the lock is refused, the application will wait in the leader's queue under this ticket.
+    /// If the lock is refused, the application will wait in the leader's queue. The number (the ticket) identifies the
+    /// application's place in the queue.
     BeforeWait(u64),
-    /// This ticket has reached its turn in the leader's queue. The lock request must go to the server, because only a
-    /// request to the server ends the turn.
+    /// The application that waits under this number (the ticket) has reached its turn in the leader's queue. The lock
+    /// request must go to the server, because only a request to the server ends the turn.
     InTurn(u64),
 }
 
 impl Attempt {
-    /// Returns the ticket in the form that the server expects, which is 0 if the application does not wait.
+    /// Returns the number that identifies the application's place in the leader's queue, or 0 if the application does
+    /// not wait.
     pub(super) fn ticket(self) -> u64 {
         match self {
             Self::Once => 0,
@@ -50,14 +52,15 @@ impl Locks {
         attempt: Attempt,
     ) -> Result<Option<bool>, ClientError> {
         if matches!(attempt, Attempt::InTurn(_)) {
-            // The client cannot resume granting locks locally in the meantime, because it starts to do so only while no
-            // other lock owner uses the file.
+            // This request must go to the cluster, so the locally granted locks are reported first. The client cannot
+            // resume granting locks locally before the request is sent, because the client starts to do so only while
+            // no other lock owner uses the file.
             self.report_locks(request, lock.inode).await?;
             return Ok(None);
         }
         if self.may_keep_locks(lock.inode) && owned.begin_asking() {
-            // The client must hold the exclusive lease before it sends the query. Otherwise the response would not
-            // prove that the file is unlocked.
+            // The exclusive lease is checked again just before the query. Without the lease, another client could lock
+            // the file after the query, so the response would not prove that the file is unlocked.
             let is_alone = self.may_keep_locks(lock.inode) && self.is_unlocked(request, lock.inode).await?;
             owned.asked(is_alone);
         }
@@ -136,7 +139,9 @@ impl Locks {
                     "the locked file no longer exists"
                 ),
                 Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
-                // The application must not continue as if it held the lock. Ending the session makes its calls fail.
+                // The cluster has refused a lock that this client had already granted. The application must not
+                // continue as if it held the lock, so the client ends the session, which makes the application's calls
+                // fail.
                 refusal => {
                     tracing::error!(
                         %request, %inode, ?refusal,

@@ -148,8 +148,9 @@ impl Locks {
         lock: LockRequest,
         attempt: Attempt,
     ) -> Result<Option<GivenLock>, ClientError> {
-        // A request that waits does not need to finish pending releases first, because each release wakes the waiting
-        // requests.
+        // The locks of files that were just closed may still be in the process of being released. A request that does
+        // not wait must finish those releases first, or it would fail because of those locks. A waiting request can
+        // skip this step, because each release wakes the waiting requests.
         if attempt == Attempt::Once {
             self.finish_releases(request, lock.inode, Some(&lock)).await;
         }
@@ -240,7 +241,8 @@ impl Locks {
             return Ok(());
         }
         let result = self.router.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;
-        // An error means that the session has ended, and its locks have ended with it.
+        // The range is recorded as unlocked even after an error, because an error means that the session has ended,
+        // which releases all of the session's locks.
         owned.gone(range);
         result.map(|_| ())
     }
@@ -301,16 +303,16 @@ impl Locks {
             return;
         }
         self.shared.kernel().await_releases(&handles).await;
-        // An owner's lock changes are made in order. This unlock therefore either waits for the unlock that is already
-        // in flight, or makes that unlock unnecessary.
+        // The lock changes of one owner are made in order. If another task is already unlocking for the same owner, one
+        // of the two unlocks runs first and the other finds nothing left to do.
         join_all(
             self.shared.locks.closed_owners(inode).into_iter().map(|owner| self.unlock_closed(request, inode, owner)),
         )
         .await;
     }
 
-    /// Completes the pending releases of a file's locks. The leader asks for this (`RELEASE_CHECK`) before it refuses
-    /// another client's request because of a conflict with one of this client's locks.
+    /// Completes the pending releases of a file's locks. When another client's lock request conflicts with a lock of
+    /// this client, the leader asks for this step (`RELEASE_CHECK`) before refusing the request.
     pub(super) async fn handle_release_check(self: Arc<Self>, inode: InodeId, ticket: u64) {
         let request = RequestId::random();
         self.finish_releases(request, inode, None).await;

@@ -45,7 +45,8 @@ impl AttributePrefetch {
         if let Some(misses) = self.0.lock().get(directory) {
             misses.state.fetched = cookies;
             if !is_found {
-                // A few lookups in a large directory must not cause the whole directory to be read.
+                // The count of cache misses starts again, so that a few lookups in a large directory do not cause the
+                // whole directory to be read.
                 misses.restart();
             }
         }
@@ -56,7 +57,8 @@ impl Lookups {
     /// Prefetches an uncached directory entry and the entries that follow it, if the directory has had enough recent
     /// cache misses.
     pub(super) async fn prefetch_attributes(&self, request: RequestId, directory: InodeId, name: &Name) {
-        // If other clients are changing the directory, the prefetched leases would be recalled one by one.
+        // The client does not prefetch in a directory that other clients are changing, because the prefetched leases
+        // would be recalled one by one.
         if self.cache.recent_recalls().contains(directory, self.shared.leases.time().now) {
             return;
         }

@@ -67,8 +67,9 @@ impl Lookups {
         if let Some(attributes) = self.cache.try_attributes(inode) {
             return Ok(attributes);
         }
-        // The counter is read before the query, so that the client can detect a commit that completes before the
-        // query's response arrives.
+        // `stale_marks` counts how often the file's attributes were marked stale. The client reads the count before the
+        // query. If the count has changed when the response arrives, a commit has completed in between, and the
+        // response may be outdated.
         let file = self.shared.files.get(inode).map(|file| {
             let stale_marks = file.lock().stale_marks();
             (file, stale_marks)

@@ -45,7 +45,8 @@ impl Reader {
                 Err(ClientError::NoReplica { .. }) => match self.are_converted(request, file, extents).await {
                     Ok(true) => {}
                     Ok(false) => return Some(read),
-                    // Without a leader, the client cannot conclude that the data is lost.
+                    // The client could not ask the leader whether the blocks have moved. It returns the error of that
+                    // query, because it cannot conclude that the data is lost.
                     Err(error) => return Some(Err(error)),
                 },
                 read => return Some(read),
@@ -68,8 +69,8 @@ impl Reader {
         let (mut now, mut from) = (HashSet::new(), first.offset);
         while from < last.end() {
             let query = Query::Extents { inode: file.inode, from, to: last.end() };
-            // `Router::query` is not used here, because that function may store the operation log and therefore must
-            // not be cancelled.
+            // This query may be cancelled, so it goes directly to the backend. `Router::query` must not be cancelled,
+            // because that function may be sending the operation log.
             let Ok(result) = self.shared.backend.query(request, query.clone(), false).await?.result else {
                 return Ok(false);
             };

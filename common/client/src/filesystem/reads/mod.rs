@@ -93,15 +93,15 @@ impl Reader {
                 let target = &mut buffer[..(remote_end - offset) as usize];
                 let extents = self.extents(request, file, view.version, (offset, remote_end)).await?;
                 if file.lock().remote_size() < remote_end {
-                    // The file was truncated after its length was read. The truncated range must not be returned as
-                    // zeros.
+                    // The file was truncated after its length was read. The read starts again, because otherwise the
+                    // truncated range would be returned as zeros.
                     continue;
                 }
                 let reading = self.read_extents(request, &extents, offset, target, sequential);
                 let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
                 match read {
-                    // The file may have changed during the read, and the block may have been deleted because the file
-                    // no longer references it.
+                    // If the file has changed during the read, the block may have been deleted because the file no
+                    // longer references it. The read then starts again with the new data version.
                     Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {
                         continue;
                     }

@@ -45,7 +45,8 @@ impl<'a> HandlingRecall<'a> {
     /// Starts to handle a recall. Returns `None` if it is already being handled.
     fn begin(recalls: &'a Mutex<BTreeSet<u64>>, ticket: u64) -> Option<Self> {
         let is_new = recalls.lock().insert(ticket);
-        // `then_some` would create and drop a guard, which would remove the ticket of the running handler.
+        // `then_some` must not be used here. For a duplicate recall, it would create and drop a guard, and dropping the
+        // guard would remove the record of the handler that is already running.
         is_new.then(|| Self { recalls, ticket })
     }
 }
@@ -66,7 +67,7 @@ pub(crate) struct Recalls {
     registrations: Arc<Registrations>,
     writeback: Arc<Writeback>,
     locks: Arc<Locks>,
-    /// The tickets of the recalls that are being handled.
+    /// The IDs (tickets) of the recalls that are being handled.
     tickets: Mutex<BTreeSet<u64>>,
     /// Held while the client switches to a new lease epoch.
     switching_epoch: tokio::sync::Mutex<()>,
@@ -111,8 +112,8 @@ impl Recalls {
             let mut leases = self.shared.leases.lock();
             (leases.remembered(inode), leases.recall(inode, exclusive, now))
         };
-        // This step comes after the recall is recorded in the cache, so that it also covers delegations that arrived in
-        // the meantime.
+        // The delegations are stopped only after the recall has been recorded in the lease cache. In the opposite
+        // order, a delegation that arrived between the two steps would not be released.
         let held =
             exclusive.then(|| self.delegations.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
         self.delegations.mark_seen(inode);
@@ -141,10 +142,12 @@ impl Recalls {
 
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
     async fn flush_and_release(&self, request: RequestId, inode: InodeId) {
-        // The lease is released even if the client does not know about it, because the response that contains the lease
-        // may be in flight. Taking a reference creates the file's state if that state does not exist. A concurrent open
-        // must see in that state that the lease is ending, because the cluster may process the release after giving a
-        // new lease to that open.
+        // The client sends a release even if it has no record of the lease, because the response that contains the
+        // lease may still be in flight.
+        //
+        // Taking a reference creates the file's state if necessary, so that the state can record that the lease is
+        // ending. A concurrent open needs that record. Otherwise the open could obtain and use a new lease, which this
+        // release would then end without the client's knowledge.
         let reference = self.shared.files.reference(inode, OpenMode::Read);
         let file = reference.file();
         file.lock().exclusive_lease.recalled();
@@ -182,7 +185,8 @@ impl Recalls {
         while file.is_dirty() {
             match self.writeback.flush_for_other(request, file).await {
                 Ok(()) => {}
-                // The data is still buffered, and the other client is still waiting for it.
+                // The flush is retried, because the data is still buffered and the other client is still waiting for
+                // it.
                 Err(error @ ClientError::TimedOut { .. }) => {
                     let inode = file.inode;
                     tracing::warn!(

@@ -31,8 +31,8 @@ struct RegistrationPage {
 impl Recalls {
     /// Adopts the registrations that the leader made while this client was unresponsive.
     pub(super) async fn take_over_orphaned_registrations(self: Arc<Self>, generation: LeaseGeneration) {
-        // Valid leases show that the leader is in contact with this client again. From then on, the leader sends
-        // recalls instead of registering the client automatically.
+        // The client first waits for valid leases, which show that the leader is in contact with this client again.
+        // From then on, the leader sends recalls and creates no further orphaned registrations.
         while !self.shared.leases.time().shared_valid() {
             if *self.newest_epoch.borrow() != generation || self.shared.backend.is_fenced() {
                 return;
@@ -70,7 +70,8 @@ impl Recalls {
                     reference.file().lock().registration(OpenMode::Read).registered = true;
                     count += 1;
                 }
-                // New registrations may have pushed some of the locked registrations to the next page.
+                // The second query may cover fewer inodes than the first, if new registrations have pushed some entries
+                // to the next page. The next iteration must not skip those entries.
                 complete_to = complete_to.min(still.complete_to);
             }
             after = complete_to;

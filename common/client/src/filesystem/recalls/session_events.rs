@@ -1,6 +1,6 @@
 //! Handles the events of a session, which are recalls and new lease epochs. To switch to a new epoch, the client drops
 //! its cache, invalidates the kernel's caches, reclaims the leases on open files, and confirms the new epoch to the
-//! leader (checks in), in that order. The leader must not apply any mutation before the client has checked in.
+//! leader, in that order. The leader must not apply any mutation before it has received that confirmation.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -95,11 +95,12 @@ impl Recalls {
         for (file, before) in versions {
             let leased = self.shared.leases.lock().remembered(file.inode).map(|attributes| attributes.data_version);
             let exclusive = file.lock().exclusive_lease.is_held();
-            // The data has not changed, and cannot change until this client has acknowledged a recall.
+            // The kernel's pages stay valid if the client holds the exclusive lease, or has reclaimed a lease on the
+            // same data version. The data then cannot change until this client has acknowledged a recall.
             let is_unchanged = exclusive || (leased.is_some() && leased == before);
-            // An unnecessary invalidation is harmful. A read may have been waiting for the file's size during the
-            // leader election. The kernel would discard the reply with that size, and would end the read at the old
-            // size.
+            // The pages are invalidated only if necessary, because an invalidation can do harm. A read may have been
+            // waiting for the file's size during the leader election. An invalidation would make the kernel discard the
+            // reply with that size, and end the read at the old size.
             if !is_unchanged && self.cache.pages().may_have_leased_pages(file.inode) {
                 self.cache.pages().recall_pages(file.inode).await;
             }
@@ -120,7 +121,8 @@ impl Recalls {
     async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let in_flight_query = self.shared.leases.begin_query();
         let reclaimed = self.shared.backend.reclaim(RequestId::random(), inodes).await?;
-        // The old leader may have changed the allocated size of an exclusively leased file without a recall.
+        // The attributes are merged into the state of the open files, because the old leader may have changed the
+        // allocated size of an exclusively leased file without a recall.
         for fresh in &reclaimed.held {
             self.cache.observe(*fresh);
         }

@@ -64,7 +64,8 @@ impl Registrations {
             return Ok(known.attributes);
         }
         if reference.mode() == OpenMode::Read {
-            // The attributes usually come with a lease. The reference then protects that lease from eviction.
+            // Fetching the attributes usually obtains a lease, which makes a registration unnecessary. The caller's
+            // reference then protects that lease from eviction.
             self.lookups.attributes(request, reference.file().inode).await?;
             if let Some(known) = self.cache.opens_from_memory(reference) {
                 return Ok(known.attributes);
@@ -113,7 +114,8 @@ impl Registrations {
         let _registering = reference.file().registering.lock().await;
         let mode = reference.mode();
         if reference.file().lock().registration(mode).registered {
-            // The leases may have expired, so the leader must confirm that the session is still alive.
+            // The file is already registered, but the leases may have expired, and the session with them. The query
+            // makes the leader confirm that the session, and therefore the registration, still exists.
             self.router.query(request, Query::Attributes { inode: reference.file().inode }).await?;
             return Ok(());
         }

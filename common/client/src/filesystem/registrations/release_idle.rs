@@ -83,7 +83,8 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
         file.lock().registration(*mode).queued = true;
     }
     registrations.shared.files.put_back_idle(later);
-    // An application may have started to use a file before its `registering` lock was taken.
+    // Each file is checked again, because an application may have started to use the file before the file's
+    // `registering` lock was taken.
     let mut locked = Vec::new();
     batch.retain(|(file, mode, _)| {
         let mut inner = file.lock();
@@ -92,12 +93,14 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
         let registration = inner.registration(*mode);
         let mut released = clean && registration.references == 0 && registration.registered;
         if released && *mode == OpenMode::Write && (is_needed || !registrations.shared.locks.end_keeping(file.inode)) {
-            // An application has just opened the file for reading, or has locked it through a read-only descriptor.
+            // The registration is kept, because an application has just opened the file for reading, or has locked the
+            // file through a read-only descriptor.
             (released, registration.queued) = (false, true);
             locked.push((file.clone(), *mode));
         }
         if released && *mode == OpenMode::Write {
-            // Applications that have the file open for reading have pages that this lease covers.
+            // If applications still have the file open for reading, the kernel may have pages that only the exclusive
+            // lease covers. Those pages are recorded as having no lease from now on.
             if inner.exclusive_lease.is_held() && inner.registration(OpenMode::Read).references > 0 {
                 registrations.cache.pages().fills_unleased(file.inode);
             }
@@ -125,9 +128,10 @@ async fn release(registrations: &Registrations, mut batch: Vec<Candidate>) {
     let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
     let count = opens.len();
     let mut released = registrations.router.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
-    // An unlink does not register a client as a reader if the client is already registered. The release of a
-    // registration for reading therefore must not stay in the operation log while the file is reopened. The release
-    // would later end the registration that the new reader depends on.
+    // The release of a registration for reading is stored immediately instead of waiting in the operation log.
+    // Otherwise an application could reopen the file, and the file could be unlinked, while the cluster still has the
+    // old registration. The unlink would then add no new registration, and the delayed release would end the only
+    // registration that protects the new reader.
     if released.is_ok() && batch.iter().any(|(_, mode, _)| *mode == OpenMode::Read) {
         released = registrations.delegations.store_whole_log().await;
     }

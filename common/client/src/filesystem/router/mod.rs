@@ -137,7 +137,8 @@ impl Router {
         }
         drop(settling);
         if let Ok(changed) = &outcome {
-            // In the cluster, the names may have referred to different inodes than they did in this client's cache.
+            // The mutation may have changed inodes that the client did not expect, if the client's cached names were
+            // outdated. The kernel's cached attributes of those inodes are invalidated now.
             let mut others = changed.effects.changed.clone();
             let known = suspended.inodes();
             others.retain(|inode| !known.contains(inode));
@@ -200,8 +201,8 @@ impl Router {
         let known = taken.map(|taken| taken.inode).or_else(|| self.shared.leases.lock().guess(parent, name));
         let removed = match known {
             Some(known) => known,
-            // The directory may have just been created in a parent that other clients also use, so its name is not
-            // cached.
+            // The name may not be cached, for example if the directory was just created in a parent that other clients
+            // also use. The client then looks up the name in the cluster.
             None => match self.query(request, Query::Lookup { parent, name: name.clone() }).await {
                 Ok(QueryResult::Attributes(attributes)) => attributes.inode,
                 _ => return None,
@@ -210,8 +211,9 @@ impl Router {
         Some(self.delegations.begin_release(removed))
     }
 
-    /// Returns whether a name is known to refer to an inode that is not a directory. Such an inode cannot replace a
-    /// directory. Most renames move files, and this check saves a query for those renames.
+    /// Returns whether a name is known to refer to an inode that is not a directory. A rename of such an inode cannot
+    /// remove a directory, so the client need not look up the rename's target. Most renames move files, so this check
+    /// saves many queries.
     fn is_known_file(&self, parent: InodeId, name: &Name) -> bool {
         let cache = self.shared.leases.lock();
         let known = cache.guess(parent, name).and_then(|inode| cache.remembered(inode));

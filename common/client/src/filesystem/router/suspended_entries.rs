@@ -170,9 +170,9 @@ fn names_before(mutation: &Mutation, cache: &mut LeaseCache, time: &LeaseTime) -
     }
 }
 
-/// Returns true if a file still has a name or has been deleted entirely. If the query fails, the file counts as
-/// existing without a name. That assumption is safe because the server ignores the release of a registration that does
-/// not exist.
+/// Returns true if a file still has a name or has been deleted entirely. In both cases, the leader is not keeping an
+/// unlinked file for this client. If the query fails, returns false, so the client later releases a registration that
+/// may not exist. The server ignores such a release.
 async fn has_name(backend: &dyn Backend, inode: InodeId) -> bool {
     match backend.query(RequestId::random(), Query::Attributes { inode }, false).await.map(|answer| answer.result) {
         Ok(Ok(QueryResult::Attributes(attributes))) => attributes.links > 0,

@@ -116,8 +116,8 @@ impl Updates {
         let _ordering = self.delegations.hurry(&file.ordering).await;
         {
             let _changing = file.changing.lock().await;
-            // Permanently lost data is reported by fsync or close instead of here. This call continues after a failed
-            // flush, because it may free the space that the flush lacked.
+            // Most errors of the flush are ignored here. If data was permanently lost, fsync or close reports the loss.
+            // If the flush lacked disk space, the requested change (such as a truncation) may free that space.
             let flushed = self.writeback.flush_locked(request, file).await;
             if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
                 return Err(error);
@@ -125,7 +125,8 @@ impl Updates {
         }
         let sets_mtime = sets_mtime(&mutation);
         let result = self.router.submit(request, mutation).await?;
-        // The attributes must be merged before a later change of the file can begin.
+        // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file
+        // sees them.
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
             inner.merge(*fresh);
@@ -189,8 +190,8 @@ impl Updates {
     }
 
     /// Removes a file's capabilities, which must happen before a write may be buffered. Linux itself removes
-    /// capabilities for writes through the page cache. However, Linux queries the capabilities only once, and another
-    /// client may have set capabilities after that query.
+    /// capabilities for writes through the page cache, but the client cannot rely on that. Linux queries the
+    /// capabilities only once, and another client may have set capabilities after that query.
     pub(super) async fn remove_capability(&self, caller: Caller, file: &FileState) -> Result<(), ClientError> {
         let generation = {
             let mut inner = file.lock();

@@ -42,14 +42,15 @@ impl Updates {
         if acl.is_none() && has_none {
             return Ok(());
         }
-        // `cp -p` sets an ACL that is equivalent to plain permission bits on every file, so such an ACL is handled as a
-        // change of mode.
+        // An ACL that is equivalent to plain permission bits is handled as a change of mode. This case is common,
+        // because `cp -p` sets such an ACL on every file.
         if kind == AclKind::Access
             && has_none
             && let Some(mode) = acl.as_ref().and_then(|acl| self.mode_by(inode, acl, clear_sgid))
         {
             self.set_attributes(caller, inode, AttributeChanges { mode: Some(mode), ..Default::default() }).await?;
-            // The reply to setxattr(2) has no attributes, and the kernel would cache an older reply that arrives late.
+            // The reply to setxattr(2) does not contain the new attributes. Without this invalidation, the kernel could
+            // cache the old attributes from a reply that is still in flight.
             self.shared.kernel().invalidate_attributes(inode).await;
             return Ok(());
         }
@@ -111,8 +112,9 @@ impl Updates {
         }
         let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };
         match self.change_attributes(caller.request, inode, Mutation::SetAttributes { inode, changes }).await {
-            // The client's grant may allow writing a file but not changing the file's mode. The setgid bit gives no
-            // rights here, so the operation continues. An inode that no longer exists has no bit to clear.
+            // Two errors are ignored. The client's grant (access rule) may allow writing a file but not changing the
+            // file's mode. The setgid bit gives no rights in this case, so the operation continues. The inode may also
+            // have been deleted, in which case there is no bit to clear.
             Ok(_) | Err(ClientError::Refused { .. } | ClientError::Fs(FsError::Stale)) => Ok(()),
             Err(error) => Err(error),
         }

@@ -109,7 +109,8 @@ impl Writeback {
     }
 
     /// Works like [`Self::flush_locked`], but does not flush a partly filled last block that is younger than `spared`.
-    /// A block that is cut off at an arbitrary point could not be deduplicated against another copy of the file.
+    /// Flushing that block would cut it off at an arbitrary point, so it could not be deduplicated against another copy
+    /// of the file.
     async fn flush_sparing(
         &self,
         request: RequestId,
@@ -133,14 +134,16 @@ impl Writeback {
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         let result = match stored {
-            // Commit all data that this flush has frozen, including bytes that were overwritten during the upload. The
-            // newer bytes are only in memory, and this flush must make the older bytes durable.
+            // Commit all data that this flush has handed to uploads, even if applications have overwritten some of that
+            // data in the meantime. The flush must make the older bytes durable, because the newer bytes are only in
+            // memory.
             Ok(_) => match self.commit_parts(request, file, &owed).await {
                 Ok(()) => self.send_pending(request, file).await,
                 Err(error) => Err(error),
             },
-            // Attribute changes are still sent, because they need no chunk server. They must also be stored before the
-            // changes of another client, which proceeds despite this error.
+            // The attribute changes are sent even though the upload has failed, because they need no chunk server.
+            // Another client that waits for this flush proceeds despite the error, and the attribute changes must be
+            // stored before that client's changes.
             Err(error) => self.send_pending(request, file).await.and(Err(error)),
         };
         if let Err(error) = &result {
@@ -276,8 +279,9 @@ impl Writeback {
                     inner.dirty_since.get_or_insert_with(Instant::now);
                 } else {
                     inner.pending = None;
-                    // Any remaining dirty bytes were written before the new mode was set, because a later write would
-                    // have changed `pending`.
+                    // If the pending changes set a mode, the remaining dirty bytes must not clear its setuid and setgid
+                    // bits. Those bytes were written before the mode was set, because a later write would have changed
+                    // `pending`.
                     inner.clear_suid_sgid &= !pending.sets_mode();
                     // Bytes that were written after this flush began but before the mtime was set are committed later.
                     // That commit must not overwrite the mtime.
@@ -335,7 +339,8 @@ impl Writeback {
         if let Some((pool, _)) = known.filter(|(_, since)| since.elapsed() < POOL_TTL) {
             return pool;
         }
-        // The cluster may not know the file or its directory yet, so the request also lists the ancestors.
+        // The cluster may not know the file or its directory yet, because their creation may still be in the operation
+        // log. The request therefore also lists the ancestors.
         let (mut inodes, made_in) = (vec![file.inode], file.lock().made_in);
         if let Some(directory) = made_in {
             inodes.extend(self.shared.leases.lock().ancestors(directory).take(MAX_POOL_OF_INODES - 1));

@@ -124,7 +124,7 @@ impl Writeback {
     ) -> Option<Result<(), ClientError>> {
         let extents = {
             let mut inner = file.lock();
-            // A normal flush stores a small file inline anyway.
+            // This shortcut is not needed for a small file, because a normal flush also stores a small file inline.
             let is_large = inner.size() > tunables().inline_bytes as u64;
             if !is_large || !inner.exclusive_lease.may_buffer(&self.shared.leases.time()) {
                 return None;
@@ -156,7 +156,8 @@ impl Writeback {
         let mut inner = file.lock();
         inner.dirty.synced(committed.is_ok());
         committed.map(|committed| {
-            // Later writes set the flag again if they need it.
+            // If all dirty bytes are now stored, no remaining write needs to clear the setuid and setgid bits. A later
+            // write sets `clear_suid_sgid` again if necessary.
             inner.clear_suid_sgid &= inner.dirty.owed_bytes() > 0;
             self.learn(&mut inner, committed.base, committed.written, committed.attributes);
         })

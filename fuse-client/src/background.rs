@@ -46,9 +46,9 @@ impl Waiting {
         if !is_awaited {
             return Ok(Self(None));
         }
-        // If the parent stops waiting and exits, the mount must not appear later. The client stays in the parent's
-        // process group until the file system is mounted, because the kernel lets only that process group access a
-        // mount point of systemd's automounter.
+        // The client asks for SIGTERM when the parent exits, so that the mount cannot appear after the parent has
+        // stopped waiting. The client stays in the parent's process group until the file system is mounted, because the
+        // kernel lets only that process group access a mount point of systemd's automounter.
         set_parent_process_death_signal(Some(Signal::TERM))?;
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let nowhere = File::options().write(true).open("/dev/null")?;
@@ -63,7 +63,7 @@ impl Waiting {
     pub fn serves(&mut self) -> io::Result<()> {
         let Some(mut output) = self.0.take() else { return Ok(()) };
         set_parent_process_death_signal(None)?;
-        // The client must not receive signals from the terminal.
+        // The client leaves the terminal's session, so that it receives no signals from the terminal.
         setsid()?;
         output.write_all(SERVES.as_bytes())
     }

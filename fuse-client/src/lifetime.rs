@@ -52,15 +52,16 @@ impl Lifetime {
             _ => {}
         }
         let path = path(user, device);
-        // An existing file belongs to a client that was killed or is about to exit. The kernel can reuse a device
-        // number immediately after an unmount.
+        // The kernel can reuse a device number immediately after an unmount, so a status file with this name may exist.
+        // Such a file belongs to a client that was killed or is about to exit, and can be removed.
         match remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let file = File::options().create_new(true).write(true).mode(0o644).open(&path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        // This kind of lock reveals the client's process ID to other processes.
+        // The client also takes an `fcntl` lock, because that kind of lock reveals the holder's process ID to other
+        // processes.
         fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Self { file, path })
     }
@@ -79,8 +80,8 @@ impl Lifetime {
     /// Records the outcome just before the client exits. `lost` describes what could not be stored, if anything.
     pub fn end(mut self, lost: Option<&str>) {
         self.say(lost.unwrap_or(STORED));
-        // A waiting process already has the status file open, so the file can be removed. However, the path may belong
-        // to another mount by now.
+        // The status file can be removed, because any waiting process already has it open. The client first checks that
+        // the path still refers to its own file, because another mount may have reused the path.
         let is_own = |metadata: Metadata| self.file.metadata().is_ok_and(|own| own.ino() == metadata.ino());
         if symlink_metadata(&self.path).is_ok_and(is_own) {
             // If the removal fails, the next mount with this device number removes the file.
@@ -111,7 +112,8 @@ pub(crate) enum Ended {
 impl Server {
     /// Finds the client of a user's mount, if it is running and has a status file. Must be called before the unmount.
     pub(crate) fn find(user: u32, device: &str) -> Option<Self> {
-        // The user owns the directory, so the path may refer to any kind of file.
+        // The user owns the directory and could have put a symbolic link or a FIFO at this path. The open therefore
+        // does not follow links and does not block.
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
         let file = File::options().read(true).custom_flags(flags).open(path(user, device)).ok()?;
         let this = file.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(Self(file))?;

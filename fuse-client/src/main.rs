@@ -29,8 +29,8 @@ use cairn_runtime::{config, listen_address, program_version, telemetry, workers}
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The client allocates and frees memory for every open, on threads that change between requests. The C library's
-/// allocator would take a third of the client's CPU time for this.
+/// The client uses mimalloc, because the C library's allocator would take a third of the client's CPU time. Every open
+/// allocates and frees memory, and successive requests run on different threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -210,8 +210,8 @@ fn readiness(serving: &Serving, device: Option<&str>) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns a liveness probe that checks that the core's locks can be acquired. The probe does not contact the cluster,
-/// so an unreachable cluster does not count as a hang.
+/// Returns a liveness probe that checks that the locks of the `Filesystem` can be acquired. The probe does not contact
+/// the cluster, so an unreachable cluster does not count as a hang.
 fn core_probe(serving: &Arc<Serving>) -> Probe {
     let serving = serving.clone();
     Probe::new("core", move || {
@@ -248,7 +248,8 @@ async fn wait_for_the_end(mounted: &Mounted) -> anyhow::Result<End> {
 async fn end_mount(mounted: Mounted, end: End) -> Option<String> {
     match end {
         End::Signal => {
-            // The unmount may itself wait until the client has accepted the kernel's dirty pages.
+            // The unmount runs on a separate thread, because it may wait until this client has accepted the kernel's
+            // dirty pages.
             let unmount = tokio::task::spawn_blocking(move || mounted.unmount());
             if tokio::time::timeout(UNMOUNT_TIMEOUT, unmount).await.is_err() {
                 tracing::warn!("the kernel has not completed the unmount yet");

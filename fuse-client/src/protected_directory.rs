@@ -70,8 +70,9 @@ fn has_dead_mount(path: &Path) -> io::Result<bool> {
     let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
         return Ok(false);
     };
-    // A killed client cannot finish exiting while one of its threads waits for a request that the client itself should
-    // have answered. The mount then hangs until a forced unmount.
+    // A mount also counts as dead if its client is stuck while exiting, which shows as an empty command line. A killed
+    // client cannot finish exiting while one of its threads waits for a request that the client itself should have
+    // answered. The mount then hangs until a forced unmount.
     let command_line = Server::find(mount.user, &mount.device).and_then(|client| client.command_line());
     let is_exiting = command_line.is_some_and(|line| line.is_empty());
     Ok(is_exiting || matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED)))

@@ -31,9 +31,10 @@ pub(super) struct ChangeTracker {
 struct Slot {
     changes_in_progress: u32,
     last_change_ended: Option<Instant>,
-    /// The TTL that was most recently issued for an inode of this slot, unless those attributes have been invalidated.
+    /// The TTL that was most recently issued for an inode in this table slot. It is `None` if the attributes with that
+    /// TTL have been invalidated.
     newest: Option<IssuedTtl>,
-    /// The latest expiry time among the TTLs that were replaced in `newest` by the TTL of another inode.
+    /// The latest expiry time of the TTLs that `newest` held before another inode's TTL replaced them.
     displaced_until: Option<Instant>,
 }
 
@@ -82,14 +83,15 @@ impl ChangeTracker {
         slot.changes_in_progress += 1;
         let own = slot.newest.take_if(|grant| grant.inode == inode).map(|grant| grant.until);
         if own.max(slot.displaced_until).is_some_and(|until| Instant::now() < until) {
-            // The lock is still held, so that a second change cannot overtake the notification.
+            // The notification is sent while the lock is held. Otherwise a second change could find that no
+            // notification is needed, and proceed before this notification has been sent.
             invalidate();
         }
         ChangeInProgress(shared.clone())
     }
 
     /// Records that a notification sent after `begun` has invalidated the attributes, so that the next change needs no
-    /// notification. Avoiding that notification matters because it would make the kernel discard a response that
+    /// notification. An unnecessary notification is harmful, because it can make the kernel discard a response that
     /// contains another client's changes.
     pub(super) fn invalidated(&self, inode: InodeId, begun: Instant) {
         self.slot(inode).lock().newest.take_if(|grant| grant.inode == inode && grant.granted < begun);

@@ -85,7 +85,8 @@ impl FuseAdapter {
             let attributes = async { serving.ready().await.attributes(caller.request, inode(ino)).await };
             let Some(guard) = guard else { return attributes.await };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
-            // If this request fails, `umount` does not send STATFS, so the pending changes must be stored now.
+            // Normally the STATFS from `umount` makes the client store its pending changes. If this request fails,
+            // `umount` does not send STATFS, so the changes must be stored now.
             if answer.is_err() && guard.applies(&serving.core(), pid) {
                 Box::pin(guard.store(&serving.core(), pid)).await?;
             }
@@ -109,7 +110,8 @@ impl FuseAdapter {
             let filesystem = serving.ready().await;
             let found = if goes_up { filesystem.parent(caller.request, inode(ino)).await? } else { inode(ino) };
             let attributes = filesystem.attributes(caller.request, found).await?;
-            // The kernel never forgets an open file, so no application on this client has this unlinked file open.
+            // An unlinked file is reported as stale. No application on this client can have the file open, because the
+            // kernel had forgotten the inode and never forgets an open file.
             if attributes.links == 0 { Err(FsError::Stale.into()) } else { Ok(attributes) }
         };
         self.run("lookup", caller.request, work, move |result| match result {

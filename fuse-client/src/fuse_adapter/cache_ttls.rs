@@ -36,7 +36,7 @@ impl FuseAdapter {
 }
 
 impl CacheTtls {
-    /// Returns the core (`Filesystem`) that currently serves requests. Results from the core of a previous session get
+    /// Returns the `Filesystem` that currently serves requests. Results from the `Filesystem` of a previous session get
     /// no TTL.
     pub(super) fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
@@ -56,9 +56,10 @@ impl CacheTtls {
         self.kernel.attribute_ttl(shown.inode, self.core().attribute_ttl_of(shown), since)
     }
 
-    /// Must be called before an ACL is sent to the kernel. Pass `None` before responding that there is no ACL. The
-    /// kernel caches an ACL until the client invalidates it. If no future recall would invalidate the ACL, this
-    /// function sends an invalidation now, so that the kernel does not cache the response.
+    /// Ensures that the kernel does not cache an ACL that no lease covers. Must be called before an ACL is sent to the
+    /// kernel. Pass `None` before responding that there is no ACL. The kernel caches an ACL until the client
+    /// invalidates it. If no future recall would invalidate the ACL, this function sends an invalidation now, so that
+    /// the kernel does not cache the response.
     pub(super) fn acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) {
         if !self.core().let_kernel_cache_acl(inode, name, value) {
             self.kernel.invalidate_acls(inode);

@@ -1,6 +1,7 @@
-//! Reads the groups of a caller from /proc. The kernel can report in a request that a new ACL clears the setgid bit
-//! (FUSE_SETXATTR_ACL_KILL_SGID), but the fuser library cannot parse requests in that format. The calling process
-//! sleeps until the response arrives, so the client can inspect the process.
+//! Reads the groups of a caller from /proc, so that the client can decide whether a new ACL clears the setgid bit. The
+//! kernel could report that decision in the request (FUSE_SETXATTR_ACL_KILL_SGID), but the fuser library cannot parse
+//! requests in that format. The calling process sleeps until the response arrives, so the client can inspect the
+//! process.
 
 use super::caller_task::CallerTask;
 use cairn_client::filesystem::CallerGroups;

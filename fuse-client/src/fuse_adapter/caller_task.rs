@@ -24,8 +24,8 @@ const SLEEP_TIMEOUT: Duration = Duration::from_secs(5);
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const LATER_SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_CHECKS: u32 = 100;
-/// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. No native system call
-/// with one of these numbers acquires a lock.
+/// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. These numbers are
+/// unambiguous, because no native system call with the same number acquires a lock.
 const FLOCK_32: i64 = 143;
 const FCNTL_32: [i64; 2] = [55, 221];
 /// F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW, from <linux/fcntl.h>.
@@ -74,8 +74,8 @@ impl CallerTask {
         if self.0 == 0 {
             return LockCall::Unseen;
         }
-        // The thread is usually asleep already. This fast path matters because a database makes six lock calls per
-        // transaction.
+        // The thread is usually asleep already, so the client first reads the file once without waiting. This fast path
+        // matters because a database makes six lock calls per transaction.
         let line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0));
         if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
             return call;

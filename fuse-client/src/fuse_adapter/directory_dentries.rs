@@ -1,6 +1,7 @@
 //! Tracks which directory each name refers to in the kernel's dentry cache, based on the responses that the kernel has
-//! received. Before the kernel removes or replaces a directory, it looks up the name again, unless the last lookup was
-//! very recent. It is therefore enough to keep the most recent responses.
+//! received. The client needs this information when the kernel removes or replaces a directory. Before such an
+//! operation, the kernel looks up the name again, unless the last lookup was very recent. The client therefore needs to
+//! keep only the most recent responses.
 
 use std::collections::{HashMap, VecDeque};
 

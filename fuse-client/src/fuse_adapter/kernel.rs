@@ -1,6 +1,6 @@
-//! Gives the core (`Filesystem`) control over the kernel's caches for this mount. An invalidation is in effect once the
-//! call returns. A single notification to the kernel cannot guarantee that, so this module adds the necessary retries
-//! and waits.
+//! Gives the `Filesystem` control over the kernel's caches for this mount. Each invalidation has taken effect by the
+//! time the call returns. A single notification to the kernel cannot guarantee that, so this module adds the necessary
+//! retries and waits.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -23,9 +23,10 @@ use cairn_client::kernel_caches::KernelCaches;
 
 /// The maximum TTL of any response. After this time, the kernel's cached entry expires even without a notification.
 pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
-/// The delays after which a notification is repeated if the inode is not in the kernel's cache. After these delays, the
-/// kernel has processed any cacheable response that was in flight. If a response was sent very recently, the last delay
-/// is repeated for as long as that response may take to have an effect ([`RecentReplies`]).
+/// The delays after which a notification is repeated if the inode is not in the kernel's cache. The repetition is
+/// needed because a response that is still in flight may add the inode to the cache. The kernel has normally processed
+/// such a response after these delays. If a response was sent very recently, the last delay is repeated for as long as
+/// that response may take to have an effect ([`RecentReplies`]).
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
 /// The maximum time between reading the state of the leases and recording a response in `recent_replies`. This time
 /// must be less than the sum of `RETRY_DELAYS`.
@@ -69,8 +70,9 @@ impl Kernel {
             return Duration::ZERO;
         }
         self.recent_replies.note(inode);
-        // If a recall has arrived in the meantime, its invalidation must find this record after its last retry delay.
-        // That is guaranteed only within `NOTED_WITHIN`.
+        // A recall may have arrived since the leases were checked. The invalidation for that recall consults
+        // `recent_replies` after its last retry delay, and must find this response there. If more than `NOTED_WITHIN`
+        // has passed, the response may have been recorded too late, so it gets no TTL.
         if since.elapsed() > NOTED_WITHIN {
             return Duration::ZERO;
         }
@@ -153,8 +155,8 @@ impl Kernel {
     pub(super) fn forget_moved_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name)) {
         let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
         let readers = names.forget_moved(from, to.0, cached);
-        // This makes the kernel discard in-flight responses, and request the directory's attributes before it uses the
-        // entry.
+        // Invalidating the attributes of the target directory makes the kernel discard in-flight responses. The kernel
+        // must then request the directory's attributes again before using the moved entry.
         if let Err(error) = notifier.invalidate_attributes(to.0) {
             tracing::error!(%error, "cannot notify the kernel of a rename");
         }
@@ -193,8 +195,8 @@ impl Kernel {
     async fn try_invalidate_pages(&self, notifier: &Notifier, inode: InodeId) -> io::Result<()> {
         let begun = Instant::now();
         match notifier.invalidate_pages(inode).await? {
-            // The kernel has no pages of the inode, but a response that adds the inode to the kernel's cache may be in
-            // flight.
+            // The kernel has no pages of the inode. The attributes must still be invalidated, because a response that
+            // adds the inode to the kernel's cache may be in flight.
             InvalidateResult::Unknown => self.try_invalidate_attributes(notifier, inode).await,
             InvalidateResult::Known => {
                 self.changes.invalidated(inode, begun);

@@ -37,7 +37,8 @@ impl KernelLockRequest {
         match call {
             LockCall::Flock => of_handle(LockKind::Flock),
             LockCall::Ofd => of_handle(LockKind::Ofd),
-            // A `flock` always covers the whole file, so only a request for the whole file can come from `flock`.
+            // The client could not tell which system call made this request. A `flock` always covers the whole file, so
+            // only a request for the whole file can come from `flock`.
             LockCall::Unseen if self.range == LockRange::WHOLE => of_handle(LockKind::Unseen),
             LockCall::Posix | LockCall::Unseen => LockOwner { kind: LockKind::Posix, id: self.kernel_owner },
         }
@@ -70,8 +71,8 @@ impl FuseAdapter {
         };
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let (begun, bound) = (Instant::now(), self.core().settings().call_timeout);
-        // There is no overall timeout here. The core applies a timeout to each attempt, and releases a lock that is
-        // granted after that timeout. A signal ends the wait.
+        // There is no overall timeout here. The `Filesystem` applies a timeout to each attempt, and releases a lock
+        // that is granted after that timeout. A signal ends the wait.
         self.begin("setlk", async move {
             let filesystem = serving.ready().await;
             let lock = asked.lock(asked.task.lock_call().await, write);

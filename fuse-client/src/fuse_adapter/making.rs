@@ -57,7 +57,8 @@ impl FuseAdapter {
         };
         let reply = |result| match result {
             Ok((attributes, number, flags)) => {
-                // This reply has one TTL for both the entry and the attributes, and the attributes must not be cached.
+                // The TTL is zero, because this reply has one TTL for both the entry and the attributes, and the
+                // attributes must not be cached.
                 reply.created(&Duration::ZERO, &file_attr(&attributes), Generation(0), FileHandle(number), flags);
             }
             Err(errno) => reply.error(errno),

@@ -1,7 +1,6 @@
-//! The only module that uses the fuser library. This module translates the kernel's requests into calls to the core
-//! (the `Filesystem`), and translates the results into replies with TTLs for the kernel's caches. Every request has a
-//! timeout, and no request blocks the threads that read the kernel's queue. The file system semantics are implemented
-//! in the core.
+//! The only module that uses the fuser library. This module translates the kernel's requests into calls to the
+//! `Filesystem`, which implements the file system semantics. It translates the results into replies with TTLs for the
+//! kernel's caches. Every request has a timeout, and no request blocks the threads that read the kernel's queue.
 
 mod abilities;
 mod attribute_changes;
@@ -75,13 +74,13 @@ impl FuseAdapter {
         Self { serving, runtime, bound, kernel, cpu_affinity, space, unmount_guard, abilities, ended }
     }
 
-    /// Returns the object that holds the current core (`Filesystem`). The core can be replaced while the file system is
-    /// mounted.
+    /// Returns the object that holds the current `Filesystem`. The `Filesystem` is replaced when the client opens a new
+    /// session.
     pub fn serving(&self) -> &Arc<Serving> {
         &self.serving
     }
 
-    /// Returns the current core (`Filesystem`), for requests that are served from memory.
+    /// Returns the current `Filesystem`, for requests that are served from memory.
     fn core(&self) -> Arc<Filesystem> {
         self.serving.core()
     }

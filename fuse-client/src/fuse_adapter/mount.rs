@@ -105,7 +105,7 @@ impl Mounted {
     /// Makes every call fail from now on. The mount stays in place, even after this process exits.
     fn abandon(&mut self) {
         self.readers.dismiss();
-        // Dropping the session would unmount the file system.
+        // The FUSE session is deliberately leaked, because dropping it would unmount the file system.
         let _kept = self.session.take().map(std::mem::ManuallyDrop::new);
     }
 
@@ -122,8 +122,8 @@ impl Mounted {
     /// applications fail.
     pub fn unmount(mut self) {
         if !self.is_over() && !self.is_at_its_path() {
-            // This mount was detached, or another file system was mounted over it. The file system that is now at the
-            // path must stay mounted.
+            // This mount was detached, or another file system was mounted over it. The client must not unmount the
+            // path, because that would remove the file system that is now there.
             return self.abandon();
         }
         let Some(session) = self.session.take() else { return };

@@ -8,8 +8,8 @@
 //!
 //! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel then sends a GETATTR
 //! before resolving the next path through the directory, and the client delays that GETATTR until the entries have been
-//! invalidated. The requesting process may itself hold the directory's lock, so the delay is limited to the TTL of the
-//! entries.
+//! invalidated. The process that sent the GETATTR may itself hold the directory's lock, and thereby block the
+//! invalidation. The client therefore delays the GETATTR at most until the TTL of the entries has expired.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -222,8 +222,8 @@ impl NameTtls {
     pub(super) fn take(&self, (directory, name): (InodeId, &Name)) -> Option<NameTtl> {
         let mut directories = self.directories.lock();
         let directory = directories.get_mut(&directory)?;
-        // `forgetting` is searched too, because an invalidation that is waiting for this rename will no longer find the
-        // entry under its old name.
+        // The entries that are being invalidated (`forgetting`) are searched too. Their invalidation may be waiting for
+        // this rename, and would then miss the entry, which no longer has its old name.
         let cached = directory.names.remove(name).or_else(|| directory.forgetting.remove(name))?;
         (cached.until > Instant::now()).then_some(cached)
     }

@@ -13,9 +13,9 @@
 //!   exception. The response to a revalidation takes effect when the requesting thread runs, so the client waits for
 //!   that thread ([`Notifier::expire_names`]).
 //! - The kernel caches the attributes in responses to GETATTR, lookups and listings only if the inode was not
-//!   invalidated since the request (`attr_version`). An inode that is not in the kernel's cache yet has no such
-//!   version, which is why [`InvalidateResult::Unknown`] exists. The kernel always caches the attributes in responses
-//!   to requests that change or create an inode, so those responses must have a TTL of zero.
+//!   invalidated since the request (`attr_version`). The kernel cannot make this check for an inode that is not in its
+//!   cache yet, and the notification then returns [`InvalidateResult::Unknown`]. The kernel always caches the
+//!   attributes in responses to requests that change or create an inode, so those responses must have a TTL of zero.
 //!
 //! A notification can therefore make the kernel discard a response with new information, such as a size or modification
 //! time that another client has changed. A read then uses the kernel's old values. For this reason, notifications are
@@ -148,8 +148,9 @@ impl Notifier {
     /// Starts to invalidate a file's attributes and pages before the response to a completed WRITE. The kernel keeps
     /// the pages of the WRITE locked until that response.
     ///
-    /// Returns once the notification is waiting only for pages, so that the kernel will not discard the response to any
-    /// later request. `gone` is called when the pages have been dropped. Does nothing if no thread is idle.
+    /// Returns as soon as the notification is waiting only for locked pages. From that point on, the notification can
+    /// no longer make the kernel discard the response to a new request. `gone` is called when the pages have been
+    /// dropped. Does nothing if all threads for these notifications are busy.
     pub async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: impl FnOnce() + Send + 'static) {
         let Ok(place) = self.free.clone().try_acquire_owned() else { return };
         let ((begins, begun), writer) = (oneshot::channel(), Arc::new(AtomicU32::new(NOBODY)));
@@ -176,7 +177,8 @@ impl Notifier {
             match writer.load(Ordering::Acquire) {
                 DONE => return,
                 NOBODY => {}
-                // If the thread is sleeping, it can only be waiting for pages.
+                // If the notifying thread is sleeping, it can only be waiting for pages, so it has already invalidated
+                // the attributes.
                 thread if thread_waits(thread) => return,
                 _ => {}
             }

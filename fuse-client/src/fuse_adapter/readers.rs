@@ -99,8 +99,8 @@ impl Readers {
     /// Waits until every request that a thread has read by now has been dispatched.
     pub(super) async fn dispatched(&self, pause: Duration) {
         for (thread, then) in self.snapshot() {
-            // A thread that is between two requests may already have read the next request, unless the thread is
-            // sleeping in the kernel.
+            // A thread that is between two requests may already have read the next request. Such a thread therefore
+            // counts as idle only if it is sleeping in the kernel.
             let is_idle = || then % 2 == 0 && thread.sleeps() && thread.steps() == then;
             while thread.steps() <= (then | 1) && !is_idle() {
                 tokio::time::sleep(pause).await;

@@ -2,9 +2,9 @@
 //! effect only when the waiting application is scheduled again, which can take a while on a busy machine. Until then,
 //! the inode is not in the kernel's cache, and an invalidation has no effect.
 //!
-//! Because every such response is recorded, the table is lock-free and has a fixed size. Several inodes share each
-//! slot, and a slot keeps only the newest record. After a collision, the client may wait for a response that is about
-//! another inode.
+//! Every response with a TTL is recorded, so recording must be cheap. The table is therefore lock-free and has a fixed
+//! size. Several inodes share each slot of the table, and a slot keeps only the newest record. If two inodes collide,
+//! the client may wait unnecessarily for a response about the other inode.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -18,8 +18,9 @@ use super::readers::Readers;
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
-/// The assumed maximum length of the kernel's queue. A busy queue may never become empty. However, the queue is served
-/// in order, and each application thread has at most one request in the queue.
+/// The assumed maximum length of the kernel's queue. A busy queue may never become empty, so the client also stops
+/// waiting after this many requests. That is sufficient because the queue is served in order, and each application
+/// thread has at most one request in the queue.
 const LONGEST_QUEUE: u64 = 4096;
 
 /// The barrier of one mount.
@@ -69,8 +70,8 @@ impl ReleaseBarrier {
     pub(super) async fn pass(&self, handles: &[u64]) {
         let Some((device, readers)) = self.queue.get() else { return };
         let passing = async {
-            // The first call of `drain` receives the read-ahead requests. The second call receives any RELEASE that was
-            // waiting for the replies to those requests.
+            // The first call of `drain` waits until the queued read-ahead requests have been dispatched. The kernel may
+            // queue a RELEASE only after the replies to those requests, so a second call waits for that RELEASE.
             drain(device, readers).await;
             let arrived = self.reads.lock().next;
             while self.may_hold_back(handles, arrived) {

@@ -1,4 +1,4 @@
-//! Converts the results of the core into replies to the kernel.
+//! Converts the results of the `Filesystem` into replies to the kernel.
 
 use std::time::{Duration, Instant};
 

@@ -161,11 +161,11 @@ impl fuser::Filesystem for FuseAdapter {
             clear_suid_sgid: kill_suid_gid,
             ctime: None,
         };
-        // A SETATTR without changes means that fallocate, copy_file_range or a chown with unchanged IDs must clear the
-        // setuid and setgid bits.
+        // The kernel sends a SETATTR without any changes when the setuid and setgid bits must be cleared for fallocate,
+        // for copy_file_range, or for a chown that keeps the same IDs.
         let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
         // If the request sets a new size, `kill_suid_gid` means that the caller lacks CAP_FSETID. If the request sets a
-        // new owner, the kernel always sets that flag.
+        // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
         let keeps_suid_sgid = !changes.clear_suid_sgid || (caller.keeps_suid_sgid && size.is_none());
         let task = CallerTask::of(req.pid());
         let work = on_behalf_of(caller.uid, async move {
@@ -412,8 +412,8 @@ impl fuser::Filesystem for FuseAdapter {
             direct: flags.0 & libc::O_DIRECT != 0,
             synchronous: flags.0 & libc::O_DSYNC != 0,
         };
-        // The writeback of a memory mapping does not belong to any application call. The client sends no notification
-        // for it, because a notification must be sent before the call that caused the notification returns.
+        // The client does not invalidate the kernel's attributes for the writeback of a memory mapping. An invalidation
+        // must be sent before the application's call returns, and such a writeback does not belong to any call.
         let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
         // If the write fits into the buffer, it is handled here without a handoff to the runtime.
         let core = self.core();
@@ -565,7 +565,7 @@ impl fuser::Filesystem for FuseAdapter {
                 space.answered(begun, answer);
                 reply_space(reply, answer);
             }
-            // The helper program of `umount` recognizes this error.
+            // EBUSY tells the helper program of `umount` that the pending changes could not be stored.
             Err(_) if stores_first && guard.is_holding() => reply.error(Errno::EBUSY),
             Err(errno) => reply.error(errno),
         });
@@ -600,7 +600,7 @@ impl fuser::Filesystem for FuseAdapter {
             match (acl, &result) {
                 (Some(name), Ok(value)) => ttls.acl(inode(ino), &name, Some(value)),
                 (Some(name), Err(errno)) if *errno == Errno::ENODATA => ttls.acl(inode(ino), &name, None),
-                // The kernel does not cache errors.
+                // Other errors need no invalidation, because the kernel does not cache them.
                 (Some(_), Err(_)) | (None, _) => {}
             }
             reply_xattr(reply, size, result);
@@ -728,7 +728,8 @@ impl fuser::Filesystem for FuseAdapter {
         reply: ReplyWrite,
     ) {
         let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
-        // The response cannot express a larger count. Applications continue after a short copy.
+        // The length is limited because the response cannot express a larger byte count. After a short copy,
+        // applications request the remainder.
         let length = len.min(u64::from(MAX_COPY_BYTES));
         let work = async move {
             let filesystem = serving.ready().await;

@@ -74,7 +74,8 @@ impl UnmountGuard {
 
     fn hold(self: &Arc<Self>, pid: u32) -> io::Result<()> {
         let Some(path) = self.mount_point.get() else { return Ok(()) };
-        // With O_PATH the kernel sends no request, neither now nor when the descriptor is closed.
+        // The mount point is opened with O_PATH, so that the kernel sends no request to this client, either now or when
+        // the descriptor is closed.
         let root = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         self.holds.lock().insert(pid, root);
         let guard = self.clone();

@@ -135,7 +135,7 @@ impl Options {
     pub(super) fn unchangeable(&self, command_line: &[String]) -> Vec<String> {
         let has = |flag: &str| command_line.iter().any(|argument| argument == flag);
         let dirsync = self.delay_names.map(|delays| !delays);
-        // mount(8) does not pass on `async` and `diratime`. It omits the opposite options instead.
+        // mount(8) does not pass on `async` and `diratime`. It expresses them by omitting `sync` and `nodiratime`.
         let switches = [
             (Some(self.sync), has("--sync"), ["async", "sync"]),
             (dirsync, has("--sync") || has("--delay-names=false"), ["delay_names", "dirsync"]),

@@ -51,7 +51,7 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
             error => format!("{shown}: {error}"),
         })
     })?;
-    // Linux silently ignores unknown mount flags.
+    // The helper checks that `nosymfollow` took effect, because Linux silently ignores unknown mount flags.
     let follows_symlinks = |entry: Option<TableEntry>| entry.is_some_and(|entry| !entry.has_option("nosymfollow"));
     if options.nosymfollow && mount_table::find(point).is_ok_and(follows_symlinks) {
         return Err(failed("nosymfollow needs Linux 5.10 or later".to_owned()));

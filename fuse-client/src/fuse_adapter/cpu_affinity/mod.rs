@@ -4,8 +4,9 @@
 //! most requests.
 //!
 //! The scheduler prefers to wake a thread on an idle CPU, and the kernel's FUSE driver gives the scheduler no other
-//! hint. While the FUSE threads are pinned, they therefore yield to all other threads ([`Yielding`]). When a FUSE
-//! thread then wakes the application, the scheduler treats the shared CPU as idle.
+//! hint. The scheduler would therefore move the application away from a CPU on which a FUSE thread is running. To
+//! prevent that, the pinned FUSE threads yield to all other threads ([`Yielding`]). When a FUSE thread then wakes the
+//! application, the scheduler treats the shared CPU as idle.
 //!
 //! This is only an optimization. Every request is served regardless of where the threads run.
 
@@ -41,9 +42,10 @@ const REST: Duration = Duration::from_millis(32);
 const STREAK: u32 = 4;
 /// The pinning ends if there are fewer requests than this in one interval.
 const FEW: u32 = 8;
-/// This many requests in an interval show that the FUSE threads are not starved.
+/// If at least this many requests are served in one interval, the FUSE threads are evidently getting CPU time.
 const MANY: u32 = 32;
-/// The pinning continues as long as at most one in this many requests comes from another thread or has to wait.
+/// The pinning continues as long as at most one request in every `OTHERS` requests has to wait or comes from another
+/// application thread.
 const OTHERS: u32 = 8;
 /// The number of requests that may come from another thread or have to wait, in addition to the share that `OTHERS`
 /// allows. Such requests occur when one process exits and the next process needs data that is not cached yet.
@@ -129,8 +131,8 @@ impl CpuAffinity {
         }
     }
 
-    /// Records that a request is large or cannot be served from memory immediately. Other threads of the client then
-    /// also have work to do, so running on a different CPU than the application is faster.
+    /// Records that a request is large or cannot be served from memory immediately. For such a request, other threads
+    /// of the client also have work to do, so the client is faster if it does not share the application's CPU.
     pub(super) fn waits(&self) {
         self.streak.store(0, Ordering::Relaxed);
         self.others.fetch_add(1, Ordering::Relaxed);

@@ -9,10 +9,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(64);
 /// The number of intervals without starvation after which the backoff is reset.
 const ENOUGH: u32 = 25;
 
-/// The backoff state for yielding. A thread that yields (`SCHED_IDLE`) runs only on a CPU that no other thread needs.
-/// Such a thread runs immediately if the machine has idle CPUs, but may starve otherwise. The client therefore tries
-/// yielding, and backs off exponentially after each starvation. A failed attempt delays requests for at most one check
-/// interval.
+/// Decides when the FUSE threads may try to yield again. A thread that yields (`SCHED_IDLE`) runs only on a CPU that no
+/// other thread needs. Such a thread runs immediately if the machine has idle CPUs, but may get no CPU time otherwise.
+/// The client therefore tries yielding, and waits exponentially longer after each attempt in which the threads got no
+/// CPU time. A failed attempt delays requests for at most one check interval.
 #[derive(Debug)]
 pub(super) struct Yielding {
     /// The earliest time at which the threads may yield again.

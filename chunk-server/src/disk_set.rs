@@ -1,6 +1,6 @@
-//! All disks of this server, and the IDs that the cluster has assigned to them. A failed disk keeps its slot and its
-//! ID, so that the failure is reported to the cluster and the disk can be reopened later ([`crate::reopening`]). A disk
-//! that is still being opened also has a slot and an ID, but serves no requests yet.
+//! All disks of this server, and the IDs that the cluster has assigned to them. A failed disk keeps its entry in the
+//! set (`DiskSlot`) and its ID, so that the failure is reported to the cluster and the disk can be reopened later
+//! ([`crate::reopening`]). A disk that is still being opened also has an entry and an ID, but serves no requests yet.
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -48,7 +48,7 @@ enum SlotState {
 /// The disks of a server.
 pub struct DiskSet {
     slots: Vec<DiskSlot>,
-    /// Maps each disk ID to its slot. The map is empty before the first registration.
+    /// Maps each disk ID to the disk's position in the list of disks. The map is empty before the first registration.
     numbers: RwLock<HashMap<DiskId, usize>>,
     /// Notified each time an attempt to open a disk finishes.
     opened: watch::Sender<()>,
@@ -66,8 +66,8 @@ impl DiskSet {
         Self { slots, numbers: RwLock::default(), opened: watch::Sender::new(()) }
     }
 
-    /// Returns the set with all disks still unopened, and the states to pass to [`DiskSet::open_all`]. Blocks on
-    /// statfs.
+    /// Creates a set in which no disk is open yet. Also returns the state of each disk's directory, which the caller
+    /// passes to [`DiskSet::open_all`]. Blocks on statfs.
     pub fn unopened(disks: Vec<KnownDisk>, options: StoreOptions) -> (Self, Vec<DiskState>) {
         let (slots, found) = disks.into_iter().map(|disk| DiskSlot::unopened(disk, options)).unzip();
         (Self::of_slots(slots), found)
@@ -219,8 +219,8 @@ impl DiskSlot {
         self.returns.store(returns, Ordering::Relaxed);
     }
 
-    /// Returns whether the disk is only briefly unavailable, because it has been opening for less than `timeout` or is
-    /// about to be reopened.
+    /// Returns whether the disk is expected to be available soon. That is the case if the server started opening the
+    /// disk less than `timeout` ago, or is about to reopen the disk.
     pub fn is_back_soon(&self, timeout: Duration) -> bool {
         match &*self.state.read() {
             SlotState::Opening(since) => since.elapsed() < timeout,

@@ -105,7 +105,8 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
             config.name
         ))
     );
-    // An address may be assigned to the machine only after this process has started.
+    // Wait until the machine has the configured addresses, because the network may be set up after this process has
+    // started.
     for address in [config.listen().ok(), config.metrics].into_iter().flatten() {
         tokio::select! {
             there = listen_address::wait_for(address) => there?,
@@ -113,7 +114,8 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
         }
     }
     let mut directory = DataDirectory::open(&data, &disk_directories, peer.cluster, &config.name)?;
-    // Opening the disks can take hours, and health checks must be answered meanwhile.
+    // Start the HTTP endpoint before the disks are opened. Opening them can take hours, and the server must respond to
+    // health checks meanwhile.
     let metrics = match config.metrics {
         Some(address) => Some(telemetry::serve_metrics(address).await?),
         None => None,
@@ -152,8 +154,8 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     server.stop().await;
     transport.close();
     opening.stop().await.context("cannot stop opening the disks")?;
-    // Repair tasks may still hold references to stores. A store also flushes its index when its last reference is
-    // dropped.
+    // Flush the indexes explicitly. A store flushes its index when its last reference is dropped, but repair tasks may
+    // still hold references at this point.
     tokio::task::spawn_blocking(move || disks.close()).await.context("cannot close the disks")?;
     tracing::info!("stopped");
     Ok(())

@@ -5,8 +5,8 @@ use cairn_proto::ids::Generation;
 /// The state of a block's replica on one disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Replica {
-    /// The highest garbage collection generation with which the block was stored. A delete request for an older
-    /// generation does not affect the replica.
+    /// The highest garbage collection generation with which the block was stored. A delete request removes only
+    /// replicas whose generation is lower than the generation in the request.
     pub generation: Generation,
     /// Whether the data is corrupt. Such a replica counts as missing, but keeps its generation.
     pub is_quarantined: bool,
@@ -38,14 +38,15 @@ impl Replica {
     }
 
     /// Returns the step for a repair that copies the block from a replica of generation `source`. The new replica gets
-    /// the generation of its source, because repair would otherwise revive blocks that are marked for deletion. An
-    /// intact local replica is also raised to `source`, because a delayed delete request could otherwise still remove
-    /// the replica.
+    /// the generation of its source. With a newer generation, the replica would survive a pending delete request, so
+    /// repair would revive a block that is marked for deletion. An intact local replica is also raised to `source`,
+    /// because a delayed delete request could otherwise still remove the replica.
     pub fn copy(here: Option<Self>, source: Generation) -> Step {
         Self::put(here, source)
     }
 
-    /// Returns the step for a delete from the leader, which removes replicas that are older than `condemned`.
+    /// Returns the step for a delete from the leader, which removes replicas whose generation is lower than
+    /// `condemned`, the generation in which the block was marked for deletion.
     pub fn delete(here: Option<Self>, condemned: Generation) -> Step {
         match here {
             Some(here) if here.generation < condemned => Step::Delete,
@@ -60,9 +61,9 @@ impl Replica {
         here.filter(|here| !here.is_quarantined).map(|here| here.generation)
     }
 
-    /// Returns whether a repair is complete. The replica must be intact, and its generation must be at least `wanted`,
-    /// which is the generation of the puts of the commit that requested the repair. That generation protects the
-    /// replica from any delete request that was sent before the commit.
+    /// Returns whether a repair is complete. The replica must be intact, and its generation must be at least `wanted`.
+    /// The repair was queued by a commit, and `wanted` is the generation with which that commit's client stored the
+    /// block. That generation protects the replica from any delete request that was sent before the commit.
     pub fn is_repaired(here: Option<Self>, wanted: Generation) -> bool {
         Self::has(here).is_some_and(|generation| generation >= wanted)
     }

@@ -5,9 +5,9 @@
 //! the index, and only then responds. No put returns `Durable` before all of these steps. A failed sync marks the disk
 //! as failed.
 //!
-//! After a small batch of records, the committer appends zeros, which the next small batches overwrite. Overwriting
-//! makes the syncs of those batches cheaper. A sync of data that extends a file or fills preallocated space forces the
-//! file system to commit its own metadata as well: at least the inode, and usually a journal, which needs additional
+//! After a small batch of records, the committer appends zeros, which the next small batches overwrite. Overwriting is
+//! cheaper to sync than appending. If a write extends a file or fills preallocated space, the sync must also write the
+//! file system's own metadata. This metadata includes at least the inode and usually a journal, which needs additional
 //! flushes.
 
 use std::collections::HashMap;
@@ -37,10 +37,11 @@ const RESERVE_STEP_BYTES: u64 = 32 << 20;
 /// No space is preallocated unless more than this many bytes are free. On a nearly full disk, preallocation would make
 /// the write reserve appear to be in use.
 const MIN_FREE_TO_PREALLOCATE_BYTES: u64 = 8 * RESERVE_STEP_BYTES;
-/// The number of zero bytes that a small batch appends, which is enough for about 60 blocks of 4 KiB.
+/// The number of zero bytes that the committer appends after a small batch. The zeros leave space for about 60 blocks
+/// of 4 KiB.
 const BLANK_BYTES: usize = 256 << 10;
-/// The maximum size of a small batch, in bytes. Writing a larger batch takes longer than the file system's metadata
-/// commit.
+/// The maximum size of a small batch, in bytes. Appending zeros does not pay off for a larger batch, because writing
+/// the batch takes longer than the file system's metadata commit.
 const SMALL_BATCH_BYTES: u64 = 64 << 10;
 
 static BLANK: [u8; BLANK_BYTES] = [0; BLANK_BYTES];
@@ -155,7 +156,8 @@ impl Committer {
             self.write_run(&mut writes[done..done + run]);
             done += run;
         }
-        // The next heartbeat must show the leader how much of the write reserve is left.
+        // These writes may have used part of the write reserve. Update the free space figure, so that the next
+        // heartbeat shows the leader how much of the reserve is left.
         self.update_space(free_space, 0);
         let has_raised = places.iter().flatten().any(|place| matches!(place, Place::Raised(_)));
         let is_raised = has_raised && self.shared.flush_index(Duration::ZERO).is_ok();
@@ -216,7 +218,9 @@ impl Committer {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
         free_space.take(bytes);
-        // A record that is copied for a segment rewrite may be discarded later, so a put must not rely on the copy.
+        // A later put of the same block in this batch shares the write that is listed in `first`. A copy for a segment
+        // rewrite is not listed, because the index may discard the copy, and the put would then be acknowledged without
+        // a replica.
         if block.origin().is_none() {
             first.insert(name, writes.len());
         }
@@ -248,7 +252,7 @@ impl Committer {
         let place = match held[..] {
             [Some(generation)] if is_unsure => Place::Raised(generation),
             [Some(generation)] => Place::Known((PutOutcome::Durable, generation)),
-            // The replica was deleted after the lookup above.
+            // The replica was deleted after the lookup above, so the block must be written again.
             _ => return Ok(BlockState::Nothing),
         };
         metrics::counter!(metric_names::CHUNK_PUTS, "outcome" => "present").increment(1);
@@ -321,7 +325,7 @@ impl Committer {
         let changes: Vec<Change> = headers.iter().zip(run).map(|(header, write)| change(header, write.block)).collect();
         let position = Position { segment: active.segment, offset: active.end, batch };
         self.shared.index.apply(&changes, Some(position)).map_err(|error| match error {
-            // The records remain in the segment, but their puts are not acknowledged.
+            // The index could not be updated. The records remain in the segment, but their puts are not acknowledged.
             IndexError::Full(_) => Failure::Full,
             error => Failure::Disk(error.to_string()),
         })?;
@@ -358,7 +362,8 @@ impl Committer {
             self.folder_is_dirty = true;
             self.active = Some(Active { segment, file, end: 0, reserved: 0, written: 0 });
         }
-        // Preallocated space forms one large extent, which some file systems can free only as a whole.
+        // Preallocate only on file systems where holes free space. Preallocated space forms one large extent, and other
+        // file systems may be unable to free a part of an extent.
         let may_reserve = self.is_plentiful && self.shared.segments.disk().holes_free_space();
         let wants = |active: &&mut Active| may_reserve && active.end + bytes > active.reserved;
         if let Some(active) = self.active.as_mut().filter(wants) {
@@ -437,8 +442,8 @@ fn change(header: &RecordHeader, block: &PreparedBlock) -> Change {
     }
 }
 
-/// Returns the buffers to write for these records. Each record consists of its header, chaining values, payload and
-/// padding.
+/// Returns the buffers to write for these records. Each record consists of its header, the hashes of its verification
+/// groups (chaining values), its payload and padding.
 fn pieces<'a>(run: &'a [Write<'_>], headers: &'a [[u8; HEADER_BYTES]]) -> Vec<IoSlice<'a>> {
     static PADDING: [u8; RECORD_ALIGN as usize] = [0; RECORD_ALIGN as usize];
     let mut pieces = Vec::with_capacity(run.len() * 4);

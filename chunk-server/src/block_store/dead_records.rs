@@ -60,7 +60,8 @@ impl DeadRecords {
         std::mem::take(&mut self.durable)
     }
 
-    /// Returns the segments that contain a dead record whose index entry a crash could still restore.
+    /// Returns the segments that contain a dead record whose removal from the index is not durable yet. After a crash,
+    /// the index could reference such a record again.
     pub(super) fn may_return(&self) -> HashSet<SegmentId> {
         self.waiting.iter().map(|record| record.segment).collect()
     }

@@ -4,7 +4,7 @@
 //! Durability: written data is durable only after [`SegmentFile::sync_data`] has returned, and a new segment also needs
 //! [`Disk::sync_directory`]. A failed sync must never simply be retried. After the failure, the kernel marks the
 //! unwritten pages as clean, so the next sync succeeds without writing them. Reads keep returning the lost data until
-//! the pages are evicted. [`SegmentFile::settle`] exists for this reason.
+//! the pages are evicted. [`SegmentFile::settle`] evicts the pages, so that recovery reads what is really on the disk.
 
 use std::fmt;
 use std::io::{self, IoSlice};

@@ -142,7 +142,8 @@ impl Disk for FileDisk {
 }
 
 /// Derives a file system identifier from the boot ID and a device number. A device number is meaningful only within one
-/// running kernel, and the boot ID identifies that kernel. Servers in different containers may share a kernel.
+/// running kernel, and the boot ID identifies that kernel. The boot ID also lets servers in different containers on one
+/// kernel detect that they share a file system.
 fn file_system(device: u64) -> u64 {
     let Ok(boot) = std::fs::read(BOOT_ID) else { return 0 };
     let hash = blake3::Hasher::new().update(&boot).update(&device.to_le_bytes()).finalize();

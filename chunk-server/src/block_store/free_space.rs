@@ -3,8 +3,8 @@
 use super::disk::Space;
 use super::options::StoreOptions;
 
-/// The maximum size of the part of the write reserve that is kept for the index and the file system, in bytes. No put
-/// may use this part, not even a put that may use the rest of the reserve.
+/// A part of the write reserve is kept for the index and the file system. This is the maximum size of that part, in
+/// bytes. No put may use this part, not even a put that may use the rest of the reserve.
 const FLOOR_BYTES: u64 = 64 << 20;
 
 /// The space on a disk, in bytes.

@@ -2,10 +2,11 @@
 //! authoritative: recovery finds any records that the index lacks by scanning them from the index's durable position.
 //!
 //! Durability: an index entry is written only after its record is durable. The same write batch advances the index's
-//! position past that record. A crash therefore leaves a prefix of the index's updates, and this prefix is never ahead
-//! of the segments. The durable prefix grows when RocksDB flushes or [`Index::flush`] is called. A crash also loses
-//! unflushed damage marks, but the next read or scrub detects the damage again. A deletion or a raised generation is
-//! durable only after [`Index::flush`], so the server flushes the index before it acknowledges such a change.
+//! position past that record. After a crash, the index therefore contains all updates up to some point and no later
+//! updates, and it references only durable records. Updates become durable when RocksDB flushes or [`Index::flush`] is
+//! called. A crash also loses unflushed damage marks, but the next read or scrub detects the damage again. A deletion
+//! or a raised generation is durable only after [`Index::flush`], so the server flushes the index before it
+//! acknowledges such a change.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -29,8 +30,9 @@ const KEY_STATE: [u8; 2] = [Table::Single as u8, 1];
 pub(super) const KEY_SCRUB: [u8; 2] = [Table::Single as u8, 2];
 /// The key of the base generation, which is the lowest generation of any replica on this disk.
 const KEY_BASE: [u8; 2] = [Table::Single as u8, 3];
-/// The key under which the index stores a copy of its state whenever it updates the segment usage. Version 0.1.0 does
-/// not write this key, so the usage is recounted if the copy differs from the current state.
+/// The key under which the index stores a copy of its state whenever it updates the segment usage. Version 0.1.0
+/// updates the state, but neither the usage nor this copy. If the copy differs from the state, the stored usage is
+/// therefore outdated and is recounted.
 const KEY_COUNTED: [u8; 2] = [Table::Single as u8, 4];
 const FORMAT_VERSION: u8 = 1;
 
@@ -73,7 +75,8 @@ impl Index {
             None => 0,
             Some(bytes) => decode_base(&bytes).ok_or(IndexError::Foreign("has an unreadable generation record"))?,
         };
-        // The state that was just read has survived a process restart, but might not yet survive a power failure.
+        // The state that was just read may not have reached the disk yet, so a power failure could still revert it.
+        // Treat no position as durable until the next flush.
         state.durable = Position::default();
         let index = Self { db, state: Mutex::default(), flushing: Mutex::new(()) };
         state.usage = if index.db.get(&KEY_COUNTED)? == bytes { index.read_usage()? } else { index.count_usage()? };
@@ -94,8 +97,8 @@ impl Index {
         self.edit(position, |edit| changes.iter().try_for_each(|change| edit.change(change)))
     }
 
-    /// Removes the replicas that are older than `condemned`, and returns their number. The removal is durable after a
-    /// flush.
+    /// Removes the replicas whose generation is lower than `condemned`, and returns their number. The removal is
+    /// durable after a flush.
     pub fn delete(&self, blocks: &[BlockId], condemned: Generation) -> Result<u64, IndexError> {
         self.edit(None, |edit| {
             let mut deleted = 0;
@@ -108,8 +111,8 @@ impl Index {
 
     /// Raises each replica to at least the wanted generation, and returns the resulting generations, with `None` for a
     /// block without an intact replica. Also returns whether a flush is needed to make these generations durable. A
-    /// flush can be needed even if this call changed nothing, because another caller may have just raised the same
-    /// replicas.
+    /// flush can be needed even if this call changed nothing, because another caller may have raised the same replicas
+    /// and not flushed the index yet.
     pub fn raise(&self, wanted: &[(BlockId, Generation)]) -> Result<(Vec<Option<Generation>>, bool), IndexError> {
         self.edit(None, |edit| {
             let generations: Result<_, _> =

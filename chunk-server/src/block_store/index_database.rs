@@ -61,7 +61,8 @@ impl RocksIndex {
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(io(error.source)),
         }
-        // The page cache may contain data of these files that never reached the disk.
+        // After a failed sync, the page cache may contain data of the database files that never reached the disk. Drop
+        // the cached pages, so that RocksDB reads what is really on the disk.
         page_cache::settle_folder(directory).map_err(io)?;
         let is_new = !directory.join("CURRENT").exists();
         let db = DB::open(&options(), directory).map_err(|error| match of_kind(&error) {
@@ -128,7 +129,8 @@ impl IndexDatabase for RocksIndex {
 fn of_kind(error: &rocksdb::Error) -> IndexError {
     let text = error.to_string();
     let says = |what: &str| error.kind() == ErrorKind::IOError && text.contains(what);
-    // RocksDB reports some resource and permission errors as corruption.
+    // RocksDB reports some resource and permission errors as corruption. Check for these errors first, because they
+    // must not cause a rebuild.
     let is_refused = ["Too many open files", "Permission denied", "Cannot allocate memory"];
     if is_refused.iter().any(|refusal| text.contains(refusal)) {
         IndexError::Database(text)

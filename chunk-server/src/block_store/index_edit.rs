@@ -87,7 +87,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Removes the replica if it is older than `condemned`, and returns whether it was removed.
+    /// Removes the replica if its generation is lower than `condemned`, and returns whether it was removed.
     pub(super) fn delete(&mut self, block: BlockId, condemned: Generation) -> Result<bool, IndexError> {
         let known = self.entry(&block)?;
         let is_deleted = Replica::delete(self.replica(known), condemned) == Step::Delete;

@@ -38,8 +38,8 @@ pub enum Change {
     /// The record of this entry was found to be damaged. The change has no effect if the block now has a different
     /// record.
     Damaged(BlockId, IndexEntry),
-    /// A copy of a block's record has become durable in another segment. The change has no effect if the block's record
-    /// is no longer `from`.
+    /// A copy of a block's record has become durable in another segment. The change has no effect if the block's index
+    /// entry no longer points to the original record, `from`.
     Moved {
         /// The block.
         block: BlockId,

@@ -1,6 +1,6 @@
 //! Finds dead records that a previous server process did not reclaim. That process may have exited too early, or may
-//! have run a version that never reclaimed space. After a start, the record headers of a segment are scanned once if
-//! the segment occupies much more space than its live records.
+//! have run a version that never reclaimed space. After the server starts, it looks for segments that occupy much more
+//! space than their live records need, and scans the record headers of each such segment once.
 
 use super::dead_records::DeadRecord;
 use super::disk::SegmentId;
@@ -19,8 +19,8 @@ pub(super) struct Leftovers {
 }
 
 impl Leftovers {
-    /// Returns the dead records of the next segment, or `None` if all segments have been scanned. A crash cannot
-    /// restore the returned records to the index.
+    /// Returns the dead records of the next segment, or `None` if all segments have been scanned. The removal of the
+    /// returned records from the index is durable, so their space can be reclaimed.
     pub(super) fn next(&mut self, shared: &Shared) -> Option<Vec<DeadRecord>> {
         let segment = self.segments.get_or_insert_with(|| suspects(shared)).pop()?;
         let found = walk(shared, segment).unwrap_or_else(|error| {
@@ -30,7 +30,8 @@ impl Leftovers {
             );
             Vec::new()
         });
-        // A recent deletion may not be durable yet, so flush the index first.
+        // A record may be dead because of a recent deletion that is not durable yet. Flush the index before the records
+        // are reclaimed, because a crash could otherwise restore an index entry that points to a hole.
         Some(if found.is_empty() || shared.flush_index(std::time::Duration::ZERO).is_err() {
             Vec::new()
         } else {
@@ -46,7 +47,7 @@ fn suspects(shared: &Shared) -> Vec<SegmentId> {
         let live = usage.get(segment).map_or(0, |usage| usage.bytes);
         let usual = live + live / 8 + USUAL_BYTES;
         // On file systems where holes do not count as free space, `taken` includes dead records that have already been
-        // replaced by holes.
+        // replaced by holes. Check the file's allocated size as well, so that such a segment is not scanned needlessly.
         let allocated = || shared.segments.file(*segment).and_then(|file| file.allocated()).unwrap_or(*taken);
         *segment < active && live > 0 && *taken > usual && allocated() > usual
     };

@@ -100,8 +100,8 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         let elapsed = ticked.elapsed().min(Duration::from_secs(1));
         ticked = Instant::now();
         pace.served(shared.served_bytes.swap(0, Ordering::Relaxed), elapsed, ticked);
-        // Until the cluster starts collecting garbage, a server of version 0.1.0 may still open this disk, and such a
-        // server expects every segment to exist.
+        // Reclaim nothing until the cluster starts collecting garbage, which sets the base generation. Until then, the
+        // server may still be downgraded to version 0.1.0, and that version expects every segment to exist.
         if shared.index.base() != Generation(0) {
             reclaim(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);
         }

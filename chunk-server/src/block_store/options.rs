@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-/// The number of segments that should fit into the write reserve, on file systems where only removing a segment frees
-/// space.
+/// The number of segments that should fit into the write reserve. This value applies only on file systems where holes
+/// do not free space, so that a segment must be rewritten and removed.
 const SEGMENTS_IN_RESERVE: u64 = 8;
-/// The minimum size, in bytes, to which segments are reduced so that they fit into the write reserve. There is a
-/// minimum because each new segment costs a directory sync.
+/// The minimum segment size, in bytes, when segments are made smaller to fit into the write reserve. Very small
+/// segments would be inefficient, because each new segment costs a directory sync.
 const LEAST_SEGMENT_BYTES: u64 = 8 << 20;
 
 /// The threads on which a store does its work.

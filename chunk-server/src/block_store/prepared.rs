@@ -60,8 +60,8 @@ impl PreparedBlock {
         self
     }
 
-    /// Marks the block as a copy of an existing record on the same disk. The copy replaces `record`, unless the block
-    /// has a different record by the time the copy is stored.
+    /// Marks the block as a copy of an existing record on the same disk. The copy replaces `record` only if the block's
+    /// index entry still points to `record` when the copy is stored.
     pub(super) fn moved_from(mut self, record: IndexEntry) -> Self {
         self.moved_from = Some(record);
         self
@@ -107,7 +107,7 @@ impl PreparedBlock {
         &self.data
     }
 
-    /// Returns the hash and the chaining values of the data.
+    /// Returns the hash of the data and the hashes of its verification groups (chaining values).
     pub fn tree(&self) -> &BlockTree {
         &self.tree
     }

@@ -65,7 +65,8 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
             }
             Err(error) => Some(error),
         };
-        // The record may have been reclaimed during the read, leaving a hole or no file. That is not damage.
+        // The block may have been deleted or moved during the read, so that the read found a hole or no file. Look up
+        // the block again, and report damage only if the index still points to the same record.
         let now = shared.index.entry(block).ok().flatten();
         if !now.is_some_and(|now| now.same_record(&entry)) {
             continue;

@@ -3,8 +3,8 @@
 //!
 //! A crash at any point is safe, because a record is reclaimed only after its removal from the index is durable. A hole
 //! reads as zeros, and on a file system without holes the dead record's header is overwritten with zeros. A rebuild of
-//! the index therefore does not find the record again. A hole extends beyond a dead record only over bytes that already
-//! read as zeros.
+//! the index therefore does not find the record again. A hole may be extended to a page boundary, but only if the
+//! additional bytes are already zeros, so live records are never affected.
 //!
 //! Holes are punched on every file system that supports them. A hole counts as free space only if the file system is
 //! known to free the pages that the hole covers.
@@ -124,8 +124,8 @@ impl Reclaimer {
         }
         if is_folder_changed {
             shared.segments.disk().sync_directory()?;
-            // The free space figure must include the removed segments. Otherwise the next segment rewrite would use
-            // more of the write reserve.
+            // Make the file system count the space of the removed segments as free. Otherwise the disk would seem
+            // fuller than it is, and the next segment rewrite would use more of the write reserve.
             if shared.is_nearly_full() {
                 shared.segments.disk().update_space();
             }
@@ -170,7 +170,8 @@ impl Reclaimer {
                 [start, end].into_iter().filter(|at| at % PAGE_BYTES != 0).map(|at| at / PAGE_BYTES * PAGE_BYTES),
             );
         }
-        // The writer may be writing beyond the indexed position, so leave those pages alone.
+        // Free the shared pages that now contain only zeros. Skip the pages beyond the indexed position, because the
+        // writer may be storing new records there, and a hole would destroy these records.
         let known = shared.index.position();
         let end = if segment == known.segment { known.offset } else { u64::MAX };
         for page in edges.into_iter().filter(|page| page + PAGE_BYTES <= end) {
@@ -188,8 +189,9 @@ impl Reclaimer {
     }
 }
 
-/// Returns whether the index references the record again. This can happen because a recovery that resumes after an
-/// interruption replays records in their original order.
+/// Returns whether the index references a record that was listed as dead. This can happen when an interrupted recovery
+/// resumes: it indexes some records a second time in their original order, so a record can be replaced and then become
+/// current again.
 fn is_live(shared: &Shared, record: &DeadRecord) -> bool {
     match shared.index.entry(&record.block) {
         Ok(entry) => entry.is_some_and(|entry| (entry.segment, entry.offset) == (record.segment, record.offset)),

@@ -11,12 +11,12 @@ const BUSY_BYTES_PER_SECOND: f64 = (32 << 20) as f64;
 const BUSY_WRITES_PER_SECOND: f64 = 64.0;
 /// How long the disk still counts as busy after the load has dropped.
 const LINGER: Duration = Duration::from_secs(1);
-/// Reclamation may be deferred while the free space exceeds the size of the dead records by more than this factor.
+/// Reclamation may be deferred while the free space is more than this many times the total size of the dead records.
 const FREE_FOR_DEAD: u64 = 8;
 /// On a busy disk, the interval between two reclamation steps is the duration of a step multiplied by this factor.
 const BUSY_INTERVAL_FACTOR: u32 = 60;
-/// The minimum interval between two steps. The file system discards freed space later, so a step's duration understates
-/// its cost.
+/// The minimum interval between two steps. An interval that is derived from a step's duration alone would be too short,
+/// because the file system discards the freed space only after the step has ended.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Decides how fast one disk reclaims space.
@@ -24,7 +24,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct ReclaimPace {
     busy_until: Option<Instant>,
     rests_until: Option<Instant>,
-    /// The number of bytes that all records occupied when dead records last made up less than a third of that total.
+    /// The total size of the live and dead records, in bytes. The value is updated only while dead records make up less
+    /// than a third of the total, and serves as the baseline for detecting growth.
     taken_bytes: u64,
 }
 
@@ -33,8 +34,8 @@ pub(super) struct ReclaimPace {
 pub(super) enum Amount {
     Nothing,
     OneStep,
-    /// Reclaim a limited amount, because the disk is idle. The limit ensures that a new request does not have to wait
-    /// for seconds.
+    /// Reclaim a limited amount, because the disk is idle. Without a limit, a new request could have to wait for
+    /// seconds while the device discards the freed space.
     OnePortion,
     All,
 }

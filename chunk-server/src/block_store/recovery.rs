@@ -5,12 +5,12 @@
 //!   ([`SegmentFile::settle`]).
 //! - An intact record is indexed.
 //! - A damaged record is reported if a later batch proves that the record was once durable. A damaged record in the
-//!   last batch is a torn write whose put was never acknowledged. Its header is erased, so that it is not mistaken for
-//!   a durable record once later batches exist.
+//!   last batch is a torn write whose put was never acknowledged. The header of a torn record is erased. Otherwise,
+//!   after new batches have been written, the next recovery would mistake the record for a damaged durable record.
 //! - The last segment is truncated after its last record, so that new records never follow a torn write.
 //!
-//! Recovery is resumable. It advances the index's position whenever all earlier records have been classified, and
-//! flushes the index periodically, so an interrupted recovery continues where it stopped.
+//! Recovery is resumable. It saves its position in the index, but never beyond a record that might still turn out to be
+//! a torn write. It also flushes the index periodically, so an interrupted recovery continues where it stopped.
 //!
 //! A disk that cannot be read is not modified.
 
@@ -145,8 +145,8 @@ impl Recovery<'_> {
             self.result.needs_new_segment = true;
             return Ok(());
         }
-        // Sync the file and drop its cached pages before any of its records count as durable. The sync also completes a
-        // truncation that an interrupted recovery may have left.
+        // Sync the file and drop its cached pages before any of its records count as durable. If an interrupted
+        // recovery truncated the file, the sync also makes that truncation durable.
         file.settle().map_err(io("cannot sync a segment and drop its cached pages"))?;
         self.result.position.segment = segment;
         self.result.position.offset = from;
@@ -221,8 +221,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Writes the collected changes to the index. The new position is written too, but only if all records before that
-    /// position have been classified as intact, damaged or torn.
+    /// Writes the collected changes to the index. The index's position is advanced as well, unless a damaged record
+    /// before the new position might still turn out to be a torn write.
     fn keep(&mut self) -> Result<(), RecoveryError> {
         let position = self.suspects.is_empty().then_some(self.result.position);
         self.index.apply(&std::mem::take(&mut self.changes), position)?;

@@ -76,7 +76,8 @@ impl Rewriter {
         let all_dead = shared.occupancy.total().saturating_sub(shared.index.live_bytes());
         let is_urgent = !shared.segments.disk().holes_free_space() && all_dead > free_space.for_puts(false);
         // The copied records need space before the old segment is removed. Only one rewrite at a time may borrow that
-        // space from the write reserve.
+        // space from the write reserve, so the reserve is not used while a segment that was already rewritten is still
+        // waiting to be removed.
         let awaits_removal = segments.iter().any(|(segment, _)| *segment < active && !usage.contains_key(segment));
         let free_space = free_space.for_puts(!awaits_removal) / 4;
         let dead_bytes = |(segment, taken): (SegmentId, u64)| {
@@ -127,7 +128,8 @@ fn copy_portion(
         let payload_at = header.offset + (HEADER_BYTES + groups_bytes(header.stored_bytes)) as u64;
         if is_live(shared, &header) {
             let data = file.read_at(payload_at, header.stored_bytes as usize).map_err(io(offset))?;
-            // A damaged record stays until it is repaired. The scrub or a read will request the repair.
+            // A damaged record is not copied, so it stays in the old segment until the block is repaired. The scrub or
+            // a read will request the repair.
             if let Some(copy) = copy_of(&header, data) {
                 bytes += header.record_bytes();
                 copies.push(copy);

@@ -16,7 +16,7 @@ const SEARCH_BYTES: usize = 1 << 20;
 /// The condition of a record whose header is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// The chaining values and the payload match the hash in the header.
+    /// The payload and the hashes of its verification groups (chaining values) match the hash in the header.
     Whole,
     /// The chaining values or the payload do not match the hash, or are truncated.
     Damaged,

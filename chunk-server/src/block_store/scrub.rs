@@ -14,7 +14,7 @@ use cairn_runtime::telemetry::metric_names;
 pub(super) struct Scrub {
     segment: SegmentId,
     offset: u64,
-    /// The number of bytes that were read in excess of the last budget.
+    /// The number of bytes by which the previous call of `run` exceeded its budget. They count against the next budget.
     debt: u64,
     /// The number of records found in this segment, or `None` if the scrub resumed in the middle of the segment.
     records: Option<u64>,
@@ -99,8 +99,9 @@ impl Scrub {
                     shared.record_damage(header.block, entry);
                 }
             }
-            // A gap is either a hole or a corrupt header. The record count at the end of the segment reveals missing
-            // records.
+            // A gap is either a hole or a record with a corrupt header, and the two cannot be distinguished here. At
+            // the end of the segment, the scrub detects corrupt headers by comparing the number of records that it
+            // found with the index.
             Found::Gap { .. } => {}
         }
         Ok(Some(found.end() - start))

@@ -1,9 +1,9 @@
 //! Tracks how much of each segment the index references. This allows removing a segment without live records, and
 //! rewriting a mostly dead segment, without scanning the index.
 //!
-//! The index has one row `{table u8 = 4}{segment u64 be}` → `{version u8}{records u64}{bytes u64}` for each segment
-//! with live records. The value's integers are little endian. A row is written atomically with the entries that it
-//! counts.
+//! The index has one key-value pair `{table u8 = 4}{segment u64 be}` → `{version u8}{records u64}{bytes u64}` for each
+//! segment with live records. The value's integers are little endian. This pair (the segment's row) is written
+//! atomically with the index entries that it counts.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ impl SegmentUsage {
         self.bytes = self.bytes.saturating_sub(record_bytes(entry.stored_bytes));
     }
 
-    /// Encodes the value of the segment's row. Returns `None` if the segment has no live records and needs no row.
+    /// Encodes the usage as a value for the index. Returns `None` if the segment has no live records, because the index
+    /// stores no usage for such a segment.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         (self.records > 0).then(|| {
             let mut bytes = Vec::with_capacity(VALUE_BYTES);
@@ -48,7 +49,7 @@ impl SegmentUsage {
         })
     }
 
-    /// Decodes the value of a row. Returns `None` if the bytes are not in a known format.
+    /// Decodes a usage value from the index. Returns `None` if the bytes are not in a known format.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&VERSION, fields) = bytes.split_first()? else { return None };
         let ([records, bytes], []) = fields.as_chunks::<8>() else { return None };

@@ -104,7 +104,8 @@ pub struct StoreUsage {
 
 /// The blocks of one disk.
 pub struct DiskStore {
-    /// The writer, which exists until the store is dropped. `maintenance` exists only if the store has its own threads.
+    /// The writer, which is `None` only while the store is being dropped. `maintenance` exists only if the store has
+    /// its own threads.
     writer: Option<Writer>,
     maintenance: Option<Maintenance>,
     shared: Arc<Shared>,
@@ -264,8 +265,9 @@ impl DiskStore {
         })
     }
 
-    /// Deletes the replicas whose generation is older than `condemned`. Once this method returns, a crash cannot
-    /// restore the replicas, and their space will be reclaimed. The call blocks on I/O.
+    /// Deletes the replicas whose generation is lower than `condemned`, the generation in which the blocks were marked
+    /// for deletion. Once this method returns, a crash cannot restore the replicas, and their space will be reclaimed.
+    /// The call blocks on I/O.
     pub fn delete(&self, blocks: &[BlockId], condemned: Generation) -> Result<(), IndexError> {
         self.delete_all(&[(blocks, condemned)])
     }
@@ -285,7 +287,8 @@ impl DiskStore {
         }
         let mut deleted = 0;
         for some in blocks.chunks(DELETES_AT_ONCE) {
-            // Load the entries into the cache before the index is locked.
+            // Load the entries into the cache first, so that the deletion does not wait for disk reads while it holds
+            // the index's lock.
             some.iter().try_for_each(|block| self.shared.index.entry(block).map(|_| ()))?;
             deleted += self.shared.index.delete(some, condemned)?;
         }

@@ -20,7 +20,8 @@ pub struct Generations {
 
 impl Default for Generations {
     fn default() -> Self {
-        // The run ID is odd and therefore never 0. The leader sends 0 to ask for the run ID.
+        // Setting the lowest bit ensures that the run ID is never 0. That value is reserved: the leader sends 0 when it
+        // does not know this server's run ID yet.
         Self {
             run: rand::random::<u64>() | 1,
             newest: watch::Sender::new(Generation(1)),
@@ -37,7 +38,8 @@ impl Generations {
         self.run
     }
 
-    /// Records the newest generation and the floor that the leader has announced.
+    /// Records two values that the leader has announced: the newest generation, and `floor`, the generation for
+    /// replicas that repair creates.
     pub fn learn(&self, newest: Generation, floor: Generation) {
         self.learn_newest(newest);
         self.floor.fetch_max(floor.0, Ordering::Relaxed);
@@ -67,8 +69,8 @@ impl Generations {
         *self.newest.borrow()
     }
 
-    /// Returns the generation for replicas that repair creates. A replica with an older generation would appear to have
-    /// been deleted.
+    /// Returns the generation for replicas that repair creates. An older generation would not do, because the metadata
+    /// servers assume that a replica with an older generation may have been deleted.
     pub fn floor(&self) -> Generation {
         Generation(self.floor.load(Ordering::Relaxed))
     }

@@ -4,8 +4,8 @@
 //! A replica is deleted only if its partition is no longer moving and the local disk is not an owner of the partition.
 //! In addition, a majority of the owners must confirm that they have an intact, durable replica, and no owner may
 //! report that it lacks the block. The partition table is locked during the final ownership check and the index change
-//! ([`TableKeeper::while_newest`]). The lock is necessary because a partition can move back at any time, after which
-//! the local replicas count again.
+//! ([`TableKeeper::while_newest`]). The lock is necessary because a partition can move back at any time, and the
+//! cluster then relies on the local replicas again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +62,8 @@ impl MovedCopies {
     pub async fn run(self) {
         loop {
             let table = self.tables.current();
-            // A cluster at an older feature level deletes nothing.
+            // Delete nothing until the leader has announced the garbage collection generations. The leader does not
+            // announce them if the cluster's feature level is too low for garbage collection.
             let is_collecting = self.generations.is_known();
             let mut waited = Duration::ZERO;
             if is_collecting && !table.rows.is_empty() {

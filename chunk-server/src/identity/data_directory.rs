@@ -92,7 +92,8 @@ impl DataDirectory {
         for (path, disk) in disks.iter().zip(&known) {
             let has_moved = |line: &DiskLine| line.uuid == disk.uuid && !disks.contains(&line.path);
             if let Some(index) = identity.disks.iter().position(has_moved) {
-                // Put the moved disk's entry first, because the entry of a former disk may have the same path.
+                // The entry of a former disk may have the same path. A lookup by path returns the first match, so put
+                // the moved disk's entry first.
                 let moved = DiskLine { path: path.clone(), ..identity.disks.remove(index) };
                 identity.disks.insert(0, moved);
                 changed = true;

@@ -21,8 +21,8 @@ struct Text {
     incarnation: String,
 }
 
-/// The UUID of a disk, together with the cluster and the server's data directory (incarnation) that the disk belongs
-/// to.
+/// The UUID of a disk, together with the IDs of the cluster and of the server's data directory (the incarnation) to
+/// which the disk belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DiskIdentity {
     pub(super) uuid: DiskUuid,

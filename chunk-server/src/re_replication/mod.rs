@@ -35,7 +35,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// forever, so each warning summarizes the failures since the previous warning.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The first failure of a task is remembered for this long. The leader repeats a task every few seconds.
+/// The first failure of a task is remembered for this long. The leader repeats an unfinished task every few seconds, so
+/// a task that keeps failing fails again within this time.
 const FIRST_FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Runs repair tasks.

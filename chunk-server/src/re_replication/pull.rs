@@ -81,7 +81,7 @@ impl Replicator {
         }))
     }
 
-    /// Fetches a block's data from a disk that stores it in `pool`, and verifies it against the block hash.
+    /// Fetches a block's data from a disk that has a replica in `pool`, and verifies the data against the block hash.
     pub(crate) async fn fetch(&self, block: BlockId, pool: PoolId, disk: DiskId) -> Result<PreparedBlock, String> {
         let table = self.tables.current();
         let location = table.disks.get(&disk).ok_or("not in the partition table")?;

@@ -130,7 +130,8 @@ impl Reporter {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            // A hung disk blocks only the heartbeat, so the leader sees the server as down.
+            // Read the state of the disks on a blocking thread. If a disk hangs, the other tasks continue, but no
+            // heartbeat is sent, so the leader sees the server as down.
             let (disks, incarnation) = (self.disks.clone(), self.introduction.incarnation);
             let table = self.tables.current();
             let gather = move || gather(&disks, node, incarnation, &table);

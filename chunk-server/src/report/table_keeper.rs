@@ -57,10 +57,12 @@ impl TableKeeper {
     }
 
     /// Returns a partition table with at least this epoch if such a table can be fetched quickly. Otherwise returns the
-    /// newest known table. The epoch is not remembered, because a client could have sent an epoch that does not exist.
+    /// newest known table. Unlike [`Self::announced`], this method does not record that a table with this epoch exists,
+    /// because the epoch may come from a client and may be false.
     pub async fn at_least(&self, epoch: TableEpoch) -> Arc<PartitionTable> {
         if self.current().epoch < epoch {
-            // The caller sees from the epoch whether the table has arrived.
+            // A timeout is not an error here. The caller checks the epoch of the returned table to see whether the
+            // fetch succeeded.
             let _ = tokio::time::timeout(FETCH_BOUND, self.fetch(epoch)).await;
         }
         self.current()

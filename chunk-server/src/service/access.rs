@@ -93,7 +93,8 @@ pub(super) async fn check(
     Err(ServiceError::Forbidden { reason })
 }
 
-/// Returns the attachment for a client's local connection, or `None` if the client must use the network.
+/// Authorizes a client's connection over a local socket, and returns the client's identity for that connection
+/// (`Attachment`). Returns `None` if the client must use the network.
 pub(super) fn local_attachment(
     gate: Arc<Gate>,
     peer: Arc<PeerIdentity>,

@@ -100,7 +100,8 @@ fn delete(disks: &DiskSet, newest: Generation, deletes: &[DeleteReplicas]) -> Ve
         by_disk.entry(wanted.disk).or_default().push((&wanted.blocks, wanted.condemned));
     }
     let delete_on = |disk: DiskId, deletes: &[(&[BlockId], Generation)]| {
-        // Without a base generation, the disk cannot determine the age of its replicas.
+        // Skip a disk that has no base generation (the minimum generation of its replicas). Without that value, the
+        // server cannot tell which replicas are old enough to be deleted.
         let Some(store) = disks.store(disk).filter(|store| store.has_base()) else { return false };
         let result = store.delete_all(deletes);
         if let Err(error) = &result {

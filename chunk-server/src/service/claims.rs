@@ -15,8 +15,8 @@ use super::ChunkService;
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ChunkService {
-    /// Succeeds if all these generations exist. The check is needed because no delete could remove a replica with a
-    /// future generation.
+    /// Succeeds if the leader has announced all these generations. Without this check, a client could store a replica
+    /// with a generation far in the future, and no delete request could remove that replica.
     pub(super) async fn confirm_generations(
         &self,
         role: Role,

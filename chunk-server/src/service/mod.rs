@@ -70,12 +70,13 @@ impl ChunkService {
         }
     }
 
-    /// Checks every request against the access list of this gate.
+    /// Makes the service check every request against the access list that `gate` holds.
     pub fn guarded_by(self, gate: Arc<Gate>) -> Self {
         Self { gate, ..self }
     }
 
-    /// Returns the local connections that clients can attach through this service.
+    /// Returns the local socket connections that are waiting for their clients to authenticate them through this
+    /// service.
     pub fn local_connections(&self) -> Arc<PendingConnections> {
         self.local_connections.clone()
     }
@@ -169,7 +170,8 @@ impl RequestHandler for ChunkService {
     }
 
     fn answer_bytes(&self, incoming: &Incoming) -> usize {
-        // A request with a payload can only be a put, and need not be decoded here.
+        // Only the response to a get has a payload. A request that itself has a payload is a put, so it need not be
+        // decoded here.
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
         let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
         let groups = |range: &GetRange| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES;

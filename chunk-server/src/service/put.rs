@@ -105,7 +105,7 @@ fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError>
     Ok(pieces)
 }
 
-/// Returns whether the table allows the disk to store the block. A table without rows allows everything.
+/// Returns whether the partition table allows the disk to store the block. An empty table allows every block.
 pub(super) fn owns(table: &PartitionTable, disk: DiskId, block: &BlockId) -> bool {
     table.row_of(block).is_none_or(|row| row.owns(disk))
 }

@@ -92,7 +92,8 @@ impl AccessList {
     /// Decides whether a peer with this certificate is admitted.
     pub fn admit(&self, shown: &ShownCertificate) -> Result<(), NotAdmitted> {
         let records = self.records(shown.key.role, &shown.key.name);
-        // The record of a key takes precedence, so that the decision about a known key never depends on a clock.
+        // Check the record of this key before any revocation by date. The decision about a recorded key then never
+        // depends on the certificate's dates, which may come from a wrong clock.
         match records.and_then(|records| records.keys.get(&shown.key.key)) {
             Some(true) => return Err(NotAdmitted::Revoked),
             Some(false) => return Ok(()),
@@ -101,14 +102,16 @@ impl AccessList {
         if records.and_then(|records| records.revoked_until_s).is_some_and(|until_s| shown.valid_from_s <= until_s) {
             return Err(NotAdmitted::Revoked);
         }
-        // The certificate was issued offline with the cluster's root CA, whose key only an administrator has.
+        // A certificate that the joining CA did not sign was issued offline with the root CA. Only an administrator has
+        // the root CA's key, so such a certificate is admitted without a record.
         if !shown.is_delegated {
             return Ok(());
         }
         let is_plausible = match self.policy {
             RecordPolicy::RevocationsOnly => true,
-            // In every version of Cairn, a client that joins gets a grant, and a revoked name is never used for a new
-            // member.
+            // The key has no record, so admit it only if it could come from a regular join. In every version of Cairn,
+            // a client that joins gets a grant, and a new member never gets a revoked name. The name must therefore
+            // have no records, and a client must have a grant.
             RecordPolicy::NotRecorded | RecordPolicy::FirstUse => {
                 records.is_none() && (shown.key.role != Role::Mount || self.grants.contains_key(&shown.key.name))
             }

@@ -83,8 +83,8 @@ impl Authority {
     }
 
     /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate. A join token that pins
-    /// the current CA can therefore also verify servers whose certificates come from the new CA. Members ignore that
-    /// signature and trust only the CAs in their own CA file.
+    /// the current CA can therefore also verify servers whose certificates come from the new CA. Existing members
+    /// ignore the current CA's signature on the new CA, and trust only the CAs in their own CA file.
     pub fn successor(&self) -> Result<Self, IdentityError> {
         let params = authority_params(self.cluster, &cluster_name(self.cluster), 1, Validity::AUTHORITY)?;
         Self::create(self.cluster, params, Some(self))
@@ -181,8 +181,8 @@ impl Authority {
     /// date covers both the old and the new certificate.
     pub fn renew(&self, shown: &ShownCertificate, public_key: &[u8]) -> Result<String, IdentityError> {
         let from_s = shown.valid_from_s.saturating_sub(OffsetDateTime::now_utc().unix_timestamp());
-        // Subtract one second, so that the start cannot move forward if the clock ticks before the certificate is
-        // signed.
+        // `from_s` is relative to the time of signing. If the clock advances to the next second before the certificate
+        // is signed, the new start would be later than the original start. Subtract one second to prevent that.
         let validity = Validity { from_s: from_s.saturating_sub(1), ..Validity::MEMBER };
         self.certify(shown.key.role, &shown.key.name, validity, &SubjectPublicKeyInfo::from_der(public_key)?)
     }

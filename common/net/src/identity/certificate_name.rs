@@ -13,8 +13,8 @@ use cairn_proto::protocol::Role;
 use cairn_runtime::config::check_name;
 
 const SCHEME: &str = "cairn://";
-/// A marker in the name of a CA, which means that the CA's members must not have world-readable keys. Every CA that was
-/// created by a version after 0.1.0 has this marker.
+/// A marker in the name of a CA, which means that processes with a certificate from this CA must not have
+/// world-readable keys. Every CA that was created by a version after 0.1.0 has this marker.
 pub(super) const PRIVATE_KEYS: &str = "private keys";
 
 /// Returns the TLS server name that all servers with this role in this cluster share.

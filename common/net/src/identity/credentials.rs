@@ -152,8 +152,8 @@ fn authorities(
     Ok(trusted)
 }
 
-/// Returns the validity period of the CA that signed this certificate. If several CA certificates have the signing key,
-/// the one that expires last is used.
+/// Returns the validity period of the CA that signed this certificate. If several CA certificates contain the public
+/// key of the signer, the CA certificate that expires last is used.
 fn authority_period(authorities: &[CertificateDer<'static>], chain: &[CertificateDer<'_>]) -> Option<Period> {
     let own = Period::of(chain.first()?)?;
     let signed = |authority: &&CertificateDer<'static>| {

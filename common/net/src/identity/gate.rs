@@ -14,8 +14,9 @@ use cairn_proto::protocol::access_list::NamedKey;
 /// How long an access decision waits for a newer access list. A machine that has just joined can connect before this
 /// process has received the record of the machine's key.
 const NEWER_LIST_WAIT: Duration = Duration::from_secs(2);
-/// The maximum number of admitted keys without a record that are remembered. A key that is dropped because of this
-/// limit gets another chance when its holder connects again.
+/// The gate remembers the keys that it admitted although the access list has no record of them, so that the leader can
+/// record them. This is the maximum number of such keys. A key that exceeds the limit can still be remembered when its
+/// holder connects again.
 const MAX_UNRECORDED: usize = 20_000;
 
 /// The reason why a connection is rejected.
@@ -87,8 +88,8 @@ impl Gate {
     /// Completes when a peer that was admitted must be disconnected.
     ///
     /// A metadata server is disconnected only if its certificate was revoked, not if the record of its key is missing.
-    /// Metadata servers are the source of newer access lists, and a server that is catching up applies old lists, which
-    /// may not contain the current leader.
+    /// The reason is that a metadata server that is catching up applies old access lists, which may not contain the
+    /// current leader's key yet. If that server disconnected the leader, it could never receive the newer lists.
     pub async fn revoked(&self, shown: &ShownCertificate) {
         let is_final = |why| why == NotAdmitted::Revoked || shown.key.role != Role::Metadata;
         self.until(|list| list.admit(shown).is_err_and(is_final)).await;

@@ -152,9 +152,9 @@ impl Identity {
         self.current.get().trusted.iter().map(pem).collect()
     }
 
-    /// Returns the fingerprint (pin) of the first trusted CA with which a joining machine can verify this server.
-    /// During a CA rotation, the result refers to the old CA for as long as possible, because the old CA also verifies
-    /// the other servers.
+    /// Returns the fingerprint (pin) that a joining machine uses to verify this server. The fingerprint belongs to the
+    /// first trusted CA that can verify the server's certificate. During a CA rotation, the result refers to the old CA
+    /// for as long as possible, because the old CA also verifies the other servers.
     pub fn pin(&self) -> Option<AuthorityPin> {
         let current = self.current.get();
         let shown = &current.handshake.own_for_guests.cert;

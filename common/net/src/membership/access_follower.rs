@@ -91,7 +91,8 @@ enum FetchOutcome {
 impl Follower {
     /// Asks the servers in turn until the leader responds or all of them have been tried.
     async fn round(&mut self, servers: Vec<SocketAddr>) {
-        // A new leader is asked to respond without delay, so that this process can start admitting peers at once.
+        // Only the server that was the leader in the previous round may hold the request open. Every other server is
+        // asked to respond immediately, so that this process can start admitting peers as soon as it finds the leader.
         let known_leader = self.leader.take();
         let mut waiting: VecDeque<SocketAddr> = known_leader.into_iter().chain(servers).collect();
         let (mut asked, mut old_servers) = (Vec::new(), Vec::new());
@@ -148,8 +149,8 @@ impl Follower {
             if page.version.lineage < in_force.lineage {
                 return FetchOutcome::Elsewhere(None);
             }
-            // Only the leader may replace the list with a lower version. The version decreases when a backup is
-            // restored.
+            // Accept a list with a lower version only from the leader. The leader's version can decrease when a backup
+            // is restored, whereas another server with a lower version is merely out of date.
             if page.is_current || page.version.changes > in_force.changes {
                 let list = AccessList::new(page.version.changes, page.policy, entries);
                 self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));
@@ -172,7 +173,8 @@ impl Follower {
                 Err(TransportError::TooOld { .. }) => AccessList::default(),
                 Ok(_) | Err(_) => return false,
             };
-        // Older servers do not report a lineage (`AccessVersion::lineage`), so keep the lineage of the current list.
+        // Older servers do not report a lineage (`AccessVersion::lineage`, which increases when the cluster is restored
+        // or recovered), so keep the lineage of the current list.
         let list = list.with_lineage(self.gate.list().version().lineage);
         if list.version() != self.gate.list().version() {
             self.gate.install(Arc::new(list));

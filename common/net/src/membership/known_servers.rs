@@ -37,9 +37,9 @@ impl From<Vec<SocketAddr>> for KnownServers {
 }
 
 impl KnownServers {
-    /// Creates a list that is saved next to the renewed certificate, because the process has write access to that
-    /// directory. A list that was saved under a different configuration is ignored, so the administrator's changes take
-    /// precedence.
+    /// Creates a list that is saved in the directory of the renewed certificate, because the process has write access
+    /// to that directory. A list that was saved under a different configuration is ignored, so the administrator's
+    /// changes take precedence.
     pub fn kept_beside(certificate: &Path, configured: Vec<SocketAddr>) -> Self {
         let file = certificate.with_extension("servers");
         let kept = durable_file::read_to_string(&file).ok().and_then(|text| toml::from_str::<Lists>(&text).ok());

@@ -119,8 +119,8 @@ impl LeaderRoute {
         }
     }
 
-    /// Subscribes to the discovery of a new leader. Other changes of the route cause no notification, because every
-    /// failed call changes the route while there is no leader.
+    /// Subscribes to the discovery of a new leader. A switch to another server after a failed call causes no
+    /// notification, because such switches happen constantly while there is no leader.
     pub fn subscribe_found(&self) -> watch::Receiver<()> {
         self.found.subscribe()
     }

@@ -13,7 +13,7 @@ pub struct TableCache {
 }
 
 impl TableCache {
-    /// Returns the cached table. It has no rows until the first table has been installed.
+    /// Returns the cached table. The table is empty until the first table has been installed.
     pub fn current(&self) -> Arc<PartitionTable> {
         self.table.read().clone()
     }

@@ -22,8 +22,8 @@ use crate::transport::local::{Connector, ServerCheck, Socket};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::DiskId;
 
-/// How long the client reuses the file descriptor that it received for a block. The descriptor is closed at most twice
-/// this time after it was received.
+/// How long the client reuses the file descriptor that it received for a block. The descriptor stays open for at most
+/// twice this time.
 pub(super) const KEPT: Duration = Duration::from_secs(1);
 /// The maximum number of cached block locations. The entry for a large block takes 8 KiB.
 const BLOCKS_MAX: usize = 2048;
@@ -82,7 +82,7 @@ impl LocalBlocks {
         blocks
     }
 
-    /// Returns the block if a chunk server provided its location no longer than `KEPT` ago.
+    /// Returns the block if the client has received the block's location from a chunk server within the last `KEPT`.
     pub fn known(&self, block: &BlockId) -> Option<Arc<LocalBlock>> {
         let known = self.known.lock();
         let (block, since) = known.blocks.get(block)?;
@@ -209,8 +209,8 @@ impl Server {
         };
         answer.unwrap_or_else(|error| {
             tracing::trace!(%address, %error, "a local connection has ended");
-            // A timeout means that the server may be hung, so the client backs off. A server that closed the connection
-            // may only have restarted.
+            // After a timeout, the server may be hung, so the client waits before it connects again. If the server
+            // closed the connection instead, it may only have restarted, so the client may reconnect immediately.
             if error.kind() == io::ErrorKind::WouldBlock {
                 self.remember_absent();
             }

@@ -181,8 +181,8 @@ pub trait Transport: Send + Sync + 'static {
     }
 }
 
-/// Handles requests. A handler's future may be dropped at any point, and must then leave no partial work that a retry
-/// would not repair.
+/// Handles requests. A handler's future may be dropped at any point. If that leaves the work partly done, a retry of
+/// the request must be able to complete it.
 #[async_trait]
 pub trait RequestHandler: Send + Sync + 'static {
     /// Handles one request.

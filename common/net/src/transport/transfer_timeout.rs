@@ -60,8 +60,8 @@ pub struct MovingTime(Mutex<HashMap<Option<SocketAddr>, Clock>>);
 #[derive(Debug)]
 struct Clock {
     total: Duration,
-    /// The time up to which transfers have been counted. This field prevents a period from being counted twice when
-    /// several connections transfer data at once.
+    /// The end of the latest period that was added to the transfer time. This field prevents a period from being
+    /// counted twice when several connections transfer data at once.
     until: Instant,
 }
 

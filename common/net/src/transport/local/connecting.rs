@@ -1,9 +1,10 @@
 //! Opens a connection to a local socket of a chunk server, and verifies that the intended server is at the other end.
 //!
 //! The client sends nothing on the socket for this check. It reads a challenge from the listener, and then asks the
-//! server over QUIC to confirm the connection. The server must have accepted a connection that has this challenge and
-//! comes from the client's socket name in the client's network namespace. A process that relays between the client and
-//! the server cannot meet this condition, because the client has already bound that socket name.
+//! server over QUIC to confirm the connection. The server confirms the connection only if it has sent this challenge on
+//! a connection from the client's socket name, and if both processes are in the same network namespace. A process that
+//! relays between the client and the server cannot meet this condition, because the client has already bound that
+//! socket name.
 
 use std::io;
 use std::net::SocketAddr;

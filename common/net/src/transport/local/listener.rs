@@ -1,6 +1,6 @@
-//! Accepts connections on a local socket. A connection is served only after the client has attached its certificate to
-//! the connection with a request over QUIC, and only while that certificate keeps its rights. The `connecting` module
-//! explains the check.
+//! Accepts connections on a local socket. The client must first attach the connection, which means that it
+//! authenticates the connection with a request over QUIC. The server then serves the connection for as long as the
+//! client's certificate keeps its rights. The `connecting` module explains the check.
 
 use std::collections::HashMap;
 use std::io;
@@ -21,7 +21,7 @@ use super::socket::{Namespace, Socket};
 use crate::transport::PeerIdentity;
 use cairn_proto::protocol::chunk::LocalConnection;
 
-/// A local connection is closed if the client does not attach its certificate within this time.
+/// A local connection is closed if the client does not authenticate it over QUIC within this time.
 pub(super) const PENDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay after a failed `accept`, which can be caused by a lack of file descriptors, for example.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -34,7 +34,7 @@ pub struct Attachment {
     pub withdrawn: BoxFuture<'static, ()>,
 }
 
-/// The local connections of one server that are waiting for a client to attach its certificate.
+/// The local connections of one server that their clients have not yet authenticated (attached) over QUIC.
 #[derive(Default)]
 pub struct PendingConnections(Mutex<HashMap<LocalConnection, oneshot::Sender<Attachment>>>);
 
@@ -129,7 +129,7 @@ fn is_privileged(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == geteuid().as_raw())
 }
 
-/// Sends the challenge and waits until the client has attached the connection.
+/// Sends the challenge and waits until the client has authenticated (attached) the connection over QUIC.
 async fn attachment(
     stream: &mut UnixStream,
     socket: Socket,
@@ -144,8 +144,8 @@ async fn attachment(
     pending.0.lock().insert(connection, sender);
     let _pending = Pending(pending, connection);
     stream.write_u128(connection.challenge).await?;
-    // A client sends nothing until the connection is attached, and closes the connection if the server rejects the
-    // attachment.
+    // A client sends nothing until the connection is authenticated, and closes the connection if the server rejects the
+    // authentication. If the socket becomes readable, the outcome is therefore already decided, and the wait can end.
     let is_readable = stream.async_io(Interest::READABLE, || Ok(recv(&*stream, &mut [0; 1], RecvFlags::PEEK)?.1));
     let attachment = tokio::select! {
         attachment = &mut receiver => attachment.ok(),

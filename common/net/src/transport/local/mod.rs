@@ -2,8 +2,8 @@
 //! packets and acknowledgements of QUIC, which use more CPU time than all other processing of the data.
 //!
 //! The socket is in Linux's abstract socket namespace, which is separate for each network namespace. Any process can
-//! bind an abstract name, so each connection is first attached to an authenticated QUIC connection (see `connecting`
-//! and `listener`).
+//! bind an abstract name, so each local connection is first authenticated by a request over QUIC (see `connecting` and
+//! `listener`).
 
 mod client;
 mod connecting;

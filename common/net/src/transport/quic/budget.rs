@@ -16,8 +16,8 @@ use crate::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 
 /// Messages up to this size do not count against the budget, and a connection can have only a limited number of them.
-/// Counting small messages could cause a deadlock: requests could use up the budget while they wait for another
-/// request, which then could not be received.
+/// If small messages counted, a deadlock would be possible: the requests that have used up the budget might be waiting
+/// for a small message, which the server could then not receive.
 const SMALL_BYTES: usize = 16 << 10;
 /// The unit in which memory is counted.
 const UNIT_BYTES: usize = 1 << 10;

@@ -19,7 +19,7 @@ pub(super) const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(2);
 const NOISE: u64 = 40;
 /// The minimum number of bytes over which the loss rate is computed, because a smaller sample is unreliable.
 const ENOUGH_BYTES: u64 = 1 << 20;
-/// A round-trip time indicates queueing if it exceeds 1.5 times the shortest one by more than this margin.
+/// A round-trip time indicates queueing if it is longer than 1.5 times the shortest round-trip time plus this margin.
 const QUEUED: Duration = Duration::from_millis(2);
 /// The shortest round-trip time is taken from the current and the previous period of this length, because the network
 /// path may change.
@@ -39,7 +39,8 @@ struct PathStatistics {
 impl PathStatistics {
     fn acked(&mut self, now: Instant, bytes: u64, round_trip: Duration) {
         self.acked += bytes;
-        // The first packets are acknowledged before the round trip has been measured.
+        // For the first packets, quinn reports the assumed round-trip time because it has no measurement yet. Ignore
+        // that value.
         if round_trip == ASSUMED_ROUND_TRIP {
             return;
         }

@@ -58,6 +58,8 @@ impl Pool {
                 Some(State::Connecting(attempt)) => attempt.clone(),
                 Some(State::Ready(link)) if let Some(error) = link.identity_error() => {
                     // The server rejected this process's certificate after the handshake, and would reject it again.
+                    // Treat the rejection as a failed connection attempt, so that calls fail immediately for a short
+                    // time.
                     let until = Instant::now() + self.maker.tuning.back_off;
                     states.insert(key, State::Failed { until, error: error.clone() });
                     return Err(error);

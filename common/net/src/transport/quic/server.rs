@@ -330,7 +330,8 @@ async fn serve_stream(
     }
     answer(&mut send, result, STREAM_TIMEOUT).await;
     if *drain.borrow() {
-        // Closing the connection would discard the data that the peer has not acknowledged yet.
+        // The server is shutting down and will close the connection, which discards any data that the peer has not
+        // acknowledged. Wait until the peer has received the whole response.
         let _ = tokio::time::timeout(STREAM_TIMEOUT, send.stopped()).await;
     }
 }

@@ -114,8 +114,8 @@ impl AsyncUdpSocket for TunedSocket {
         self.io.try_io(Interest::WRITABLE, || match self.state.try_send((&self.io).into(), transmit) {
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(e),
             Err(e) => {
-                // The packet is lost, and QUIC recovers from the loss. EMSGSIZE is the result of an oversized MTU
-                // probe.
+                // The packet is lost, and QUIC recovers from the loss. The error EMSGSIZE is expected when QUIC probes
+                // the path with a packet that is larger than the MTU.
                 self.note(&e);
                 tracing::trace!(destination = %transmit.destination, error = %e, "UDP send failed");
                 Ok(())

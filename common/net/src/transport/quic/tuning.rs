@@ -154,7 +154,8 @@ impl Tuning {
             .datagram_receive_buffer_size(None)
             .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
             .keep_alive_interval(client.then_some(self.keep_alive));
-        // Between processes on one machine, a lost packet always means that a buffer is full.
+        // Between processes on one machine, a lost packet always means that a buffer is full. Loopback connections
+        // therefore use plain CUBIC, and only network connections ignore random packet loss.
         if peer.is_loopback() {
             config.congestion_controller_factory(Arc::new(congestion));
         } else {

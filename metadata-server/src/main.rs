@@ -1,8 +1,8 @@
 //! `cairn-meta` runs one member of the metadata group. This file parses the flags, and starts and stops the server.
 //! Everything else is in the library.
 //!
-//! The data directory must be initialized explicitly, once, with `cairn-meta format`. A server that started with an
-//! empty directory and its old ID would have forgotten its Raft votes.
+//! The data directory must be initialized explicitly, once, with `cairn-meta format`. If a server could start with an
+//! empty directory under its old ID, it would take part in the group although it had forgotten its Raft votes.
 
 use std::fs::File;
 use std::io::{BufReader, IsTerminal, Read, Write};
@@ -228,7 +228,8 @@ impl Server {
         let timings = service_timings()?;
         let (data, listen) = (config.data()?, config.listen()?);
         let (node, initial_members) = node_identity::load(data)?;
-        // Older releases made the data directory readable by all users.
+        // This call also restricts the permissions of an existing data directory, which older versions made readable by
+        // all users.
         durable_file::create_private_directory(data)?;
         let renewed = data.join(RENEWED);
         let identity = Identity::load_renewed(&config.identity, &renewed)?;

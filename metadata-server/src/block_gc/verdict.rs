@@ -20,8 +20,8 @@ pub enum Verdict {
 /// Decides whether a commit may reference a block.
 ///
 /// `put` is the lowest generation among the replicas that the commit relies on. `condemned` is the generation in the
-/// block's deletion record, if the block has such a record. The record remains until the leader closes it, even after a
-/// commit has referenced the block again. `is_referenced` is true if any file currently references the block.
+/// block's deletion record, if the block has such a record. The record remains until the leader removes it, even after
+/// a commit has referenced the block again. `is_referenced` is true if any file currently references the block.
 pub fn may_refer(
     watermark: &Watermark,
     condemned: Option<Generation>,
@@ -29,11 +29,13 @@ pub fn may_refer(
     put: Generation,
 ) -> Verdict {
     let stays = match condemned {
-        // The block's older replicas are being deleted. Replicas that were put in generation `condemned` or later are
-        // not affected.
+        // The block was marked for deletion in generation `condemned`, and its older replicas are being deleted. Only
+        // replicas that were stored in that generation or later are safe.
         Some(condemned) => put >= condemned,
-        // A referenced block was checked by the commit that added the reference, and cannot have been condemned since.
-        // An unreferenced block that was put in a generation below `floor` may have been deleted, with no record left.
+        // The block has no deletion record. If a file references the block, the block is safe: the commit that added
+        // the reference checked the block, and a referenced block is never marked for deletion. An unreferenced block
+        // is safe only if it was stored in generation `floor` or later, because older replicas may have been deleted
+        // under a record that no longer exists.
         None => is_referenced || put >= watermark.floor,
     };
     if stays { Verdict::Accept } else { Verdict::PutAgain { generation: watermark.generation } }

@@ -4,13 +4,14 @@
 use cairn_proto::ids::Generation;
 
 /// The progress of garbage collection. A generation is a number that increases whenever blocks are condemned (marked
-/// for deletion). The watermark holds the newest generation, and the newest generation whose deletion records were
-/// closed.
+/// for deletion). The watermark holds two values: the newest generation, and the newest generation whose deletion
+/// records have been removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Watermark {
     /// The newest generation. The leader sends it to all chunk servers.
     pub generation: Generation,
-    /// Blocks that were put in a generation below this one may have been deleted, with no record left.
+    /// A replica that was stored in a generation below this value may have been deleted even if its block has no
+    /// deletion record.
     pub floor: Generation,
 }
 
@@ -26,9 +27,10 @@ impl Watermark {
         Some(self.generation)
     }
 
-    /// Closes the deletion record of a block that was condemned in generation `condemned`. Either every owner has
-    /// confirmed that it has no older replica, or a file references the block again. From then on, `floor` takes the
-    /// place of the record in keeping commits from relying on deleted replicas.
+    /// Accounts for the removal of the deletion record of a block that was marked for deletion in generation
+    /// `condemned`. The record may be removed once every owner has confirmed that it has no older replica, or a file
+    /// references the block again. This function raises `floor`, which from then on keeps commits from relying on the
+    /// deleted replicas.
     pub fn close(&mut self, condemned: Generation) {
         self.floor = self.floor.max(condemned);
     }

@@ -91,7 +91,8 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
 
 /// Initializes the cluster if necessary, and builds the leader's in-memory state from the replicated state.
 async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError> {
-    // No previous leader can renew a lease after the time `began`.
+    // This server has already been elected, so no previous leader can renew a lease after the time `began`. The lease
+    // table uses this time to determine when the leases of previous leaders have expired.
     let began = context.clock.monotonic();
     let options = &context.options;
     let (cluster, partitions, replicas) = (options.cluster, options.partitions, options.replicas);

@@ -40,7 +40,7 @@ pub(crate) struct Term {
 pub(crate) struct Leader {
     /// The cluster's identity and settings.
     pub(crate) cluster: ClusterRecord,
-    /// The cached grants of certificates and owners of sessions.
+    /// The caches of each certificate's grant and of the certificate that owns each session.
     pub(crate) access: Access,
     /// Serializes the changes to the access list.
     pub(crate) keys: KeyChanges,
@@ -68,7 +68,8 @@ pub(crate) struct Leader {
     pub(crate) conversion: ConversionProgress,
     /// Counts the replicas of blocks.
     pub(crate) replica_counter: ReplicaCounter,
-    /// A task holds this lock while it changes rows of the partition table, or while the rows must not change.
+    /// A task holds this lock while it changes the owners of partitions, or while it needs the owners to stay
+    /// unchanged.
     pub(crate) table_changes: Mutex<()>,
     /// Wakes the placement worker when the set of disks may have changed.
     pub(crate) disks_changed: Notify,
@@ -156,7 +157,8 @@ impl CurrentLeader {
         self.leader.read().as_ref().map_or(Ok(()), |leader| leader.second_group.check_not_superseded())
     }
 
-    /// Sets or clears the leader's state. Requests that are waiting on the previous state return.
+    /// Sets or clears the leader's state. Requests that are still waiting under the previous term's state are woken and
+    /// return.
     pub(crate) fn set(&self, leader: Option<Arc<Leader>>) {
         let old = std::mem::replace(&mut *self.leader.write(), leader);
         if let Some(old) = old {

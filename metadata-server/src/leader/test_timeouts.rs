@@ -19,7 +19,7 @@ pub enum TestTimeoutsError {
     /// An entry has an unknown name.
     #[error("{0:?} is not a timeout name; the valid names are session_ms and exclusive_lease_ms")]
     UnknownName(String),
-    /// An exclusive lease would expire before the shared lease that it includes.
+    /// Exclusive leases would be no longer than shared leases, although an exclusive lease includes a shared lease.
     #[error("the exclusive lease ({exclusive:?}) must be longer than the shared lease ({shared:?})")]
     ExclusiveLeaseTooShort {
         /// The duration of exclusive leases.

@@ -8,9 +8,9 @@ use cairn_proto::ids::{InodeId, SessionId};
 use super::table::LeaseTable;
 
 impl LeaseTable {
-    /// Makes all clients drop the cached attributes of a file. The holder of the exclusive lease caches the attributes
-    /// without having a shared lease. The holder still gets the same recall as the other clients, and keeps its
-    /// exclusive lease.
+    /// Makes all clients drop the cached attributes of a file. The holder of the exclusive lease also caches the
+    /// attributes, although it has no shared lease. The holder therefore gets the same recall as the other clients, but
+    /// keeps its exclusive lease.
     pub fn recall_attributes(&mut self, file: InodeId, exclusive: Option<SessionId>, now: Duration) {
         if let Some(holder) = exclusive.filter(|holder| self.is_live(*holder)) {
             self.holders.change(holder, file, |holding| holding.leased |= holding.recalls == 0);

@@ -1,6 +1,7 @@
 //! Detects inodes whose leases move back and forth between clients. An inode is contended when its leases were recalled
-//! several times within a short window. The leader then grants no lease on it until a whole window has passed without
-//! conflicting accesses. The module keeps one entry in memory for each inode that was recalled within the window.
+//! several times within a short window. The leader then grants no lease on the inode until a whole window has passed
+//! without conflicting accesses. The module keeps one entry in memory for each inode that was recalled within the
+//! window.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use cairn_proto::ids::{InodeId, SessionId};
 
 use super::rules::LeaseRules;
 
-/// The minimum number of entries at which the expired entries are removed.
+/// Expired entries are removed only when there are at least this many entries.
 const SWEEP_MIN: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

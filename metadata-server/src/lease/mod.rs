@@ -7,8 +7,9 @@
 //! collected as [`Output`]s. The lease table tracks only shared leases. Exclusive leases are in the replicated state,
 //! and the caller passes in their holders.
 //!
-//! The table is not durable, so a new leader starts with an empty table. The new leader delays mutations until every
-//! session has checked in (confirmed the new lease epoch), or until the leases from previous leaders have expired.
+//! The table is not durable, so a new leader starts with an empty table and does not know which leases exist. The new
+//! leader therefore delays mutations until every session has confirmed the new lease epoch, which invalidates older
+//! leases, or until the leases from previous leaders have expired.
 
 mod background_changes;
 mod contention;

@@ -1,6 +1,6 @@
 //! Pending mutations, their fences, and the recalls that they wait for. A mutation fence prevents the leader from
-//! granting leases on an inode. Several mutations may fence the same inode, because only the replicated state decides
-//! their order.
+//! granting leases on an inode. A fence is not a lock: several mutations may have a fence on the same inode, because
+//! the Raft log alone decides their order.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use super::table::{LeaseTable, Output};
 
 impl LeaseTable {
     /// Returns whether a mutation may acquire the exclusive lease on an inode for its sender. Returns false while
-    /// another request is waiting for the inode, or while the inode is contended.
+    /// another request is waiting for the inode, or while the inode is contended (its leases keep moving between
+    /// clients).
     pub fn may_take_exclusive(&self, change: MutationId, inode: InodeId, now: Duration) -> bool {
         let Some(sender) = self.pending.get(&change).map(|change| change.sender) else { return false };
         let recalled = self.holders.of(sender, inode).recalls > 0;
@@ -42,8 +43,8 @@ impl LeaseTable {
         self.abandon(id);
     }
 
-    /// Returns whether another mutation also has a mutation fence on the inode. The other mutation may acquire the
-    /// exclusive lease.
+    /// Returns whether another mutation also has a mutation fence on the inode. If so, the other mutation may be about
+    /// to acquire the exclusive lease.
     pub fn shares_fence(&self, id: MutationId, inode: InodeId) -> bool {
         let own = self.pending.get(&id).is_some_and(|change| change.fenced.contains(&inode));
         self.mutation_fences.get(&inode).copied().unwrap_or(0) > u32::from(own)
@@ -89,8 +90,8 @@ impl LeaseTable {
     }
 
     /// Records that the session may have these files open without holding a lease on them. Before a mutation removes
-    /// the last link to such a file, the leader asks the session whether the file is open. This also applies to
-    /// mutations that are already waiting.
+    /// the last link to such a file, the leader asks the session whether the file is open. The leader also asks on
+    /// behalf of mutations that are already waiting.
     pub fn record_open(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) {
         if inodes.is_empty() || !self.sessions.contains_key(&session) {
             return;
@@ -121,9 +122,9 @@ impl LeaseTable {
         let mut conflict = false;
         for session in holders {
             let own = session == change.sender;
-            // If the sender holds the exclusive lease, the sender suspends its own cache entry, and the lease is not
-            // recalled. The reason is that the lease holder flushes its data with commits. Those commits must not wait
-            // for a recall, because the recall waits for the flush.
+            // If the sender holds the exclusive lease, that lease is not recalled, and the sender instead stops using
+            // its cache entry during the mutation. A recall would cause a deadlock: the recall completes only when the
+            // holder has flushed its data, and the commits of that flush would wait for the recall.
             if own && (need.suspended || !need.change || need.exclusive == Some(session)) {
                 continue;
             }
@@ -151,8 +152,8 @@ impl LeaseTable {
         }
     }
 
-    /// Returns whether the mutation may be proposed. If the mutation waits for a session whose leases have expired,
-    /// revokes those leases.
+    /// Returns whether the mutation may be proposed. If the mutation is waiting for a session whose leases have
+    /// expired, this function revokes those leases.
     pub fn poll(&mut self, id: MutationId, now: Duration) -> Readiness {
         let Some(change) = self.pending.get(&id) else { return Readiness::Wait { until: None } };
         if now < self.settled && !self.unchecked.is_empty() && !change.fenced.is_empty() {

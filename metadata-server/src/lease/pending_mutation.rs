@@ -50,7 +50,7 @@ pub(super) struct PendingMutation {
     pub(super) sender: SessionId,
     /// The inodes on which the mutation blocks new leases.
     pub(super) fenced: BTreeSet<InodeId>,
-    /// The tickets of the recalls that the mutation waits for, each with the session that must respond.
+    /// The IDs (tickets) of the recalls that the mutation waits for, each with the session that must respond.
     pub(super) awaits: BTreeMap<u64, SessionId>,
     /// The [`Need`] for each file whose last link the mutation removes.
     pub(super) last_names: BTreeMap<InodeId, Need>,

@@ -36,7 +36,8 @@ impl Recalls {
         self.inode_of.insert(ticket, inode);
     }
 
-    /// Returns the ticket of an outstanding recall of the inode that makes a new recall with these flags unnecessary.
+    /// Returns the ID (ticket) of an outstanding recall of the inode, if that recall makes a new recall with these
+    /// flags unnecessary.
     pub(super) fn covering(&self, inode: InodeId, exclusive: bool, last_name: bool) -> Option<u64> {
         let suffices = |recall: &Recall| recall.exclusive >= exclusive && recall.last_name >= last_name;
         let of_inode = self.open.range((inode, 0)..=(inode, u64::MAX));
@@ -58,7 +59,7 @@ impl Recalls {
         self.open.remove(&(inode, ticket)).map(|recall| (inode, recall))
     }
 
-    /// Returns the tickets and their recalls, in the order in which they were issued.
+    /// Returns the recalls with their IDs, in the order in which the recalls were issued.
     pub(super) fn all(&self) -> impl Iterator<Item = (u64, &Recall)> {
         self.inode_of.iter().filter_map(|(ticket, inode)| Some((*ticket, self.open.get(&(*inode, *ticket))?)))
     }

@@ -12,7 +12,7 @@ pub struct LeaseRules {
     pub shared: Duration,
     /// The time for which a client may use exclusive leases after it sent its last keep-alive.
     pub exclusive: Duration,
-    /// The maximum time after a recall for which a client can keep its exclusive leases by reporting that it is still
+    /// The maximum time for which a client can keep its exclusive leases after a recall by reporting that it is still
     /// sending file data. The client keeps the leases during this time even if none of the data arrives.
     pub sending: Duration,
     /// If a client does not acknowledge a shared recall within this time, the leader stops renewing the client's
@@ -20,7 +20,8 @@ pub struct LeaseRules {
     pub recall_timeout: Duration,
     /// The interval at which an unacknowledged recall is sent again.
     pub redeliver: Duration,
-    /// The number of recalls within `hot_window` that makes an inode contended.
+    /// The number of recalls within `hot_window` that makes an inode contended. No leases are granted on a contended
+    /// inode.
     pub hot_recalls: usize,
     /// The window in which recalls are counted. An inode stops being contended after this much time without a conflict.
     pub hot_window: Duration,

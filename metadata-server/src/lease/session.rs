@@ -7,7 +7,8 @@ use cairn_proto::ids::LeaseGeneration;
 use super::recall::Recalls;
 use super::rules::LeaseRules;
 
-/// The number of low bits of an epoch that count how often the leases were revoked. The high bits are the Raft term.
+/// The number of low bits in a lease epoch that hold the revocation counter. The remaining high bits hold the Raft
+/// term.
 const COUNT_BITS: u32 = 24;
 const COUNT_MAX: u32 = (1 << COUNT_BITS) - 1;
 
@@ -16,7 +17,8 @@ const COUNT_MAX: u32 = (1 << COUNT_BITS) - 1;
 pub(super) struct Session {
     /// A counter that starts at 1 and increases each time the session's shared leases are revoked.
     count: u32,
-    /// The client has confirmed this leader's lease epoch, so the table knows all of the client's shared leases.
+    /// Whether the client has confirmed this leader's lease epoch. If it has, the table knows all of the client's
+    /// shared leases.
     pub(super) checked_in: bool,
     /// The time after which the client no longer uses any shared lease from the current epoch or an older epoch.
     pub(super) expiry: Duration,
@@ -34,8 +36,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Creates the state of a session. Unless `checked_in` is true, the session may hold leases from an earlier leader
-    /// until `expiry`.
+    /// Creates the state of a session. `checked_in` is true if the session is known to hold no leases from an earlier
+    /// leader. Otherwise the session may hold such leases until `expiry`.
     pub(super) fn new(checked_in: bool, rules: &LeaseRules, now: Duration) -> Self {
         Self {
             count: 1,
@@ -76,8 +78,8 @@ impl Session {
     pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules) -> Duration {
         self.checked_in = true;
         self.expiry = self.expiry.max(received + LeaseRules::counted(rules.shared));
-        // If the session makes no progress on a recall, its exclusive leases are extended only until the session may be
-        // evicted.
+        // If the session makes no progress on a recall, its exclusive leases are extended only up to the time at which
+        // the leader may evict the session.
         let limit = self.stuck_since().map(|since| (since + rules.exclusive).saturating_sub(received));
         let exclusive = limit.map_or(rules.exclusive, |limit| limit.min(rules.exclusive));
         self.exclusive_expiry = self.exclusive_expiry.max(received + LeaseRules::counted(exclusive));

@@ -4,10 +4,10 @@
 //!
 //! - The table records the client's session as a holder of a lease on the inode.
 //! - The session has an unacknowledged recall for the inode.
-//! - The session has not checked in (confirmed the current lease epoch), and its leases have not expired.
+//! - The session has not confirmed the current lease epoch, and its leases have not expired.
 //!
-//! A mutation is proposed only when none of these conditions holds for the inodes that the mutation affects. The
-//! mutation fences on those inodes remain until the outcome is applied.
+//! A mutation is proposed only when none of these conditions holds for the inodes that the mutation affects. A mutation
+//! fence then blocks new leases on those inodes until the mutation has been applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub enum Output {
     /// The session has new recalls, was renewed, is being ended, or has ended. The session's waiting polls and
     /// keep-alives must check the table again.
     Notify(SessionId),
-    /// The mutation must poll again.
+    /// The mutation must call [`LeaseTable::poll`] again.
     Wake(MutationId),
     /// The session has made no progress on an exclusive recall for too long, and the caller must end the session.
     Evict(SessionId),
@@ -40,8 +40,8 @@ pub enum Output {
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Renewal {
-    /// The leases were renewed. Counted from when the keep-alive was sent, shared leases are valid for
-    /// `LeaseRules::shared` and exclusive leases for `exclusive`.
+    /// The leases were renewed. Shared leases are valid for `LeaseRules::shared`, and exclusive leases for `exclusive`.
+    /// Both durations start when the client sent the keep-alive.
     Renewed {
         /// The current epoch, which the client already has.
         epoch: LeaseGeneration,
@@ -107,7 +107,8 @@ impl LeaseTable {
             mutation_fences: BTreeMap::new(),
             pending: BTreeMap::new(),
             contention: Contention::default(),
-            // Tickets include the term, so a late response to an earlier leader's recall matches no ticket.
+            // The ID (ticket) of each recall includes the Raft term, so a late response to a previous leader's recall
+            // does not match any recall of this leader.
             next_ticket: (term << 32) | 1,
             next_mutation: 1,
             outputs: BTreeSet::new(),
@@ -130,8 +131,9 @@ impl LeaseTable {
         self.sessions.entry(session).or_insert_with(|| Session::new(true, &self.rules, now));
     }
 
-    /// Stops renewing and granting leases for the session. Returns the expiry times of its current leases. The caller
-    /// may end the session in the replicated state only after these times, unless the client closes the session itself.
+    /// Stops renewing and granting leases for the session. Returns the expiry times of the session's current leases.
+    /// The caller may end the session in the replicated state only after these times, unless the client closes the
+    /// session itself.
     pub fn fence(&mut self, session: SessionId) -> Option<LeaseExpiry> {
         let known = self.sessions.get_mut(&session)?;
         known.fenced = true;
@@ -185,7 +187,7 @@ impl LeaseTable {
         }
     }
 
-    /// Revokes the session's shared leases. They have expired, so the client no longer uses them.
+    /// Revokes the session's shared leases. The leases must have expired, so that the client no longer uses them.
     pub(super) fn revoke_shared(&mut self, session: SessionId) {
         let Some(known) = self.sessions.get_mut(&session) else { return };
         known.next_epoch();
@@ -221,9 +223,10 @@ impl LeaseTable {
         }
     }
 
-    /// Grants the session shared leases on the inodes. The caller must call this before it reads the data for the
-    /// response. Returns the inodes on which no lease was granted. No lease is granted if the inode has a mutation
-    /// fence, is contended or is being recalled from this session, or if the session has too many leases.
+    /// Grants the session shared leases on the inodes. The caller must call this function before it reads the data for
+    /// the response. Returns the inodes on which no lease was granted. No lease is granted if a pending mutation blocks
+    /// leases on the inode, if the inode's leases keep moving between clients, if the session's lease on the inode is
+    /// being recalled, or if the session has too many leases.
     pub fn grant(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
         let is_rejected = |inode: &&InodeId| !self.try_grant(session, **inode, now);
         inodes.iter().filter(is_rejected).copied().collect()
@@ -267,8 +270,8 @@ impl LeaseTable {
         known.recalls.take(now, self.rules.redeliver, tunables().recalls_per_poll)
     }
 
-    /// Records that the session has completed a recall. Returns how long the recall took, or None if the ticket is no
-    /// longer outstanding.
+    /// Records that the session has completed a recall. Returns how long the recall took, or None if the recall with
+    /// the ID `ticket` is no longer outstanding.
     pub fn recall_done(&mut self, session: SessionId, ticket: u64, open: bool, now: Duration) -> Option<Duration> {
         self.progress(session, now);
         let (inode, recall) = self.resolve(session, ticket)?;

@@ -2,8 +2,9 @@
 //! caller passes them in. The queue exists for one leader's term. Requests for the same byte range are served in
 //! arrival order. When a waiter's turn comes, the waiter has priority over other requests for a short time.
 //!
-//! A request is delayed only by a held lock, or by another waiter's turn. If a request had to wait behind a waiter that
-//! is itself blocked by a lock, the queue could create a deadlock that the applications did not cause.
+//! A request is delayed only by a lock that is held, or by a waiter that currently has its turn. A request never waits
+//! behind a waiter that is itself blocked by a lock, because the queue could then create a deadlock that the
+//! applications did not cause.
 
 mod deadlock;
 #[cfg(test)]

@@ -95,7 +95,8 @@ pub fn last_session(view: &dyn ReadView) -> Result<SessionId, StorageError> {
     read::counter(view, Counter::LastSession, 0).map(SessionId)
 }
 
-/// Returns whether the slot of a mutation already holds the result for its sequence number.
+/// Returns whether the mutation with this stamp has already been applied. This is the case if the session's request
+/// slot, which stores the last result, has the same sequence number as the stamp.
 pub fn was_applied(view: &dyn ReadView, stamp: &Stamp) -> Result<bool, StorageError> {
     let slot = read::plain::<Slot>(view, &keys::slot(stamp.session, stamp.slot))?;
     Ok(slot.is_some_and(|slot| slot.sequence == stamp.sequence))

@@ -13,7 +13,8 @@ use super::records::{self, RecordedKey};
 use super::{access, cluster};
 use crate::storage::{ReadView, StorageError};
 
-/// Reads the whole list. The cost grows with the number of machines, so this does not belong on a request path.
+/// Reads the whole access list. The cost grows with the number of machines, so do not call this function for every
+/// request.
 pub fn list(view: &dyn ReadView) -> Result<AccessList, StorageError> {
     let revocations = access::revocations(view)?.into_iter().map(|(revocation, _)| AccessEntry::Revocation(revocation));
     let keys = key_records(view, keys::table_range(Table::Key, CLUSTER_WIDE))?.into_iter().map(AccessEntry::Key);

@@ -1,5 +1,6 @@
-//! Collects the inodes that a command changes or returns while it is applied. Every existing inode that the command
-//! changes must have a mutation fence, so that no client can still be serving that inode from its cache.
+//! Collects the inodes that a command changes or returns while the command is applied. Every existing inode that the
+//! command changes must have a mutation fence (a marker that blocks new leases), so that no client can still be serving
+//! that inode from its cache.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,7 @@ pub(crate) struct AffectedInodes {
 
 impl AffectedInodes {
     /// Returns whether the session may take the exclusive lease on the inode. This is the case if the inode is new or
-    /// has a mutation fence, because no other session can then hold a lease on it.
+    /// has a mutation fence, because no other session can then hold a lease on the inode.
     pub(crate) fn may_take(&self, inode: InodeId) -> bool {
         self.fenced.contains(&inode) || self.created.contains(&inode)
     }

@@ -113,7 +113,8 @@ pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, S
     Ok((top == InodeId::ROOT).then_some(path))
 }
 
-/// Returns the first `limit` directory entries of an inode, each as its directory and its cookie.
+/// Returns the first `limit` directory entries that refer to an inode. Each entry is returned as its directory and its
+/// cookie (its position in the directory listing).
 pub(super) fn entries_of(
     view: &dyn ReadView,
     inode: InodeId,
@@ -138,8 +139,8 @@ pub(super) fn name_at(view: &dyn ReadView, parent: InodeId, cookie: u64) -> Resu
     }
 }
 
-/// Returns the parent and the name of a directory. This scans the parent's entries, so it is slow, but it also works
-/// before the entries are indexed.
+/// Returns the parent and the name of a directory. The function scans the parent's entries, so it is slow, but it also
+/// works before the entries are indexed.
 pub(super) fn scan_for_entry(
     view: &dyn ReadView,
     directory: InodeId,

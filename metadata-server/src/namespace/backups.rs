@@ -55,7 +55,7 @@ pub(super) fn is_needed(backups: &[(BackupId, Backup)], kept: &KeptBlock) -> boo
 }
 
 /// Examines the next `limit` retained blocks and returns those that no backup needs any more. Also returns the last
-/// block examined, or `None` at the end of the table.
+/// block examined, or `None` if no retained blocks remain to be examined.
 pub fn released(
     view: &dyn ReadView,
     after: Option<BlockId>,

@@ -1,5 +1,5 @@
-//! Computes the paths of inodes between two operations of a batch, by overlaying the changes of the earlier operations
-//! on the stored directory entries.
+//! Computes the paths that inodes have partway through a batch. The changes of the operations so far are overlaid on
+//! the stored directory entries.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -103,8 +103,9 @@ impl<'v> BatchPaths<'v> {
 
     fn load(&mut self, inode: InodeId) -> &mut Vec<Place> {
         let stored = |(parent, cookie)| Some((parent, ancestry::name_at(self.view, parent, cookie).ok()?));
-        // Each preceding operation of the batch removes at most one name of the inode. If the inode still has a name,
-        // reading one name per operation is therefore enough to find a remaining name.
+        // An inode may have very many names, so at most `self.operations` names are read. Each preceding operation of
+        // the batch has removed at most one name. If the inode still has a name, the names that are read therefore
+        // include a name that has not been removed.
         let names = || ancestry::entries_of(self.view, inode, self.operations).unwrap_or_default();
         self.places.entry(inode).or_insert_with(|| names().into_iter().filter_map(stored).collect())
     }

@@ -32,7 +32,7 @@ pub struct ClusterRecord {
     pub partitions: u32,
     /// The replication factor of the default pool.
     pub replicas: u8,
-    /// The feature level, which gates changes to the behaviour of `apply`.
+    /// The feature level, which determines the features that `apply` may use.
     pub feature_level: u32,
 }
 
@@ -41,9 +41,10 @@ pub struct ClusterRecord {
 pub struct SessionRecord {
     /// The ID of the session.
     pub session: SessionId,
-    /// The fencing epoch of the session.
+    /// The epoch of the session. A mutation that carries a different epoch is rejected.
     pub epoch: SessionEpoch,
-    /// The number of slots that the session has.
+    /// The number of request slots that the session has. Each slot stores the result of one mutation, for use by
+    /// retries.
     pub slots: u16,
     /// The time at which the session was opened, by the leader's clock.
     pub opened: Timestamp,
@@ -97,8 +98,8 @@ pub fn has_only_the_root(view: &dyn ReadView) -> Result<bool, StorageError> {
     Ok(inodes(view)? <= 1)
 }
 
-/// Returns the whole partition table. A pool has no rows until each of its rows has been installed once. This decodes
-/// all rows, so cache the result until [`table_epoch`] changes.
+/// Returns the whole partition table. A pool is left empty in the result until the owners of all its partitions have
+/// been installed. This function decodes the entire table, so cache the result until [`table_epoch`] changes.
 pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageError> {
     let cluster = read::plain::<Cluster>(view, &keys::cluster())?;
     let partitions = cluster.as_ref().map_or(0, |cluster| cluster.partitions);
@@ -218,7 +219,8 @@ pub fn session(view: &dyn ReadView, session: SessionId) -> Result<Option<Session
 pub fn open_files(view: &dyn ReadView, session: SessionId) -> Result<u64, StorageError> {
     let mut count = 0;
     read::scan(view, keys::session_opens(session), Direction::Forward, &mut |key, _| {
-        // The scanned range also lists the directories and files on which the session only holds a lease.
+        // The scanned range also lists directories and files on which the session holds a lease without having them
+        // open. These inodes are not counted.
         let open = read::plain::<records::Open>(view, &keys::open(listed_inode(key)?, session))?;
         count += u64::from(open.is_some());
         Ok(ControlFlow::Continue(()))
@@ -284,7 +286,8 @@ pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<Session
     Ok(found)
 }
 
-/// Returns the last commit that changed a versioned record, which identifies the state that the view shows.
+/// Returns the sequence number of the last command that changed a versioned record, such as an inode. This number
+/// identifies the state that the view shows.
 pub fn commit_sequence(view: &dyn ReadView) -> Result<CommitSequence, StorageError> {
     read::counter(view, Counter::CommitSequence, 0).map(CommitSequence)
 }

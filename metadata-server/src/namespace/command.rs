@@ -51,12 +51,13 @@ pub enum Action {
     OpenSession {
         /// The client's host and mount point, for display.
         client: String,
-        /// The number of slots that the session receives.
+        /// The number of request slots that the session receives. Each slot stores the result of one mutation, for use
+        /// by retries.
         slots: u16,
     },
-    /// Ends a session that was closed, has expired or was evicted. Removes the session's locks, open references, slots
-    /// and record. Also deletes the unlinked files that only this session kept open. Outcome: `Done`, even if the
-    /// session has already ended.
+    /// Ends a session that was closed, has expired or was evicted. Removes the session's record, locks, open references
+    /// and stored mutation results. Also deletes the unlinked files that only this session kept open. Outcome: `Done`,
+    /// even if the session has already ended.
     EndSession {
         /// The session.
         session: SessionId,
@@ -116,13 +117,15 @@ pub enum Action {
         /// The blocks.
         blocks: Vec<BlockId>,
     },
-    /// Removes the deletion records of the blocks that were condemned in a generation. The leader proposes this action
-    /// once the replicas from older generations are deleted or are treated as deleted. Outcome: `Done`.
+    /// Removes the deletion records of the blocks that were marked for deletion in one generation. The leader proposes
+    /// this action once these blocks' replicas from older generations are deleted or are treated as deleted. Outcome:
+    /// `Done`.
     CloseCondemned {
         /// The generation.
         generation: Generation,
     },
-    /// Removes repaired replicas from the repair queue, except those whose generation is too old. Outcome: `Done`.
+    /// Removes repaired replicas from the repair queue. A replica stays in the queue if its generation is older than
+    /// its queue entry requires. Outcome: `Done`.
     RecordRepaired {
         /// The repaired replicas, each as its block, its disk and its generation.
         repaired: Vec<(BlockId, DiskId, Generation)>,
@@ -218,7 +221,8 @@ pub enum Action {
         /// The replication factor. `None` inherits it from the parent directory.
         replicas: Option<u8>,
     },
-    /// Queues the next entries of the directories whose files are waiting to be moved to another pool. Outcome: `Done`.
+    /// Continues the scan of the directories whose files must be moved to another pool, by adding the next directory
+    /// entries to the conversion queue. Outcome: `Done`.
     WalkFolders,
     /// Advances the conversion of files to the pools of their directories. Outcome: `Done`.
     ConvertFiles {
@@ -244,7 +248,8 @@ pub enum Action {
         /// revoked.
         token: Option<TokenId>,
     },
-    /// Stops admitting certificates from the joining CA on first use. Outcome: `Done`.
+    /// Stops the cluster from admitting a certificate from the joining CA if the certificate's key has not been
+    /// recorded. Outcome: `Done`.
     RequireKeyRecords,
 }
 
@@ -279,8 +284,8 @@ pub enum Outcome {
         /// The epoch of the session.
         epoch: SessionEpoch,
     },
-    /// The mutation has a result, which is a success or an error. The result is either new, or was recorded in the slot
-    /// by an earlier attempt.
+    /// The mutation has a result, which is a success or an error. The result is either new, or is the stored result of
+    /// an earlier attempt of the same request.
     Mutated {
         /// The result of the mutation.
         result: Result<MutationResult, FsError>,
@@ -291,8 +296,8 @@ pub enum Outcome {
     },
     /// The session, token or backup no longer exists or does not match. Nothing changed.
     Fenced,
-    /// The sequence number is neither the last number of the slot nor the next number, or the access list has changed.
-    /// The command had no effect.
+    /// The command had no effect. For a mutation, the sequence number is neither the last number that was used in the
+    /// request slot nor the next number. For `RecordKeys`, the access list has changed.
     BadSequence,
     /// The IDs of a chunk server and its disks, in the order of the registration.
     Registered {
@@ -310,18 +315,18 @@ pub enum Outcome {
     },
     /// A newly allocated metadata node ID.
     MetadataNode(MetadataNodeId),
-    /// The mutation was rejected for one of two reasons. It would have affected inodes that have no mutation fence or
-    /// that another session holds exclusively. Or it would have removed a file's last link before the leader asked
-    /// which sessions have the file open. Nothing changed, not even the slot.
+    /// The mutation was rejected for one of two reasons. Either it needs inodes that have no mutation fence or that
+    /// another session holds exclusively. Or it removes a file's last link, and the leader has not asked which sessions
+    /// have the file open. Nothing changed, and no result was stored for retries.
     OutsideFence {
         /// The inodes concerned, in ascending order.
         inodes: Vec<InodeId>,
     },
-    /// Blocks that were condemned together.
+    /// The result of marking a batch of blocks for deletion.
     Condemned {
         /// The generation of the blocks, or `None` if no block was condemned.
         generation: Option<Generation>,
-        /// The number of condemned blocks.
+        /// The number of blocks that were marked for deletion.
         blocks: u32,
     },
     /// A backup has begun.

@@ -15,7 +15,8 @@ use crate::storage::{ReadView, StorageError};
 /// The initial value of the generation counter. The counter increases whenever blocks are marked for deletion.
 const FIRST: u64 = 1;
 
-/// Returns the newest generation, and the generation below which replicas may have been deleted with no record left.
+/// Returns two generation numbers: the newest generation, and the floor. A replica from a generation below the floor
+/// may have been deleted even if its block has no deletion record.
 pub fn watermark(view: &dyn ReadView) -> Result<Watermark, StorageError> {
     Ok(Watermark {
         generation: Generation(read::counter(view, Counter::Generation, FIRST)?),
@@ -29,14 +30,14 @@ pub(crate) fn oldest_that_stays(view: &dyn ReadView, block: &BlockId) -> Result<
     Ok(Generation(recorded(view, block)?.map_or(floor, |condemned| condemned.0.max(floor))))
 }
 
-/// Returns the generation in which a block was last condemned, if that record still exists.
+/// Returns the generation in which a block was last marked for deletion, if the block's deletion record still exists.
 pub(crate) fn recorded(view: &dyn ReadView, block: &BlockId) -> Result<Option<Generation>, StorageError> {
     Ok(read::plain::<Number>(view, &keys::condemned(block))?.map(|generation| Generation(generation.0)))
 }
 
 /// Decides whether a commit may reference a block. `put` is the generation of the oldest replica that the commit relies
-/// on. Call this before the commit changes anything, because the commit may replace the only extent that references the
-/// block.
+/// on. Call this function before the commit changes anything. The decision depends on whether a file already references
+/// the block, and the commit may replace the only extent that does.
 pub(crate) fn check_reference(
     view: &dyn ReadView,
     watermark: &Watermark,
@@ -82,7 +83,7 @@ pub fn is_referenced(view: &dyn ReadView, block: &BlockId) -> Result<bool, Stora
     read::any(view, keys::backrefs_of(block))
 }
 
-/// Returns up to `limit` generations, starting at `from`, that still have records of condemned blocks, oldest first.
+/// Returns up to `limit` generations that still have deletion records, in ascending order starting at `from`.
 pub fn open_batches(view: &dyn ReadView, from: Generation, limit: usize) -> Result<Vec<Generation>, StorageError> {
     let mut batches: Vec<Generation> = Vec::new();
     let (_, end) = keys::table_range(Table::CondemnedBatch, CLUSTER_WIDE);
@@ -101,7 +102,7 @@ pub fn open_batches(view: &dyn ReadView, from: Generation, limit: usize) -> Resu
     Ok(batches)
 }
 
-/// Returns the blocks that were condemned in a generation.
+/// Returns the blocks that were marked for deletion in a generation.
 pub fn blocks_of_batch(view: &dyn ReadView, generation: Generation) -> Result<Vec<BlockId>, StorageError> {
     let mut blocks = Vec::new();
     read::scan(view, keys::condemned_batch(generation), Direction::Forward, &mut |key, _| {

@@ -1,9 +1,9 @@
 //! Feature levels define what `apply` may do and store. All members apply the same Raft log, so a server uses the
 //! features of a level only once the whole cluster has reached that level.
 //!
-//! Level 1 is the level of the first release. From level 2 on, the state may contain data from the protocol version
-//! `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 5 are released and must not change. A new
-//! command or record, or a change to a command's behaviour, belongs to level 6.
+//! Level 1 is the level of the first version of Cairn. From level 2 on, the state may contain data from the protocol
+//! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 5 are released and must not change. A
+//! new command or record, or a change to a command's behaviour, belongs to level 6.
 
 use super::keys;
 use super::read;
@@ -14,7 +14,7 @@ use crate::storage::{ReadView, StorageError};
 /// must create the same initial state. The first leader raises the level immediately if all members support a higher
 /// level.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
-/// The newest level that this release can apply.
+/// The newest feature level that this software version supports.
 pub const NEWEST_FEATURE_LEVEL: u32 = 6;
 /// The newest level that a leader raises a cluster to.
 pub const OFFERED_FEATURE_LEVEL: u32 = 6;
@@ -22,8 +22,8 @@ pub const OFFERED_FEATURE_LEVEL: u32 = 6;
 /// A behaviour of the state machine that is enabled from a certain level on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Every member ensures that an inode's ctime never decreases, regardless of the timestamps of commands. Cluster
-    /// time may therefore go back to the correct time after wrong clocks have moved it ahead.
+    /// Every member ensures that an inode's ctime never decreases, regardless of the timestamps of commands. It is
+    /// therefore safe to set cluster time back after wrong clocks have moved it ahead.
     ReturningTime,
     /// Unreferenced blocks are deleted. The state records which blocks may be deleted and which generations are safe.
     BlockGc,
@@ -83,8 +83,8 @@ impl Features {
     }
 }
 
-/// Rejects a feature level that only a newer version supports. This version would misread the records of that level,
-/// and would apply the Raft log differently from the other members.
+/// Rejects a feature level that only a newer software version supports. If the running version continued at such a
+/// level, it would misread records, and would apply the Raft log differently from the other members.
 pub(crate) fn check(level: u32) -> Result<(), StorageError> {
     match level {
         ..=NEWEST_FEATURE_LEVEL => Ok(()),
@@ -92,7 +92,7 @@ pub(crate) fn check(level: u32) -> Result<(), StorageError> {
     }
 }
 
-/// Rejects a state whose level is newer than this release supports.
+/// Rejects a state whose feature level is newer than this software version supports.
 pub fn check_state(view: &dyn ReadView) -> Result<(), StorageError> {
     check(Features::read(view)?.level)
 }

@@ -33,8 +33,8 @@ pub(crate) fn visit(
     (from, to): (u64, u64),
     visit: &mut dyn FnMut(Extent) -> ControlFlow<()>,
 ) -> Result<(), StorageError> {
-    // Any extents beyond the end of the file are hidden by a truncation. They are skipped, because there may be very
-    // many.
+    // The scan stops at the end of the file. Any extents beyond the end are left over from a truncation and are
+    // invisible, and there may be very many of them.
     let to = to.min(inode.size);
     if from >= to || inode.allocated == 0 {
         return Ok(());
@@ -51,8 +51,9 @@ pub(crate) fn visit(
         if !inode.is_live_extent(offset, sequence) {
             return Ok(ControlFlow::Continue(()));
         }
-        // If an extent begins at `from`, no earlier extent reaches into the range. Skip the backward scan in that case,
-        // because it costs as much as the rest of the lookup.
+        // A backward scan finds an extent that begins before `from` and reaches into the range. No such extent exists
+        // if an extent begins exactly at `from`. The backward scan is skipped in that case, because it costs as much as
+        // the rest of the lookup.
         if std::mem::take(&mut is_first) && offset > from && visit_before(visit)?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
@@ -122,8 +123,8 @@ pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) ->
             kept_blocks::keep(state, &reference.block, written_at)?;
         }
         state.delete(keys::backref(&reference.block, id, extent.offset));
-        // Other files may still reference the block. The command that marks the block for deletion checks for such
-        // references.
+        // The block is only recorded as a candidate for deletion, because other files may still reference it. The
+        // command that later marks the block for deletion checks for such references.
         if state.features()?.has(Feature::BlockGc) {
             state.put(keys::unreferenced(&reference.block), &Marker);
         }
@@ -207,14 +208,15 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         insert(state, id, inode, &kept)?;
     }
     let limit = match inode.trim {
-        // The new truncation starts at or before the offset of the pending truncation, and therefore covers it
-        // completely.
+        // An earlier truncation is still pending, which means that its extents have not been removed yet. The new
+        // truncation starts at the same or a lower offset, so it covers the pending truncation and can replace it.
         Some(trim) if size <= trim.from => {
             hide(state, id, inode, size);
             return Ok(());
         }
-        // An inode can have only one pending truncation. The few extents that were written since that truncation are
-        // therefore removed immediately.
+        // An inode can record only one pending truncation, and the new truncation does not cover the existing one. The
+        // affected extents are therefore removed immediately. These are only the few extents that were written since
+        // the pending truncation.
         Some(_) => usize::MAX,
         None => state.removals_left,
     };

@@ -74,9 +74,10 @@ pub(crate) enum Table {
     Repair = 0x21,
     /// Cluster-wide: `{pool u16}{hash}`: blocks that have lost a reference since garbage collection last checked them.
     Unreferenced = 0x22,
-    /// Cluster-wide: `{pool u16}{hash}` → generation. The block's replicas from older generations will be deleted.
+    /// Cluster-wide: `{pool u16}{hash}` → the generation in which the block was marked for deletion. The block's
+    /// replicas from older generations will be deleted.
     Condemned = 0x23,
-    /// Cluster-wide: `{generation u64}{pool u16}{hash}`: the blocks that one command has condemned.
+    /// Cluster-wide: `{generation u64}{pool u16}{hash}`: the blocks that one command has marked for deletion.
     CondemnedBatch = 0x24,
     /// Cluster-wide: `{backup u64}` → backup of the metadata.
     Backup = 0x25,
@@ -87,7 +88,8 @@ pub(crate) enum Table {
     Conversion = 0x27,
     /// Cluster-wide: `{session}` → session.
     Session = 0x30,
-    /// Cluster-wide: `{session}{slot u16}` → last sequence and outcome.
+    /// Cluster-wide: `{session}{slot u16}` → the sequence number and the result of the last mutation that used this
+    /// request slot.
     Slot = 0x31,
     /// Cluster-wide: `{session}` → the number of locks that the session has.
     LockCount = 0x32,
@@ -187,11 +189,11 @@ pub(crate) enum Counter {
     LastMetadataNode = 7,
     /// Epoch of the partition table.
     TableEpoch = 8,
-    /// The number of blocks with at least one row in `Repair`.
+    /// The number of blocks with at least one entry in the repair queue (`Repair`).
     UnderReplicatedBlocks = 9,
-    /// The newest generation of replicas. It increases with every command that condemns blocks.
+    /// The newest generation of replicas. The generation increases with every command that marks blocks for deletion.
     Generation = 10,
-    /// Replicas below this generation may have been deleted without a record of it.
+    /// A replica from a generation below this value may have been deleted even if its block has no deletion record.
     GenerationFloor = 11,
     /// A counter that increases whenever an inode of the volume may have been moved or unlinked from a directory
     /// without being deleted.
@@ -207,7 +209,8 @@ pub(crate) enum Counter {
     KeptBlocks = 16,
     /// A bit set of the existing directory pools. Bit N represents the pool with replication factor N.
     FolderPools = 17,
-    /// Set to 1 while the keys of machines that joined before feature level 6 are recorded on first use.
+    /// A flag that is 1 while the cluster admits an unrecorded key and records it on first use. This is needed for
+    /// machines that joined before feature level 6.
     AdmitsFirstUse = 18,
 }
 
@@ -413,7 +416,7 @@ pub(crate) fn backrefs_of(block: &BlockId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Backref, CLUSTER_WIDE, &[&block.pool.0.to_be_bytes(), &block.hash.0]))
 }
 
-/// Returns the key of the single back-reference that represents all backups of a block. The key uses inode number 0,
+/// Returns the key of the back-reference that retains a block on behalf of all backups. The key uses inode number 0,
 /// which no file has.
 pub(crate) fn backups_reference(block: &BlockId) -> Vec<u8> {
     backref(block, NO_INODE, 0)
@@ -439,7 +442,7 @@ pub(crate) fn condemned_in(generation: Generation, block: &BlockId) -> Vec<u8> {
     key(Table::CondemnedBatch, CLUSTER_WIDE, &[&generation.0.to_be_bytes(), &block.pool.0.to_be_bytes(), &block.hash.0])
 }
 
-/// Returns the key range of the blocks that one command has condemned.
+/// Returns the key range of the blocks that one command has marked for deletion.
 pub(crate) fn condemned_batch(generation: Generation) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::CondemnedBatch, CLUSTER_WIDE, &[&generation.0.to_be_bytes()]))
 }
@@ -494,7 +497,7 @@ pub(crate) fn slot(session: SessionId, slot: SlotId) -> Vec<u8> {
     key(Table::Slot, CLUSTER_WIDE, &[&session.0.to_be_bytes(), &slot.0.to_be_bytes()])
 }
 
-/// Returns the key range of a session's slots.
+/// Returns the key range of a session's request slots, which store the results of its latest mutations.
 pub(crate) fn slots(session: SessionId) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Slot, CLUSTER_WIDE, &[&session.0.to_be_bytes()]))
 }

@@ -1,4 +1,5 @@
-//! Read-only queries for the referenced blocks of a partition, which form one range of the back-reference table.
+//! Read-only queries for the blocks of a partition that files reference. These blocks form one key range in the table
+//! of back-references, which maps blocks to extents.
 
 use std::ops::{ControlFlow, Range};
 

@@ -1,6 +1,7 @@
-//! Predicts from the current state which inodes a mutation will affect. The leader sets a mutation fence on these
-//! inodes before it proposes the mutation. The prediction may be wrong. If an inode is missing from the prediction,
-//! `apply` rejects the mutation (`Outcome::OutsideFence`). An extra inode only costs an unnecessary lease recall.
+//! Predicts from the current state which inodes a mutation will affect. Before it proposes the mutation, the leader
+//! sets a mutation fence on these inodes, which blocks new leases. The prediction may be wrong. If an inode is missing
+//! from the prediction, `apply` rejects the mutation (`Outcome::OutsideFence`). An extra inode only costs an
+//! unnecessary lease recall.
 
 use std::collections::BTreeMap;
 
@@ -34,12 +35,14 @@ pub struct AffectedInode {
 pub fn plan(view: &dyn ReadView, mutation: &Mutation) -> Result<Vec<AffectedInode>, StorageError> {
     let mut plan = Plan { view, affected: Vec::new(), known: BTreeMap::new(), is_batch: false };
     match mutation {
-        // The holder of the exclusive lease may have locks on the file that are not reported to the cluster yet.
+        // The holder of the exclusive lease may have locks on the file that are not reported to the cluster yet, so
+        // that lease must be recalled.
         Mutation::SetLock { lock, .. } => plan.show(lock.inode, false)?,
         _ if ops::needs_mutation_fence(mutation) => {
             plan.mutation(mutation)?;
-            // The stored directory entries may be outdated, because only the holder of a directory delegation knows the
-            // current entries.
+            // The directories are included even if the mutation appears to fail, so that their delegations are
+            // recalled. Only the holder of a directory delegation knows the current entries, so the stored entries may
+            // be outdated.
             for directory in directories(mutation).into_iter().flatten() {
                 if !plan.known.contains_key(&directory) {
                     plan.show(directory, false)?;
@@ -135,8 +138,8 @@ impl Plan<'_> {
                 self.known.extend(operations.iter().filter_map(|operation| Some((operation.inode?, None))));
                 for operation in operations {
                     match &operation.mutation {
-                        // The client has already checked that the name is unused, so only the parent directory changes,
-                        // unless the client is wrong.
+                        // The client has already checked that the name is unused, so the plan assumes that only the
+                        // parent directory changes.
                         Mutation::Create { parent, .. } => self.change(*parent, false)?,
                         Mutation::Release { opens } => {
                             for (inode, _) in opens {
@@ -165,8 +168,8 @@ impl Plan<'_> {
     }
 
     /// Plans the closing of a file. An unlinked file is deleted on its last close. While other sessions have the file
-    /// open, nothing changes, so no mutation fence is set. A fence would wait for those sessions, which may in turn be
-    /// waiting for this batch.
+    /// open, closing it changes nothing, so no mutation fence is set. Setting a fence anyway would make this batch wait
+    /// for those sessions, which may in turn be waiting for this batch.
     fn close(&mut self, inode: InodeId) -> Result<(), StorageError> {
         let has_name = read::inode(self.view, inode)?.is_none_or(|inode| inode.links > 0);
         let is_open_elsewhere = || Ok(read::keys_of(self.view, keys::opens(inode))?.len() > 1);

@@ -1,5 +1,6 @@
-//! Reads records. Versioned records are read only through [`latest`]. To support file system snapshots, only that
-//! function will have to change, so that it finds the newest version that is not newer than the snapshot.
+//! Reads records. Versioned records are read only through [`latest`]. File system snapshots can therefore be added
+//! later by changing only that function, which would then have to find the newest version that is not newer than the
+//! snapshot.
 
 use std::ops::ControlFlow;
 

@@ -51,7 +51,8 @@ pub fn start_new_group(
         let last = read::counter(state.view(), counter, 0)?;
         state.set_counter(counter, last.saturating_add(allocated.saturating_mul(lineages)));
     }
-    // Blocks may have been condemned after the backup, and their replicas deleted.
+    // After the backup was made, blocks may have been marked for deletion and their replicas deleted. The backup has no
+    // record of these deletions, so both generation counters are advanced past any generation that was used.
     let Generation(newest) = watermark(state.view())?.generation;
     for counter in [Counter::Generation, Counter::GenerationFloor] {
         state.set_counter(counter, newest.saturating_add(MAX_IDS_PER_GROUP.saturating_mul(lineages)));

@@ -1,5 +1,6 @@
-//! Assigns owners to every partition in three steps. It keeps the owners of the old table where possible, chooses a
-//! disk for every free slot, and then enforces the load bounds ([`super::balance`]).
+//! Assigns disks to every partition. Each partition is one row of the table, and a row has one slot for each replica.
+//! The assignment has three steps: keep the owners of the old table where possible, choose a disk for every free slot,
+//! and enforce the load bounds ([`super::balance`]).
 
 use std::collections::BTreeMap;
 
@@ -11,9 +12,9 @@ use super::topology::{Candidate, PlacementDisk, Topology};
 /// Returns the owners of each partition, best first. `old` contains the previous owners, one row per partition, and is
 /// empty for a new table. `partitions` must be a power of two.
 ///
-/// Each row has `replicas` owners, or one for each disk if there are fewer disks. A row can have still fewer owners if
-/// the remaining disks may not receive new partitions. The function is pure, and takes seconds for 65,536 partitions on
-/// 1,000 nodes.
+/// Each partition gets `replicas` owners. If there are fewer disks than that, every disk becomes an owner. A partition
+/// can have still fewer owners if the remaining disks may not receive new partitions. The function is pure, and takes
+/// seconds for 65,536 partitions on 1,000 nodes.
 pub fn assign(disks: &[PlacementDisk], partitions: u32, replicas: u8, old: &[Vec<DiskId>]) -> Vec<Vec<DiskId>> {
     debug_assert!(partitions.is_power_of_two());
     let mut assignment = Assignment::new(Topology::new(disks, partitions, replicas), partitions);
@@ -28,12 +29,13 @@ pub fn assign(disks: &[PlacementDisk], partitions: u32, replicas: u8, old: &[Vec
 /// The rows during the computation, with the load of every disk, node and domain.
 pub(super) struct Assignment {
     pub(super) tree: Topology,
-    /// The disk indexes of each row. `None` is a free slot.
+    /// For each partition, the indexes of the disks that own it. `None` is a position that has no disk yet.
     pub(super) rows: Vec<Vec<Option<usize>>>,
     pub(super) disk_load: Vec<u32>,
     node_load: Vec<u32>,
     domain_load: Vec<u32>,
-    /// A cache of the pseudo-random number of each domain, for the row in `numbers_of`.
+    /// A cache of the pseudo-random number of each failure domain. The numbers are valid for the partition in
+    /// `numbers_of`.
     numbers: Vec<f64>,
     numbers_of: Option<u32>,
 }
@@ -58,7 +60,8 @@ impl Assignment {
         Self { tree, rows, disk_load, node_load, domain_load, numbers: Vec::new(), numbers_of: None }
     }
 
-    /// Keeps each old owner in its slot, if the disk still exists and the placement rules allow the disk there.
+    /// Keeps each previous owner of a partition in its position, if the disk still exists and the placement rules allow
+    /// the disk there.
     fn keep(&mut self, old: &[Vec<DiskId>]) {
         let index: BTreeMap<DiskId, usize> =
             self.tree.leaves.iter().enumerate().map(|(index, leaf)| (leaf.id, index)).collect();
@@ -69,7 +72,8 @@ impl Assignment {
                     index.get(owner).copied().filter(|disk| self.tree.fits(kept.iter().flatten().copied(), *disk));
                 kept.push(stays);
             }
-            // A row that shrinks loses its free slots first, and then its last owners.
+            // If a partition needs fewer owners than before, the empty positions are removed first, and then the last
+            // owners.
             while kept.len() > self.tree.owners {
                 let last_free = kept.iter().rposition(Option::is_none).unwrap_or(kept.len() - 1);
                 kept.remove(last_free);
@@ -82,7 +86,7 @@ impl Assignment {
         }
     }
 
-    /// Chooses a disk for every free slot of a row.
+    /// Chooses a disk for every empty position in a partition's list of owners.
     fn fill(&mut self, row: u32) {
         for place in 0..self.tree.owners {
             if self.rows[row as usize][place].is_none() {
@@ -95,7 +99,8 @@ impl Assignment {
         }
     }
 
-    /// Returns the disk with the best score among those that may take this slot and whose load is within the tier.
+    /// Returns the best disk for position `place` in a partition's list of owners. Only disks that the placement rules
+    /// allow there, and whose load is within the limit of `tier`, are considered.
     pub(super) fn choose(&mut self, row: u32, place: usize, tier: Tier) -> Option<usize> {
         if self.numbers_of != Some(row) {
             self.numbers.clear();
@@ -129,7 +134,7 @@ impl Assignment {
                 free.then(|| score(&self.tree.disks[disk], self.disk_load[disk])).flatten().map(|score| (disk, score))
             }))
         };
-        // A node that is below its load limit is skipped if none of its disks is allowed in this row.
+        // Even a node that is below its load limit is skipped if none of its disks is allowed to own this partition.
         let nodes = self.tree.domains[domain].first..self.tree.domains[domain].end;
         let mut ranked: Vec<(usize, f64)> = nodes
             .filter_map(|node| score(&self.tree.nodes[node], self.node_load[node]).map(|score| (node, score)))
@@ -138,7 +143,7 @@ impl Assignment {
         ranked.into_iter().find_map(|(node, _)| disk_of(node))
     }
 
-    /// Assigns a disk to a slot of a row, replacing the previous owner.
+    /// Assigns a disk to position `place` in a partition's list of owners, replacing the previous owner.
     pub(super) fn set(&mut self, row: u32, place: usize, disk: usize) {
         if let Some(before) = self.rows[row as usize][place].replace(disk) {
             let leaf = &self.tree.leaves[before];

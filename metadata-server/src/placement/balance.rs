@@ -1,6 +1,6 @@
 //! Corrects the load of disks that are above their cap (maximum load) or below their floor (minimum load), with as few
-//! replica moves as possible. A new disk is simply a disk below its floor. After a disk is removed, filling the free
-//! slots leaves little to correct.
+//! replica moves as possible. A new disk needs no special handling, because it is simply below its floor. After a disk
+//! is removed, the preceding step has already reassigned its partitions, which leaves little to correct.
 
 use super::assignment::{Assignment, Tier};
 use super::rendezvous::mix;
@@ -38,8 +38,8 @@ impl Assignment {
         f64::from(self.disk_load[disk]) / self.tree.disks[disk].target.max(1e-9)
     }
 
-    /// Returns all rows, in an order that depends on the disk. The number of rows is a power of two, so an odd stride
-    /// visits every row exactly once.
+    /// Returns all partitions, in an order that depends on the disk. The number of partitions is a power of two, so an
+    /// odd stride visits every partition exactly once.
     fn scan_order(&self, disk: usize) -> impl Iterator<Item = u32> + use<> {
         let seed = mix(self.tree.disks[disk].seed);
         let (rows, start, stride) = (self.rows.len() as u64, seed >> 32, (seed & 0xffff_ffff) | 1);
@@ -82,7 +82,8 @@ impl Assignment {
         moved
     }
 
-    /// Returns the slot of the most loaded owner in the row that can give its replica to `disk`.
+    /// Finds the most loaded owner of the partition that can give its replica to `disk`, and returns that owner's
+    /// position in the list of owners.
     fn donor(&self, row: u32, disk: usize, beyond_share: bool) -> Option<usize> {
         let owners = &self.rows[row as usize];
         let spare = |owner: usize| {

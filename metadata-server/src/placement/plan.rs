@@ -24,9 +24,9 @@ pub struct Plan {
 /// Returns the rows that must change so that the table matches the disks. `rows` is the current table, or is empty. The
 /// size of a table is limited, so the changes add at most `max_more_owners` owners in total.
 ///
-/// A row is never changed to have fewer owners than a write quorum of `replicas`. If there are too few disks, the row
-/// stays unchanged and accepts no writes, because one more disk failure would lose the written data. Like [`assign`],
-/// this function is pure.
+/// A partition is never changed to have fewer owners than a write quorum of `replicas`. If there are too few disks, the
+/// partition keeps its owners and accepts no writes. If it accepted writes on so few disks, one more disk failure would
+/// lose the data. Like [`assign`], this function is pure.
 pub fn plan(
     disks: &[PlacementDisk],
     partitions: u32,
@@ -41,7 +41,8 @@ pub fn plan(
     for (partition, owners) in (0u32..).map(PartitionId).zip(owners) {
         let row = rows.get(partition.0 as usize);
         let wanted = match row {
-            // A row without owners has no stored blocks, so there is nothing to move.
+            // A partition without owners has no stored blocks, so its new owners are installed directly, without a
+            // move.
             Some(row) if !row.current.is_empty() => towards(row, owners, &present, replicas),
             _ => PartitionRow { current: owners, next: Vec::new() },
         };
@@ -60,8 +61,8 @@ pub fn plan(
     plan
 }
 
-/// Returns the target owners of a row. If a target disk is gone, a current owner that was about to be removed takes its
-/// place, because that owner already has the blocks.
+/// Returns the disks that a partition should end up on. If one of these disks is gone, it is replaced by a current
+/// owner that was about to be removed, because that owner already has the blocks.
 fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let goal = if row.next.is_empty() { &row.current } else { &row.next };
     let mut spare = row.current.iter().copied().filter(|disk| present.contains(disk) && !goal.contains(disk));
@@ -84,8 +85,8 @@ fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, present: &BTreeSet<DiskI
     let is_in_place = owners.len() == left.len() && owners.iter().all(|disk| left.contains(disk));
     match (is_in_place, left.is_empty()) {
         (true, _) => PartitionRow { current: left, next: Vec::new() },
-        // All current owners are gone. They stay in the row until the new owners have copied all blocks that can still
-        // be found.
+        // All current owners are gone. They stay listed as `current` until the new owners have copied all blocks that
+        // can still be found.
         (false, true) => PartitionRow { current: row.current.clone(), next: owners },
         (false, false) => PartitionRow { current: left, next: owners },
     }

@@ -1,5 +1,6 @@
-//! Scores for weighted rendezvous hashing. Each pair of row and candidate gets a pseudo-random number. It is derived
-//! from integers only, so that every machine and every version computes the same table.
+//! Scores for weighted rendezvous hashing. Each pair of a partition and a candidate (a failure domain, node or disk)
+//! gets a pseudo-random number. The number is derived from integers only, so that every machine and every version
+//! computes the same table.
 
 /// Mixes 64 bits (the finalizer of SplitMix64, Steele, Lea & Flood, 2014).
 pub(super) fn mix(mut value: u64) -> u64 {

@@ -1,5 +1,5 @@
-//! Arranges the disks in a tree of failure domains, nodes and disks. The tree records the fair share of replicas of
-//! each element, and how many replicas of one row may be in the same domain or node.
+//! Arranges the disks in a tree of failure domains, nodes and disks. For each element, the tree records its fair share
+//! of the replicas. The tree also records how many replicas of one partition may be in the same domain or node.
 
 use cairn_proto::ids::{ChunkNodeId, DiskId};
 
@@ -56,11 +56,11 @@ pub(super) struct Topology {
     pub(super) nodes: Vec<Candidate>,
     pub(super) disks: Vec<Candidate>,
     pub(super) leaves: Vec<Leaf>,
-    /// The number of owners per row: the replication factor, or the number of disks if that is smaller.
+    /// The number of owners per partition: the replication factor, or the number of disks if that is smaller.
     pub(super) owners: usize,
-    /// The maximum number of replicas of a row in one failure domain. It is 1 if there are enough domains.
+    /// The maximum number of replicas of a partition in one failure domain. It is 1 if there are enough domains.
     pub(super) domain_limit: usize,
-    /// The maximum number of replicas of a row on one node. It is 1 if there are enough nodes.
+    /// The maximum number of replicas of a partition on one node. It is 1 if there are enough nodes.
     pub(super) node_limit: usize,
 }
 
@@ -100,17 +100,17 @@ impl Topology {
         tree
     }
 
-    /// Returns how many disks of a node one row may use.
+    /// Returns how many disks of a node one partition may use.
     fn node_slots(&self, node: usize) -> usize {
         (self.nodes[node].end - self.nodes[node].first).min(self.node_limit)
     }
 
-    /// Returns how many disks of a domain one row may use, ignoring `domain_limit`.
+    /// Returns how many disks of a domain one partition may use, ignoring `domain_limit`.
     fn domain_slots(&self, domain: usize) -> usize {
         (self.domains[domain].first..self.domains[domain].end).map(|node| self.node_slots(node)).sum()
     }
 
-    /// Sets the smallest node and domain limits that allow every row to have all its owners.
+    /// Sets the smallest node and domain limits that allow every partition to have all its owners.
     fn set_limits(&mut self) {
         while (0..self.nodes.len()).map(|node| self.node_slots(node)).sum::<usize>() < self.owners {
             self.node_limit += 1;
@@ -148,7 +148,7 @@ impl Topology {
         }
     }
 
-    /// Returns whether `disk` may be added to a row that has these disks.
+    /// Returns whether `disk` may become an owner of a partition whose other owners are the disks in `row`.
     pub(super) fn fits(&self, row: impl Iterator<Item = usize>, disk: usize) -> bool {
         let leaf = &self.leaves[disk];
         let (mut in_domain, mut on_node) = (0, 0);

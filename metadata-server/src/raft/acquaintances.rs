@@ -1,10 +1,11 @@
 //! Records in `acquaintances.toml` the peers with which this server has exchanged entries and votes. A member that has
-//! lost its data cannot tell that it ever had data. The peers that relied on the member can tell, and they report this
-//! when the member introduces itself ([`super::admission`]).
+//! lost its data cannot tell that it ever had data. Its peers can tell from their records, and they notify the member
+//! when it contacts them at startup ([`super::admission`]).
 //!
 //! A peer is recorded on stable storage before its first vote or acknowledgement is counted, and before this server
-//! accepts the peer as a leader or votes for the peer. The length of each member's Raft log is recorded only
-//! periodically. The record therefore detects most data directories that were restored from an older copy, but not all.
+//! accepts the peer as a leader or votes for the peer. The length of each peer's Raft log is recorded only
+//! periodically. The record therefore usually detects a peer whose data directory was restored from an older copy, but
+//! can miss a recent copy.
 
 use std::collections::BTreeMap;
 use std::io;

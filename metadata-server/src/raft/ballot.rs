@@ -1,7 +1,7 @@
 //! Decides whether this server may vote. By acknowledging a heartbeat, a server promises the leader not to vote for
 //! some time. A restarted server has forgotten this promise, because openraft does not persist the time of the last
-//! heartbeat. The server therefore waits for `election_min`, which is longer than any leader lease that may rely on the
-//! promise.
+//! heartbeat. After a restart, the server therefore does not vote for the duration `election_min`, which is longer than
+//! any leader lease that may rely on the promise.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -46,8 +46,8 @@ impl Callers {
         let (mut asked, mut here, mut there) = (0, Duration::ZERO, Duration::ZERO);
         for (_, told) in all.values().filter(|(when, _)| now.duration_since(*when) < MEMORY) {
             let weight = told.asked.min(MAX_WEIGHT);
-            // A client near the leader does not measure its round-trip time to the other servers. The estimate then
-            // assumes a path through the leader.
+            // A client near the leader does not measure its round-trip times to the other servers. For such a client,
+            // the time to `other` is estimated as if the path led through the leader.
             let other = told.others.get(&other).copied().unwrap_or(between + told.leader);
             asked += weight;
             here += told.leader * weight;

@@ -79,8 +79,8 @@ pub(super) fn start(
                 );
             }
             logged &= error != 0;
-            // Cluster time may move backwards only to a time that a second clock or NTP has confirmed. A single
-            // unconfirmed clock could be behind.
+            // Cluster time may move backwards only to a time that a second clock or NTP has confirmed. Without
+            // confirmation, the earlier time could come from a clock that is simply slow.
             let is_right = group.is_confirmed() || (members.len() == 1 && is_synchronized());
             group.let_return(is_right && keeps_order(&store));
             if !members.is_empty() && reached > members.len() / 2 {
@@ -124,8 +124,9 @@ fn is_synchronized() -> bool {
     (0..libc::TIME_ERROR).contains(&state)
 }
 
-/// The number of nanoseconds by which a member's wall clock is ahead of the local one, accurate to half the duration of
-/// the request. `None` means that the member responded without its time, and an error means that it is unreachable.
+/// The number of nanoseconds by which a member's wall clock is ahead of the local clock. The measurement error is at
+/// most half the duration of the request. `None` means that the member responded without its time, and an error means
+/// that the member is unreachable.
 type Ahead = Result<Option<i128>, ()>;
 
 async fn ahead(transport: &dyn Transport, machine: &dyn Clock, address: SocketAddr) -> Ahead {

@@ -1,7 +1,8 @@
 //! Coalesces commit notifications. openraft notifies each follower of each commit in a separate request, and the next
-//! entry has to wait for the response. This module delays each notification briefly. The delay is safe because nothing
-//! depends on followers applying entries promptly, and every later request also carries the commit position. If an
-//! application syncs repeatedly, each sync then costs one request per follower instead of two.
+//! entry cannot be sent until the follower has responded. This module delays each notification briefly, and drops it if
+//! another request follows. This is safe because nothing depends on followers applying entries promptly, and every
+//! later request also carries the commit position. If an application syncs repeatedly, each sync then costs one request
+//! per follower instead of two.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! [`MetadataGroup`] represents this server's membership of the Raft group. It opens the Raft log and the state, and
-//! runs openraft on dedicated threads. The service accesses these components only through it. The outcome of a command
-//! is returned only after the command's entry is on stable storage on a majority and has been applied on this server.
+//! runs openraft on dedicated threads. The service accesses these components only through [`MetadataGroup`]. The
+//! outcome of a command is returned only after the command's entry is on stable storage on a majority of the servers
+//! and has been applied on this server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -66,8 +67,8 @@ pub struct MetadataGroup {
 impl MetadataGroup {
     /// Opens the log and the state, replays the committed entries, and joins the group. Does not wait for a leader.
     pub async fn start(options: GroupOptions) -> Result<Arc<Self>, GroupError> {
-        // The compaction threads are started first, so that they do not inherit the priority of the group's threads. At
-        // that priority, a compaction would delay requests until it ends.
+        // The compaction threads are started first, so that they do not inherit the raised priority of the group's
+        // threads. A compaction that ran at the raised priority would delay requests until the compaction had finished.
         RocksEngine::start_compactions().map_err(|e| io_error("cannot start threads", io::Error::other(e)))?;
         let runtime = GroupRuntime::start().map_err(|source| io_error("cannot start threads", source))?;
         let Some(handle) = runtime.handle() else {
@@ -154,7 +155,7 @@ impl MetadataGroup {
         network.published.get_or_init(|| raft.metrics());
         let handle = RaftHandle::new(raft, member, cluster);
         // This call comes first because it returns only after openraft has started. Until then, openraft publishes
-        // empty metrics.
+        // empty metrics, which the following steps must not read.
         let has_past = handle.has_past().await.map_err(|e| fatal(e.to_string()))?;
         tokio::spawn(new_address::announce(handle.clone(), network.clone(), servers.clone()));
         let ballot = Ballot::new(has_past, machine_clock.clone(), &timings);
@@ -219,7 +220,8 @@ impl MetadataGroup {
         status::of(&self.raft, self.store.engine().durable_index())
     }
 
-    /// Returns the [lineage] of the entries that this server has applied.
+    /// Returns the [lineage] of the entries that this server has applied. The lineage increases each time the cluster
+    /// is restored or recovered.
     pub fn lineage(&self) -> u64 {
         lineage::of(self.raft.raft().metrics().borrow_watched().last_applied.map_or(0, |last| last.leader_id.term))
     }
@@ -383,12 +385,13 @@ fn config(cluster: String, timings: &GroupTimings) -> Result<Config, GroupError>
         election_timeout_min: millis(timings.election_min),
         election_timeout_max: millis(timings.election_max),
         enable_pre_vote: Some(true),
-        // A restarted leader must win a new election. Otherwise it could serve a state that is older than the state
-        // that it served before the restart.
+        // A restarted leader must win a new election. Otherwise the leader could serve an older state than it served
+        // before the restart.
         enable_leader_restore: Some(false),
         // Replication reads batches by size (`limited_get_log_entries`).
         max_payload_entries: 1024,
-        // The maintenance task requests snapshots, after it has flushed the state.
+        // openraft must not take snapshots automatically, because the maintenance task requests each snapshot after
+        // flushing the state.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: timings.keep_entries,
         purge_batch_size: 1,

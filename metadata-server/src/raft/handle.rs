@@ -74,7 +74,8 @@ impl RaftHandle {
         self.raft.with_raft_state(past).await
     }
 
-    /// Returns the last log index. It queries the Raft core directly, because the published metrics lag behind.
+    /// Returns the last log index. The function queries openraft's internal state directly, because the published
+    /// metrics lag behind.
     pub(super) async fn last_index(&self) -> Result<Option<u64>, Fatal<TypeConfig>> {
         self.raft.with_raft_state(|state| state.log_ids.last().map(|last| last.index)).await
     }

@@ -1,12 +1,13 @@
-//! Leadership transfer. A leader that runs much too slowly transfers the leadership to another server. Otherwise a
-//! leader on an overloaded or throttled machine would keep sending heartbeats and delay every change in the cluster. A
-//! leader also transfers the leadership if its latency to the clients is high, or if it is far from the other servers
-//! and those servers are close to each other. Such latency would delay every change.
+//! Transfers the leadership to another server. A leader that runs much too slowly starts a transfer. Otherwise a leader
+//! on an overloaded or throttled machine would keep sending heartbeats and delay every change in the cluster. A leader
+//! also starts a transfer if its latency to the clients is high, or if it is far from the other servers while those
+//! servers are close to each other. In both cases, the latency delays every change.
 //!
 //! An administrator can also request a transfer.
 //!
-//! Voters normally promise the leader not to vote for some time, but during a transfer they may vote immediately. The
-//! leader therefore first releases its read lease for the rest of its term ([`LeaderLease::retire`]).
+//! Voters normally promise the leader not to vote for some time, and the leader relies on this promise to serve reads
+//! under its lease. During a transfer, voters may vote immediately. The leader therefore first releases its lease for
+//! the rest of its term ([`LeaderLease::retire`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,12 +38,12 @@ const SLOW_PERMILLE: u32 = 500;
 /// Every change needs a round trip from the leader to the nearest majority. If that round trip is shorter than this
 /// time, latency never causes a leadership transfer.
 const FAR: Duration = Duration::from_millis(3);
-/// A transfer is worthwhile if the leader's round trip to a majority is longer than another server's by more than this
-/// factor.
+/// A transfer is worthwhile if the leader's round-trip time to a majority is more than this multiple of another
+/// server's round-trip time to a majority.
 const WORSE: u32 = 3;
-/// An application waits for two round trips: from its client to the leader, and from the leader to a majority. A
-/// transfer is worthwhile if it shortens their sum by more than this time and by more than the fraction `1 /
-/// GAIN_PART`.
+/// The minimum latency that a transfer must save. An application waits for two round trips: from its client to the
+/// leader, and from the leader to a majority. A transfer is worthwhile if it shortens the sum of the two round trips by
+/// more than this time, and also by more than the fraction `1 / GAIN_PART` of that sum.
 const GAIN: Duration = Duration::from_millis(5);
 /// A transfer that moves the leader closer to the clients must save more than `1 / GAIN_PART` of the total latency.
 const GAIN_PART: u32 = 3;
@@ -136,14 +137,15 @@ impl Handover {
         }
         let asked = others(&self.raft).map(|other| async move {
             let link = Link { network: self.network.clone(), target: other.clone() };
-            // A server that runs an older release does not report its fitness.
+            // A server that runs an older version does not report how suitable it is as a leader, and is skipped.
             match link.send(RaftRequest::Fitness, Vec::new(), ANSWER_TIMEOUT).await {
                 Ok(RaftReply::Fitness(fitness)) => Some((fitness, other)),
                 _ => None,
             }
         });
         let is_better = |fitness: &Fitness, other: &MetadataMember| match is_slow {
-            // A transfer gains nothing if all servers are slow, for example because they share one busy machine.
+            // The other server must be much less delayed than this server. A transfer gains nothing if all servers are
+            // slow, for example because they share one busy machine.
             true => fitness.late_permille * 2 < late,
             false => {
                 let ways = fitness.to_majority(members).zip(distance);

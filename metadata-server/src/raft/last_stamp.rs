@@ -1,6 +1,6 @@
 //! Finds the timestamp of the newest commands in the Raft log. A server that has just started may have no other recent
-//! timestamp, because its state reflects only the last flush. Without the timestamp from the log, the server could use
-//! the time of a wrong clock until the log has been applied.
+//! timestamp, because its state reflects only the last flush. Without the timestamp from the log, a server whose clock
+//! is wrong could use the wrong time until the log has been applied.
 
 use std::io;
 

@@ -1,14 +1,14 @@
 //! The leader lease: the period in which this server is certain to be the only leader, so that a read needs no round of
 //! heartbeats (Raft dissertation, section 6.4.1). If a majority responds to a round that began at `t0`, the lease is
-//! valid until `t0 + length`. Every voter in that majority promised, no earlier than `t0`, not to vote for
-//! `election_max`.
+//! valid until `t0 + length`. The lease is safe because every voter in that majority promised, at `t0` or later, not to
+//! vote during the following `election_max`.
 //!
 //! Unlike openraft's own lease, this lease is safe, for these reasons:
 //! - The leader uses CLOCK_BOOTTIME, so it does not trust an old lease after its machine was suspended. Voters use
-//!   CLOCK_MONOTONIC, which can only make their promise longer.
+//!   CLOCK_MONOTONIC, which stops during a suspension, so a suspension can only make a voter's promise last longer.
 //! - A restarted voter has forgotten its promise, so it neither grants nor requests a vote within `election_min` of its
-//!   start (see [`super::service`]; openraft's election timer restarts). The lease is shorter than that.
-//! - The lease is one sixth shorter than the shortest promise, which allows for that much clock drift.
+//!   start (see [`super::service`]; openraft's election timer restarts). The lease is shorter than `election_min`.
+//! - The lease is one sixth shorter than the shortest promise, so the clocks may drift apart by up to one sixth.
 //!
 //! During a leadership transfer ([`super::handover`]), voters vote despite their promise, so the leader releases the
 //! lease first.
@@ -67,8 +67,8 @@ impl LeaderLease {
         (held.term == term).then_some(left)
     }
 
-    /// Returns whether the lease expires soon. A round of heartbeats should then renew the lease before reads have to
-    /// wait.
+    /// Returns whether the lease expires soon. If it does, the caller should renew the lease with a round of
+    /// heartbeats, so that reads do not have to wait later.
     pub(super) fn is_short(&self, remaining: Duration) -> bool {
         remaining < self.length * 3 / 5
     }

@@ -1,9 +1,10 @@
 //! The lineage of a group counts how often the cluster was started again from a backup or from one surviving server.
 //!
-//! The abandoned servers may return with their data and elect their own leader. Each restore and each recovery
-//! therefore starts in the next range of Raft terms, and a group yields to any group in a later range. The lineage
-//! follows from the term, so it does not need to be stored. A group can also reach the next range through ordinary
-//! elections, but it then supersedes only its own former leaders.
+//! The servers that were abandoned by a restore or a recovery may return with their data and elect their own leader. To
+//! tell the groups apart, the Raft terms are divided into ranges, one for each lineage. Each restore and each recovery
+//! starts in the next range, and a group yields to any group in a later range. The lineage follows from the term, so it
+//! does not need to be stored. A group can also reach the next range through ordinary elections. That is harmless,
+//! because the group then supersedes only its own former leaders.
 
 use std::io;
 use std::path::Path;
@@ -26,7 +27,8 @@ pub(super) fn first_term_after(lineage: u64) -> u64 {
     lineage.saturating_add(1).saturating_mul(TERMS)
 }
 
-/// Returns the error message for a server that finds the metadata server `successor` in a later lineage.
+/// Returns the error message for a server that finds that the metadata server `successor` belongs to a group that was
+/// restored or recovered later.
 pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
     format!(
         "this metadata server was superseded: the cluster was restored or recovered without it, and {successor} \

@@ -26,8 +26,8 @@ pub(super) struct Network {
     pub(super) cluster: ClusterId,
     pub(super) own: MetadataMember,
     pub(super) acquaintances: Arc<Acquaintances>,
-    /// The fraction of the last measurement window, in thousandths, that this server lost by waking up later than
-    /// scheduled.
+    /// The total delay of this server's scheduled wake-ups during the last measurement window, in thousandths of the
+    /// window.
     pub(super) late_permille: AtomicU32,
     /// The metrics that Raft publishes. Set once Raft is running.
     pub(super) published: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>>,

@@ -53,8 +53,8 @@ pub(super) fn start(
             if !snapshot_due && !flush_due {
                 continue;
             }
-            // The state is also flushed before a snapshot. No entries can be applied during the snapshot, so the
-            // snapshot should have little left to flush.
+            // The state is also flushed just before a snapshot. Taking the snapshot involves another flush, during
+            // which no entries can be applied, and flushing now keeps that pause short.
             let engine = store.engine();
             let disk = store.disk_wait().clone();
             let flush = move || {

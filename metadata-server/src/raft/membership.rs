@@ -1,5 +1,6 @@
-//! Changes the membership of the group. A new member becomes a learner and catches up. It then either becomes an
-//! additional voter or replaces a lost voter in one joint change. Each step may be repeated, even by another leader.
+//! Changes the membership of the group. A new member first becomes a learner (a member without a vote) and catches up.
+//! The new member then either becomes an additional voter, or replaces a lost voter in a single joint-consensus change.
+//! Each step may be repeated, even by another leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -50,8 +50,8 @@ struct State {
     syncing: bool,
     run: u64,
     fails: bool,
-    /// Whether a sync has failed. RocksDB then accepts no more writes, and after a restart it reads nothing that
-    /// follows the failed write.
+    /// Whether a sync has failed. After a failed sync, RocksDB accepts no more writes, and after a restart it reads
+    /// nothing that follows the failed write.
     has_hole: bool,
 }
 
@@ -152,7 +152,8 @@ impl LogDisk {
             if commands.iter().any(|command| command.time == stamp) {
                 return true;
             }
-            // Timestamps increase along the log.
+            // Timestamps increase along the log, so if this entry is older than `stamp`, no earlier entry can contain
+            // the command.
             if commands.iter().all(|command| command.time < stamp) {
                 return false;
             }

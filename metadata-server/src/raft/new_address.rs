@@ -1,8 +1,8 @@
 //! A member that starts at a new address asks the leader to record that address in the group's configuration.
 //!
-//! A vote belongs to a node ID and an incarnation, and every message carries these two values. A message that is sent
-//! to a wrong address is therefore never accepted by the wrong member. The only case that the leader must reject is a
-//! copy of a server that runs alongside the original.
+//! Changing an address is safe because a vote belongs to a node ID and an incarnation (the ID of a data directory), not
+//! to an address. Every message carries these two values, so a message that reaches the wrong member is never accepted.
+//! The only unsafe case is a copy of a server that runs alongside the original, and the leader rejects that case.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,13 +27,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Announces this server's address until the group has recorded it. The `configured` addresses show whether the server
-/// has really moved. A different address alone does not prove a move: a server that listens on all addresses, or behind
-/// address translation, is correctly known by an address other than its listening address.
+/// has really moved. A listening address that differs from the recorded address does not prove a move: if a server
+/// listens on all addresses, or is behind address translation, the two addresses are expected to differ.
 pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured: Vec<SocketAddr>) {
     let MetadataMember { node, address, .. } = network.own;
     let mut said = None;
     loop {
-        // Wait before the first attempt too, until the log has been read and this server responds to requests.
+        // The first attempt is delayed as well, so that this server has time to read its Raft log and start responding
+        // to requests.
         tokio::time::sleep(RETRY_INTERVAL).await;
         let known = raft.known_member(node).map_or(address, |member| member.address);
         if known == address || address.ip().is_unspecified() || raft.has_ended() {

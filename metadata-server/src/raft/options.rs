@@ -42,8 +42,9 @@ pub struct GroupTimings {
     /// The interval between the leader's heartbeats. openraft also uses this value as the timeout of a heartbeat, so it
     /// must be longer than a round trip between the members.
     pub heartbeat: Duration,
-    /// A follower starts an election if it receives nothing for `election_max` (the leader's lease) plus a random time
-    /// between `election_min` and `election_max`.
+    /// The lower bound of the random part of the election timeout. A follower that receives nothing first waits for
+    /// `election_max`, during which the leader's lease may be valid. The follower then waits for a random time between
+    /// `election_min` and `election_max`, and starts an election.
     pub election_min: Duration,
     /// See `election_min`.
     pub election_max: Duration,
@@ -53,8 +54,8 @@ pub struct GroupTimings {
     pub snapshot_entries: u64,
     /// The number of bytes of commands after which a snapshot is taken, regardless of the number of entries.
     pub snapshot_bytes: u64,
-    /// The number of entries that the log keeps from before a snapshot, so that a briefly disconnected follower can
-    /// catch up without the snapshot.
+    /// The number of entries preceding a snapshot that the log keeps, so that a briefly disconnected follower can catch
+    /// up without the snapshot.
     pub keep_entries: u64,
     /// The state is flushed to stable storage at least this often while it changes.
     pub flush_interval: Duration,

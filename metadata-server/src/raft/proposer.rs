@@ -3,7 +3,7 @@
 //! sync therefore serve many callers.
 //!
 //! Timestamps increase along the Raft log. A leader proposes only after it has applied an entry of its own term, so its
-//! clock has seen all earlier timestamps. Each proposed entry is tied to that term.
+//! clock has already advanced past all timestamps in earlier entries. Each proposal is valid only in that term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,9 +82,9 @@ impl Proposer {
     }
 }
 
-/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. The decoded size of an entry must also be within
-/// [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply the entry otherwise. A command
-/// with many small integers reaches the limit on the decoded size first.
+/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. The result also accounts for a second limit: the decoded
+/// size of an entry must be within [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply a
+/// larger entry. A command with many small integers reaches the limit on the decoded size first.
 fn entry_cost(action: &Action) -> Result<usize, CodecError> {
     let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
     Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)

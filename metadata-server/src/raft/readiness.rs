@@ -10,7 +10,7 @@ use super::options::GroupTimings;
 use super::status::{GroupStatus, MemberRole};
 use super::types::TypeConfig;
 
-/// The number of election timeouts without a message after which a follower has lost contact with its leader.
+/// A follower has lost contact with its leader if it receives no message for this many election timeouts.
 const MISSED_ELECTION_TIMEOUTS: u32 = 3;
 /// A follower counts as caught up if, within this time, it applies everything that was committed when the check began.
 /// The delay is allowed because a follower of a busy leader is always slightly behind.
@@ -32,8 +32,9 @@ pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), Str
 /// Checks the readiness of a member that is not the leader.
 pub(super) async fn of_follower(raft: &RaftHandle, timings: &GroupTimings) -> Result<(), String> {
     let timeout = timings.election_max * MISSED_ELECTION_TIMEOUTS;
-    // Every request from a leader updates the vote's modification time, which therefore shows the last contact. The
-    // leader's commit index is unknown after a restart.
+    // Every request from a leader updates the modification time of this server's vote, so that time shows the last
+    // contact. After a restart, the leader's commit index is unknown until a leader has sent it, and the server counts
+    // as not in contact until then.
     let leader_commit = move |state: &RaftState<TypeConfig>| {
         let is_recent = state.vote_last_modified().is_some_and(|heard| heard.elapsed() <= timeout);
         state.cluster_committed().filter(|_| is_recent && state.vote_ref().committed).map(|entry| entry.index)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_runtime::workers;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// The maximum number of runtime threads. They neither apply entries nor wait for a disk.
+/// The maximum number of runtime threads. These threads neither apply entries nor wait for a disk.
 const THREADS: usize = 4;
 /// The shutdown timeout. Tasks that have not ended by then are abandoned.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);

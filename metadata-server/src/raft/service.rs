@@ -1,6 +1,7 @@
-//! Handles requests from other metadata servers (`Service::Raft`). A request is rejected if the sender's incarnation
-//! differs from the incarnation that this server's configuration lists for the sender. A request is also rejected if it
-//! is addressed to another incarnation of this server.
+//! Handles requests from other metadata servers (`Service::Raft`). Each request names the incarnation (the ID of the
+//! data directory) of its sender and of its receiver. A request is rejected if the sender's incarnation differs from
+//! the incarnation in this server's configuration, or if the request is addressed to another incarnation of this
+//! server.
 
 use std::io;
 use std::sync::Arc;
@@ -70,8 +71,9 @@ impl RaftService {
                 "{} claims to be metadata server {}, but that server is {}",
                 peer.name, from.node, known.name
             )),
-            // A server that survives a recovery keeps its identity, so the abandoned servers still send it requests.
-            // They are rejected, so that the abandoned servers do not adopt this server's term.
+            // The server from which a cluster was recovered keeps its identity, so the abandoned servers of the old
+            // group still send it requests. These requests are rejected, so that the abandoned servers do not adopt
+            // this server's term.
             None if request
                 .term()
                 .is_some_and(|term| lineage::of(term) < lineage::of(self.raft.metrics().current_term)) =>
@@ -132,7 +134,7 @@ impl RaftService {
         let (metrics, acquaintances) = (self.raft.metrics(), &self.admission.acquaintances);
         Acquaintance {
             member: self.raft.member().clone(),
-            // Entry 0 does not count, because every initial member writes it locally.
+            // Entry 0 does not show any contact with a leader, because every initial member writes that entry locally.
             has_past: metrics.last_log_index.is_some_and(|last| last > 0),
             remembers: true,
             known: acquaintances.peers(),

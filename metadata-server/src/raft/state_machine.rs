@@ -64,8 +64,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Applies entries until none are left or the transaction is large. Even a short command can delete thousands of
-    /// keys.
+    /// Applies entries until none are left or the transaction has become large. The size of the transaction is checked
+    /// because even a short command can delete thousands of keys.
     fn apply_transaction(&mut self, entries: &mut impl Iterator<Item = Item>) -> io::Result<()> {
         let start = Instant::now();
         let mut applied = self.applied.clone();
@@ -104,10 +104,10 @@ impl StateMachine {
         }
         self.clock.observe(applied.time);
         let changes = tx.into_changes();
-        // The view is dropped before the commit. An engine must preserve the data of an open view, so the in-memory
-        // engine would otherwise copy the whole state.
+        // The view is dropped before the commit. An engine must preserve the data that an open view shows, so the
+        // in-memory engine would copy the whole state if the view were still open.
         drop(view);
-        // The engine stalls writes when its disk cannot keep up.
+        // The commit counts as waiting for the disk, because the engine stalls writes when its disk cannot keep up.
         let waiting = self.store.disk_wait().begin();
         let committing = Instant::now();
         engine.commit(changes, &applied.mark()?).map_err(io::Error::other)?;

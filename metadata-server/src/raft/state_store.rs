@@ -2,9 +2,9 @@
 //!
 //! `state/CURRENT` contains the name of the subdirectory of `state/` that holds the engine. A received snapshot is
 //! copied to a new subdirectory, and `CURRENT` is replaced durably once the copy is complete. A crash at any point
-//! leaves either the old state or the new state intact, and the next start removes any leftovers. The state is as
-//! durable as the engine, which preserves a prefix of the committed transactions. A snapshot is durable by the time it
-//! is returned.
+//! leaves either the old state or the new state intact, and the next start removes any leftovers. After a crash, the
+//! engine contains all committed transactions up to some point, but may lack the latest transactions. A snapshot is
+//! durable by the time it is returned.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -209,7 +209,8 @@ impl StateStore {
         self.bytes_since_snapshot.store(0, Ordering::Relaxed);
         let mut current = self.snapshot.lock();
         match current.as_ref() {
-            // An older snapshot may be finished after a newer one was installed.
+            // An older snapshot may be finished after a newer snapshot was installed. The older snapshot is then
+            // discarded.
             Some(current) if current.meta().last_log_id > new.meta().last_log_id => new.retire(),
             Some(same) if Arc::ptr_eq(same, &new) => {}
             _ => {

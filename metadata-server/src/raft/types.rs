@@ -1,8 +1,8 @@
 //! The types that openraft is instantiated with. A Raft entry carries a [`CommandBatch`]; applying
 //! it gives an [`OutcomeBatch`].
 //!
-//! Node IDs are plain integers here, because openraft's test suite creates them from integers. At the boundary of this
-//! module they are `MetadataNodeId`. There is at most one leader per term, as in the Raft paper.
+//! Node IDs are plain integers here, because openraft's test suite creates them from integers. The public interface of
+//! this module uses `MetadataNodeId` instead. There is at most one leader per term, as in the Raft paper.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -57,9 +57,9 @@ impl Default for Member {
     }
 }
 
-/// The upper bound on the decoded size of an entry. An integer takes at least 1 byte when encoded and at most 16 bytes
-/// when decoded. The size limit for messages is not enough here, because leaders that run version 0.2.0 or older write
-/// entries that exceed it.
+/// The upper bound on the decoded size of an entry. The factor is 16 because an integer takes at least 1 byte when
+/// encoded and at most 16 bytes when decoded. The usual size limit for messages cannot be used here, because leaders
+/// that run version 0.2.0 or older write entries that exceed that limit.
 const MAX_DECODED_ENTRY_BYTES: usize = 16 * MAX_ENTRY_BYTES;
 
 /// The commands of one entry. The proposer encodes them once, and they are decoded only when they are applied, so the

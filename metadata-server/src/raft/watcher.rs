@@ -57,7 +57,7 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
             publish(&now);
             let settles = now.state == ServerState::Leader && serving_term(&now).is_none();
             // The end of the Raft instance is handled only here, after the code above has read the last metrics that
-            // openraft published.
+            // openraft published. These metrics may contain the reason for the failure.
             if ended {
                 lead.send_replace(None);
                 fail.send_if_modified(|failure| failure.is_none() && failure.replace(ENDED.into()).is_none());
@@ -65,8 +65,8 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
             }
             let changed = tokio::select! {
                 changed = elections.changed() => changed,
-                // The published metrics change several times for every entry, so they are watched only until a new
-                // leader is ready.
+                // The published metrics change several times for every entry, so waking up for each change would be
+                // expensive. They are watched only while this server is a new leader that is not ready to serve yet.
                 changed = published.changed(), if settles => changed,
                 () = tokio::time::sleep(REFRESH) => Ok(()),
             };

@@ -2,10 +2,10 @@
 //! `cairn/2`. Entries and snapshot data are sent as raw payload. The payload of an append is a sequence of `{length
 //! u32, little-endian}{entry}`.
 //!
-//! Each message carries the node ID and incarnation of both the sender and the receiver. A receiver rejects a message
-//! that is addressed to another incarnation, or whose sender does not match the receiver's configuration. A wiped
-//! server has forgotten its votes and acknowledgements, and these checks keep it from being mistaken for its earlier
-//! incarnation.
+//! Each message carries the node ID and the incarnation (the ID of the data directory) of both the sender and the
+//! receiver. A receiver rejects a message that is addressed to another incarnation, or whose sender does not match the
+//! receiver's configuration. A wiped server has forgotten its votes and acknowledgements, and these checks keep the
+//! wiped server from being mistaken for its earlier incarnation.
 
 use std::net::SocketAddr;
 
@@ -161,7 +161,7 @@ pub enum RaftReply {
 /// The measurements that show how suitable a server is as a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fitness {
-    /// The fraction of time, in thousandths, that the server loses by waking up later than scheduled.
+    /// The total delay of the server's scheduled wake-ups, in thousandths of the elapsed time.
     pub late_permille: u32,
     /// The known round-trip times to the other members, in microseconds.
     pub distances: Vec<(MetadataNodeId, u32)>,

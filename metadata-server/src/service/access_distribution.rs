@@ -47,8 +47,8 @@ pub(super) async fn page(
     if role == Role::Chunk {
         leader.second_group.note_lineage(&peer.name, known.lineage > context.group.lineage());
     }
-    // For clients, the list's change counter is ignored, because the counter also counts changes that do not affect
-    // clients.
+    // A client's list is compared only by lineage and digest. The change counter is ignored, because it also counts
+    // changes to entries that clients do not receive.
     let differs = |list: &AccessList| match role {
         Role::Mount => (list.version().lineage, list.version().digest) != (known.lineage, known.digest),
         _ => list.version() != known,

@@ -1,11 +1,11 @@
 //! Decides whether a chunk server may register. The server must be reachable, and no other server may have the same
 //! identity.
 //!
-//! An identity is tied to the address from which its server last registered. The leader cannot distinguish a clone of a
-//! machine from a machine that has moved, because both register from a new address. A new address can therefore take
-//! over an identity only after the old address has been unresponsive for so long that any leader would consider the
-//! server lost. The server's disks then start without partitions, like empty disks, because a clone may lack blocks
-//! that the original has stored.
+//! A chunk server's identity is tied to the address from which the server last registered. The leader cannot
+//! distinguish a clone of a machine from a machine that has moved, because in both cases a known identity registers
+//! from a new address. The leader therefore accepts the new address only after the old address has been unresponsive
+//! for so long that any leader would consider the server lost. The server's disks then start without partitions, like
+//! empty disks, because a clone may lack blocks that the original machine has stored.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -59,8 +59,9 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     let timings = &context.options.timings;
     let same_data = servers.iter().find(|known| known.record.incarnation == new.incarnation);
     if let Some(known) = same_data.filter(|known| known.record.address == new.address) {
-        // Any peer can learn a server's incarnation, so a matching incarnation does not prove that this is the same
-        // machine.
+        // Any peer can learn a server's incarnation (the ID of its data directory), so a matching incarnation does not
+        // prove that this is the same machine. A different name is therefore accepted only after the heartbeats under
+        // the old name have stopped.
         if known.record.name != new.name && known.silence(context.clock.monotonic()) <= timings.chunk_timeout {
             let reason = format!(
                 "{} is registering with the data directory and the address of {}. If that server was renamed, it \
@@ -77,7 +78,8 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
         let record = &known.record;
         let timeout = match record.incarnation == new.incarnation {
             true => timings.chunk_lost,
-            // The new server has different disks, so the cluster will not assume that it has the old server's blocks.
+            // The new server has the same name but different disks. The shorter timeout is enough, because the cluster
+            // will not assume that the new server has the old server's blocks.
             false if record.name == new.name => timings.chunk_timeout,
             false => continue,
         };
@@ -105,8 +107,9 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     }
 }
 
-/// If a server registers from a new address, removes as many partitions from its disks as the cluster can tolerate. The
-/// disks then receive partitions as if they were empty, and the presence of every block is checked.
+/// Handles a known server that registers from a new address, by taking as many partitions away from the server's disks
+/// as the cluster can tolerate. The disks then receive partitions as if they were empty, and the presence of every
+/// block is checked.
 async fn reset_partitions(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
     let known = {
         let view = context.group.view();

@@ -1,6 +1,6 @@
-//! Records in the audit log which user removed or renamed a file, or changed its permissions. A line is logged
-//! according to the outcome of the Raft proposal, not the response to the client. A change is therefore logged even if
-//! its request fails afterwards.
+//! Records in the audit log which user removed or renamed a file, or changed the file's permissions. Whether a line is
+//! logged depends on the outcome of the Raft proposal, not on the response to the client. A change is therefore logged
+//! even if its request fails afterwards.
 
 use std::net::SocketAddr;
 
@@ -18,7 +18,7 @@ use crate::storage::ReadView;
 pub(super) struct Author {
     pub(super) certificate: String,
     pub(super) from: Option<SocketAddr>,
-    /// The user that made the change. In a batch, each operation has its own user instead.
+    /// The user that made the change. This field is not used for a batch, in which each operation has its own user.
     pub(super) user: Option<u32>,
 }
 
@@ -50,16 +50,19 @@ impl Audited {
         let (result, is_confirmed) = match outcome {
             Ok(Outcome::Mutated { result, remembered, .. }) => {
                 let is_new = trail.seen.insert(&self.stamp);
-                // A remembered outcome belongs to the first request with this stamp (session, slot and sequence
-                // number), which may have been a different mutation. If a previous leader handled that request, that
-                // leader may have crashed before writing to the audit log.
+                // `remembered` means that the state machine took this request for a retry, and returned the stored
+                // result of the first request with the same session, slot and sequence number. If this server proposed
+                // that first request, nothing is logged again. Otherwise a previous leader proposed it, and may have
+                // crashed before writing to the audit log. The change is then logged, but as unconfirmed, because the
+                // first request may have contained a different mutation.
                 if result.is_err() || (*remembered && !is_new) {
                     return;
                 }
                 (result.as_ref().ok(), !remembered)
             }
             Ok(_) | Err(ServiceError::Invalid { .. }) => return,
-            // The entry may still be committed, possibly by another leader.
+            // The proposal failed, but its Raft entry may still be committed, possibly by another leader. The change is
+            // therefore logged as unconfirmed.
             Err(_) => (None, false),
         };
         if let Some(change) = self.change {

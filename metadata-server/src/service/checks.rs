@@ -11,10 +11,10 @@ use cairn_proto::protocol::programs::MAX_PROGRAM_TEXT;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::tunables::tunables;
 
-/// The maximum number of owners that a commit can report as lacking a block. No block has this many owners.
+/// The maximum number of disks that a commit can report as lacking a block. No block is assigned to this many disks.
 const MISSED_MAX: usize = 64;
-/// The maximum number of expected dentries (directories that the client's kernel has cached for a name) in one
-/// mutation. A rename has two.
+/// The maximum number of expected dentries in one mutation. An expected dentry states which directory a name refers to
+/// according to the cache of the client's kernel. A rename has two expected dentries.
 const EXPECTED_DENTRIES_MAX: usize = 16;
 /// The maximum number of metadata servers that a client may report, including former members of the group.
 const SERVERS_MAX: usize = 64;
@@ -95,7 +95,7 @@ fn at_most(what: &str, count: usize, limit: usize) -> Result<(), ServiceError> {
     Err(ServiceError::Invalid { reason: format!("the message contains {count} {what}, but the limit is {limit}") })
 }
 
-/// Returns the report with its numbers limited, so that their sums cannot overflow.
+/// Returns the report with each number capped, so that sums of these numbers cannot overflow.
 pub(super) fn bounded(report: ReserveReport) -> ReserveReport {
     let (held, wanted) = (report.held.min(RESERVE_MAX_BYTES), report.wanted.min(RESERVE_MAX_BYTES));
     ReserveReport { held, wanted, ..report }

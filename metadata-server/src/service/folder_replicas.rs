@@ -62,7 +62,8 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
              first"
         ));
     }
-    // The partition table needs space for the new pool's owners, and the same amount again for partition moves.
+    // The size of the partition table is limited. The table needs space to list the disks that own the new pool's
+    // partitions, and the same amount of space again for partition moves.
     let pool = PoolId::with_replicas(replicas);
     if table.rows_of(pool).is_empty()
         && table.capacity_for_owners(disks.len()) < 2 * table.capacity_needed_by_pool(pool)

@@ -34,7 +34,7 @@ pub(super) async fn handle(
 ) -> Result<ChunkControlReply, ServiceError> {
     let node = heartbeat.node;
     if leader.chunk_servers.has_other_address(node, address) {
-        // A server at another address has taken over this identity, so the report is ignored.
+        // A server at another address has taken over the sender's identity, so the heartbeat is ignored.
         let (table, tasks, servers) = (heartbeat.table, Vec::new(), Vec::new());
         return Ok(ChunkControlReply::HeardFrom { table, tasks, register: true, revocations: 0, servers });
     }

@@ -1,4 +1,4 @@
-//! Administrators list, admit and revoke the keys of the cluster.
+//! Handles the administrative requests that list, admit and revoke the keys of the cluster.
 
 use std::collections::BTreeSet;
 
@@ -65,8 +65,9 @@ pub(super) async fn revoke(
                 .to_owned(),
         ));
     }
-    // The revocation date applies only to keys without a record. The date is the administrator's time or the leader's
-    // time, whichever is later, so one correct clock is enough.
+    // A key that the cluster has not recorded is revoked by the date of its certificate. The cutoff date is the
+    // administrator's time or the leader's time, whichever is later, so it is enough that one of the two clocks is
+    // correct.
     let by_leader = Revocation::now(role, name.clone(), context.group.clock().now().seconds);
     revocation.valid_from_s = revocation.valid_from_s.max(by_leader.valid_from_s);
     let _changing = leader.keys.lock.lock().await;
@@ -105,7 +106,8 @@ pub(super) async fn admit(
     key_records::record(context, request, &list, vec![key], None).await.map(drop)
 }
 
-/// Makes the cluster reject, from now on, certificates from the joining CA whose keys have no record.
+/// Makes the cluster reject, from now on, any certificate that the joining CA has issued for a key that the cluster has
+/// not recorded.
 pub(super) async fn require_records(
     context: &Context,
     leader: &Leader,
@@ -135,8 +137,8 @@ pub(super) fn has_admitted_key(context: &Context, list: &AccessList, role: Role,
     list.entries().iter().any(is_admitted) || key_records::unrecorded(context, list).iter().any(is_meant)
 }
 
-/// Returns the names of metadata servers, owners of sessions and connected peers. These names may be missing from the
-/// access list.
+/// Returns the certificate names of the metadata servers, of the clients that have a session, and of the connected
+/// peers. These names may be missing from the access list.
 fn names_in_use(context: &Context, list: &AccessList) -> Result<BTreeSet<(Role, String)>, ServiceError> {
     let mut names: BTreeSet<_> =
         key_records::unrecorded(context, list).into_iter().map(|key| (key.role, key.name)).collect();

@@ -20,8 +20,8 @@ use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::namespace;
 use crate::namespace::command::{Action, Outcome};
 
-/// A token for several roles adds metadata servers only until the group has this many members. More servers would slow
-/// down every mutation.
+/// A token that allows several roles can add metadata servers only until the group has this many members. More servers
+/// would slow down every mutation.
 const METADATA_SERVERS: usize = 3;
 
 /// Handles one request.
@@ -92,12 +92,13 @@ async fn join(
     programs: Vec<(Role, String, Vec<u8>)>,
 ) -> Result<Joined, ServiceError> {
     let own = context.joining_authority()?;
-    // A request without a valid token must not make other requests wait for the lock.
+    // The token is checked once before the lock is taken, so that a request without a valid token does not make other
+    // requests wait for the lock.
     usable(context, secret).await?;
     let _changing = leader.keys.lock.lock().await;
     let terms = usable(context, secret).await?;
     let mut allowed = terms.roles.iter();
-    // Both lists are sorted by role.
+    // The requested roles and the allowed roles are both sorted, so one pass over the allowed roles is enough.
     if programs.is_empty() || !programs.iter().all(|(role, ..)| allowed.any(|allowed| allowed == role)) {
         return Err(invalid("the token does not allow the requested roles".to_owned()));
     }
@@ -111,7 +112,8 @@ async fn join(
     }
     let list = access_lists::current(context).await?.whole;
     keys.iter().try_for_each(|key| check_free(context, &list, key))?;
-    // The certificates are issued before the token is used, because a malformed key must not consume the token.
+    // The certificates are issued before the use of the token is recorded, because a request with a malformed key must
+    // not consume the token.
     let issued = programs.iter().map(|(role, name, key)| own.issue(|authority| authority.issue_to(*role, name, key)));
     let certificates = issued.collect::<Result<Vec<_>, _>>()?;
     tracing::warn!(
@@ -154,8 +156,9 @@ async fn use_token(
     if was_usable { Ok(()) } else { Err(used_up()) }
 }
 
-/// Returns true if this token must not add another metadata server. A new metadata server would receive a copy of the
-/// joining CA's key. A token that is only for metadata servers may always add a server.
+/// Returns true if this token must not add another metadata server. The number of servers is limited because each new
+/// metadata server receives a copy of the joining CA's key. A token that is only for metadata servers may always add a
+/// server.
 fn has_enough_metadata_servers(context: &Context, leader: &Leader, terms: &TokenTerms) -> bool {
     let mut servers = leader.keys.joining();
     servers.extend(context.group.status().members.into_iter().map(|known| known.member.name));
@@ -170,8 +173,8 @@ async fn usable(context: &Context, secret: &TokenSecret) -> Result<TokenTerms, S
     tokens::check_restrictions(&terms).map(|()| terms)
 }
 
-/// Rejects a name that belongs to another machine. The new machine would otherwise share that machine's grant or its
-/// membership in the cluster.
+/// Rejects a name that belongs to another machine. The new machine would otherwise share the other machine's access
+/// rights or cluster membership.
 fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<(), ServiceError> {
     let (role, name) = (new.role, new.name.as_str());
     check_name(name).map_err(|reason| invalid(format!("the name {reason}")))?;

@@ -105,8 +105,8 @@ fn inode(
     }))
 }
 
-/// Resolves a path, relative to the root, to an inode. Delegations of directories on the path are recalled first, so
-/// that their holders send their changes.
+/// Resolves a path, relative to the root, to an inode. The delegations of the directories on the path are recalled
+/// first, so that the clients that hold these delegations send their pending changes.
 pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let unknown = || ServiceError::Invalid {
         reason: format!("there is no file or directory {:?}", String::from_utf8_lossy(path)),

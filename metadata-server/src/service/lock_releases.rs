@@ -22,7 +22,7 @@ use crate::namespace::{cluster, locks};
 /// for one attempt of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Waits until other sessions have released the locks that conflict with `lock` and whose files were closed before this
+/// Waits until other sessions have released each lock that conflicts with `lock` and whose file was closed before this
 /// call.
 pub(super) async fn await_releases(
     context: &Context,
@@ -33,7 +33,8 @@ pub(super) async fn await_releases(
 ) -> Result<(), ServiceError> {
     let exclusive = cluster::exclusive_holder(&*context.group.view(), lock.inode).map_err(broken)?;
     if let Some(holder) = exclusive.filter(|holder| *holder != session) {
-        // The holder of the exclusive lease may have granted locks locally.
+        // The client that holds the exclusive lease may have granted locks locally. The recall makes the client report
+        // these locks.
         recall_exclusive(context, leader, deadline, Some(session), lock.inode, holder).await?;
     }
     let held = locks::held(&*context.group.view(), lock.inode).map_err(broken)?;

@@ -12,7 +12,7 @@ use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::lock_queue::{TURN_TIMEOUT, Ticket};
 
-/// Waits at most `wait` for the turn of a session's lock request.
+/// Waits until a session's lock request is next in line, but no longer than `wait`.
 pub(super) async fn wait(
     context: &Context,
     leader: &Leader,

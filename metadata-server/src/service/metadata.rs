@@ -75,8 +75,8 @@ async fn answer(
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
     let received = context.clock.monotonic();
-    // A request that waits for other clients runs until its caller has timed out, and gets no response. Returning an
-    // error before that timeout would make the caller search for another leader.
+    // A request that waits for other clients keeps waiting until its caller has timed out, so the caller gets no
+    // response. If the leader returned an error before that timeout, the caller would search for another leader.
     let deadline = Instant::now() + incoming.timeout;
     match message {
         MetadataRequest::OpenSession { client } => {
@@ -102,8 +102,9 @@ async fn answer(
             }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
-            // Only non-blocking lock requests need this check. A blocking request has a ticket and waits in the lock
-            // queue, where it is woken when the lock is released.
+            // Only a non-blocking lock request (`ticket` is 0) waits here for unlocking that is in progress on other
+            // clients. A blocking request waits in the lock queue instead, and is woken when the conflicting lock is
+            // released.
             if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
                 await_releases(context, &leader, deadline, stamp.session, lock).await?;
             }

@@ -1,7 +1,7 @@
 //! Handles requests from clients, chunk servers, administrators and other metadata servers. This is the first layer
 //! that a write passes through: service → leader → raft → namespace → storage. The service changes the state only
-//! through the Raft group, and serves a read only after the group has confirmed that it is linearizable. Its in-memory
-//! state is in [`crate::leader`].
+//! through the Raft group, and serves a read only after the group has confirmed that the read is linearizable. The
+//! service keeps its in-memory state in [`crate::leader`].
 
 mod access_distribution;
 mod access_report;

@@ -1,6 +1,6 @@
-//! Handles renames that move a directory out of a granted directory. A client with that grant may have acknowledged
-//! changes anywhere in the moved subtree without having sent them. The leader would reject these changes after the
-//! move, so the client must send them before the move.
+//! Handles renames that move a directory out of the subtree to which a client's grant restricts that client. The client
+//! may have acknowledged changes anywhere in the moved directory without having sent them. The leader would reject
+//! these changes after the move, so the client must send them before the move.
 
 use std::sync::Arc;
 
@@ -33,8 +33,8 @@ pub(super) async fn flush_holders(
     Ok(())
 }
 
-/// Returns the sessions that lose access, each with one directory that is delegated to the session. Recalling one
-/// delegation makes the client release all its delegations.
+/// Returns the sessions that lose access, each with one directory that is delegated to the session. One directory is
+/// enough, because the recall of any delegation makes a client release all its delegations.
 fn holders(view: &dyn ReadView, leader: &Leader, rename: &Mutation) -> Result<Vec<(SessionId, InodeId)>, StorageError> {
     let mut losers = Vec::new();
     for (from, to) in directory_moves(view, rename)? {

@@ -22,7 +22,8 @@ pub(super) struct MutationFence {
 }
 
 impl MutationFence {
-    /// Begins a mutation. `work` must tell the lease table which inodes the mutation needs, and then poll the mutation.
+    /// Begins a mutation. `work` must tell the lease table which inodes the mutation needs, and then ask the table
+    /// whether the mutation can proceed.
     pub(super) fn begin(
         leader: &Arc<Leader>,
         sender: SessionId,
@@ -52,7 +53,7 @@ impl MutationFence {
         &self.leader
     }
 
-    /// Returns whether another pending mutation also fences the inode.
+    /// Returns whether another pending mutation also has a mutation fence on the inode.
     pub(super) fn is_shared(&self, inode: InodeId) -> bool {
         self.leader.leases.with(|table| table.shares_fence(self.id, inode))
     }
@@ -95,9 +96,9 @@ impl MutationFence {
         }
     }
 
-    /// Removes the fence after the mutation was applied and modified the inodes in `changed`. See `LeaseTable::finish`.
-    /// `progress` is true if the mutation can be part of a flush, and therefore shows that the client is working on a
-    /// recall.
+    /// Removes the fence after the mutation has been applied. `changed` lists the inodes that the mutation modified.
+    /// See `LeaseTable::finish`. `progress` is true for the kinds of mutation that a client sends when it flushes its
+    /// buffered changes. Such a mutation shows that the client is working on a lease recall.
     pub(super) fn finish(
         &mut self,
         context: &Context,

@@ -2,8 +2,9 @@
 //! and responds with what has changed. Usually there is no conflicting lease. The request then does not wait, and locks
 //! the lease table only twice: before and after the proposal.
 //!
-//! The mutation fence remains while the outcome of a command is unknown. Otherwise the leader could grant a lease, and
-//! the command could then change data that is cached under that lease.
+//! The mutation fence, which blocks new leases on the affected inodes, stays in place as long as the outcome of the
+//! proposed command is unknown. Otherwise the leader could grant a lease, and the command could then change data that
+//! is cached under that lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -100,7 +101,8 @@ pub(super) async fn mutate(
                 leader.locks.changed(context, session, &sent.mutation, &result);
                 return answer(context, fence, &sent, result, changed, remembered).map_err(broken);
             }
-            // The state has changed since the plan was made, and the mutation now also affects these inodes.
+            // The state changed after the leader had predicted the affected inodes, and the mutation now also affects
+            // these inodes. The fence is extended to them, and the mutation is proposed again.
             Outcome::OutsideFence { inodes } => {
                 tracing::debug!(%session, ?inodes, "a mutation affects more inodes than planned; proposing it again");
                 refused.extend(inodes);
@@ -150,8 +152,9 @@ fn affected(
 /// the mutation is applied. The sender would otherwise continue to serve the old state of these files. The sender's
 /// lease cannot be recalled instead, because the sender's commits must not wait for a recall.
 ///
-/// A request that acquires the exclusive lease has a mutation fence on the file. Once this mutation has its own fence,
-/// such a lease is therefore visible either in the state or as a second fence.
+/// While a request is acquiring an exclusive lease, that request has a mutation fence on the file. Once the current
+/// mutation has set its own fence, any exclusive lease can therefore be detected: either the lease is already in the
+/// replicated state, or the file has a second fence.
 fn to_suspend(
     context: &Context,
     fence: &MutationFence,
@@ -160,8 +163,10 @@ fn to_suspend(
 ) -> Result<Vec<InodeId>, StorageError> {
     let mut inodes = Vec::new();
     for known in affected.iter().filter(|known| known.change && sent.suspended(known.inode).is_none()) {
-        // The other mutation's fence must be checked before the state, because a fence is removed only after the
-        // effects of its mutation are visible in the state.
+        // Another mutation may be acquiring the exclusive lease right now. That mutation first records the lease in the
+        // replicated state, and then removes its fence. The fence is therefore checked first and the state second. In
+        // the opposite order, the other mutation could finish between the two checks, and neither check would detect
+        // the lease.
         let may_take = fence.is_shared(known.inode);
         let holder = cluster::exclusive_holder(&*context.group.view(), known.inode)?;
         if may_take || holder == Some(sent.stamp.session) {
@@ -197,8 +202,8 @@ fn enter(
     table.poll(id, now)
 }
 
-/// Proposes the action in a separate task, which continues if the request is canceled. The fence therefore remains
-/// until the outcome is known.
+/// Proposes the action in a separate task, which continues even if the request is canceled. The task owns the mutation
+/// fence, so the fence stays in place until the outcome is known.
 async fn propose(
     context: &Arc<Context>,
     leader: &Arc<Leader>,
@@ -225,7 +230,7 @@ async fn propose(
     proposing.await.unwrap_or_else(|panic| Err(ServiceError::Internal { reason: panic.to_string() }))
 }
 
-/// Keeps the fence of a command until the command has been applied, or can no longer be applied.
+/// Keeps a command's mutation fence in place until the command has been applied, or can no longer be applied.
 async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence) {
     let settled = async {
         while context.propose(Action::barrier()).await.is_err() {
@@ -234,15 +239,16 @@ async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence)
     };
     tokio::select! {
         () = settled => {}
-        // This server is no longer the leader, so it grants no more leases.
+        // This server is no longer the leader and grants no more leases, so the fence is no longer needed.
         () = leader.ended() => {}
     }
     drop(fence);
 }
 
 /// Builds the response. The function first grants the sender leases on the changed inodes, and then reads these inodes.
-/// A retry whose outcome was remembered in the request slot receives no leases. A lease that is granted now would not
-/// cover the changes of the first attempt, especially changes to directory entries.
+/// If the request is a retry that received the stored result of the first attempt (`remembered`), no leases are
+/// granted. A lease that began only now would not cover the changes of the first attempt, especially changes to
+/// directory entries.
 fn answer(
     context: &Context,
     mut fence: MutationFence,
@@ -271,17 +277,18 @@ fn answer(
     }
     let mut held = Vec::with_capacity(granted.len());
     for inode in granted {
-        // Another client may have acquired the exclusive lease since the mutation was applied. The lease table does not
-        // show this, because that client's mutation fence is gone and the table does not track exclusive leases. In
-        // this case the response includes no lease. The sender's session remains recorded as a lease holder, because
-        // the response to another request from that session may include the lease.
+        // Another client may have acquired the exclusive lease since the mutation was applied, in which case the
+        // response must not include a lease on this inode. Only the replicated state shows this: the lease table does
+        // not track exclusive leases, and the other client's mutation fence has already been removed. The lease table
+        // continues to list the sender as a lease holder, because the response to another request from the sender may
+        // include the lease.
         if cluster::exclusive_holder(&*view, inode)?.is_some_and(|holder| holder != session) {
             continue;
         }
         match attributes(&*view, inode)? {
             Some(attributes) => held.push(attributes),
             // The inode was deleted and its number is never reused, so no response will ever include a lease on the
-            // inode.
+            // inode. The lease can therefore be removed from the lease table.
             None => fence.leader().leases.with(|table| table.release(session, &[inode])),
         }
     }
@@ -290,17 +297,20 @@ fn answer(
         MutationResult::Node { attributes, exclusive, .. } | MutationResult::Opened { attributes, exclusive, .. },
     ) = &mut result
     {
-        // A remembered result may include a lease that has since been recalled.
+        // A retry receives the stored result of the first attempt. That result may report an exclusive lease that has
+        // since been recalled, so the lease is reported only if the session still holds it.
         *exclusive = *exclusive && cluster::exclusive_holder(&*view, attributes.inode)? == Some(session);
     }
     let sequence = cluster::commit_sequence(&*view)?;
     Ok(MetadataReply::Mutated { result, effects: ChangeEffects { sequence, changed, held, generation: epoch } })
 }
 
-/// Returns the inodes of a batch on which the sender has no lease. Either other clients need these inodes, or the
-/// inodes were deleted and no response will ever include them. No other client can have acquired an exclusive lease on
-/// such an inode in the meantime. The paths to the inodes lead through directories that are delegated to the sender,
-/// and the sender releases these delegations only after it receives this response.
+/// Returns the inodes that a batch changed and on which the sender receives no lease. Either other clients need these
+/// inodes, or the inodes were deleted and no response will ever include them.
+///
+/// No other client can have acquired an exclusive lease on such an inode since the batch was applied. The paths to the
+/// inodes lead through directories that are delegated to the sender, and the sender releases these delegations only
+/// after it receives this response.
 fn not_held(
     context: &Context,
     fence: &MutationFence,
@@ -320,7 +330,8 @@ fn not_held(
     }
     fence.leader().leases.with(|table| {
         table.release(session, &gone);
-        // The sender has treated the files that it created as leased, and may have opened them for reading.
+        // The sender has treated the files that it created as leased, and may have opened them for reading without
+        // notifying the leader. These files are therefore recorded as open.
         table.record_open(session, &not_held, context.clock.monotonic());
     });
     not_held.extend(gone);

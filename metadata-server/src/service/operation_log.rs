@@ -1,4 +1,5 @@
-//! Checks for the operation logs of clients, which contain changes that a client has already made locally.
+//! Validates the operation logs that clients send. An operation log contains changes that a client has already made
+//! locally.
 
 use cairn_proto::limits::MAX_STAMP_AHEAD;
 use cairn_proto::protocol::ServiceError;
@@ -17,7 +18,8 @@ pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), 
         });
     }
     if let Mutation::Batch { operations } = mutation {
-        // A client uses its own clock for timestamps if that clock is at most one second ahead of cluster time.
+        // A client takes timestamps from its own clock if that clock is at most one second ahead of cluster time.
+        // Timestamps that are further ahead are ignored, and do not advance the group's clock.
         let latest = context.group.agreed_time().await.plus(2 * MAX_STAMP_AHEAD);
         if let Some(time) = operations.iter().map(|operation| operation.time).filter(|time| *time <= latest).max() {
             context.group.clock().observe(time);

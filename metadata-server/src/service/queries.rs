@@ -1,7 +1,8 @@
-//! Serves linearizable reads to clients, with shared leases on the inodes in the response. The leader grants the leases
-//! first and reads afterwards. If a conflicting mutation reached the lease table first, its mutation fence prevents the
-//! lease. If the mutation reaches the table later, it recalls the lease. A query waits for the exclusive leases of
-//! other clients, but never for a mutation fence.
+//! Serves linearizable reads to clients, and grants shared leases on the inodes in each response. The leader grants the
+//! leases first and reads afterwards, so that no concurrent mutation is missed. A conflicting mutation that reaches the
+//! lease table before the query has set a mutation fence, which prevents the lease. A conflicting mutation that arrives
+//! after the query recalls the lease. A query waits until other clients have released their exclusive leases, but never
+//! waits for a mutation fence.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,9 +37,10 @@ pub(super) async fn answer(
     deadline: Instant,
     sent: &QueryRequest<'_>,
 ) -> Result<MetadataReply, ServiceError> {
-    // The exclusive lease is recalled before any shared lease is granted. Otherwise the holder's flush would recall the
-    // new shared lease, and the requesting client's kernel would discard the response, because the entry was
-    // invalidated in the meantime. The state may be stale here, so it is checked again below.
+    // Another client's exclusive lease is recalled before any shared lease is granted. Otherwise the changes that the
+    // other client flushes would cause a recall of the new shared lease. That recall would invalidate the entry on the
+    // requesting client, whose kernel would then discard the response. The state that is read here may be stale, so the
+    // exclusive lease is checked again below.
     if let Some(inode) = needs_of_holder(sent.query)
         && let Some(holder) =
             other_exclusive_holder(&*context.group.view(), sent.session, Some(inode)).map_err(broken)?
@@ -210,7 +212,8 @@ fn needs_of_holder(query: &Query) -> Option<InodeId> {
 fn shows_state(query: &Query, inode: InodeId) -> bool {
     match query {
         Query::Lookup { .. } | Query::Attributes { .. } | Query::Extents { .. } => true,
-        // Entries that other sessions hold exclusively are returned without attributes.
+        // A listing depends only on the directory itself. If another session holds the exclusive lease on a listed
+        // inode, that entry is returned without attributes.
         Query::ReadDirectory { inode: directory, .. } => inode == *directory,
         // The response contains the state of the parent, not of the directory itself.
         Query::Parent { inode: directory } => inode != *directory,
@@ -241,15 +244,16 @@ impl<'a> LeaseGrants<'a> {
         self.granted.extend(wanted.iter().filter(|inode| !refused.contains(inode)));
     }
 
-    /// Returns the leases to include in the response. A lease that was granted but is not included stays in the lease
-    /// table, because the response to another query from the same session may include that lease.
+    /// Returns the leases to include in the response. If a lease was granted but is left out of this response, the
+    /// lease stays in the lease table, because the response to another query from the same session may include it.
     fn finish(self, answer: &Answer) -> Option<LeaseGrant> {
         if self.granted.is_empty() {
             return None;
         }
         let leases = &self.leader.leases;
         if let (Some(inode), Err(FsError::Stale)) = (subject(self.sent.query), answer) {
-            // The inode is permanently deleted, so no response will ever include a lease on the inode.
+            // The inode is permanently deleted, so no response will ever include a lease on the inode. The lease can
+            // therefore be removed from the lease table.
             leases.with(|table| table.release(self.sent.session, &[inode]));
             return None;
         }

@@ -95,8 +95,8 @@ impl MetadataService {
         self.context.group.readiness().await
     }
 
-    /// Stops the leader's background tasks and makes waiting polls return. Later requests are redirected. The Raft
-    /// group keeps running, and its owner must shut it down afterwards.
+    /// Stops the leader's background tasks and makes waiting long polls return. Requests that arrive afterwards are
+    /// redirected. The Raft group keeps running, and its owner must shut it down after this call.
     pub async fn shutdown(&self) {
         let leading = self.leading.lock().take();
         if let Some(leading) = leading {

@@ -32,8 +32,9 @@ pub(super) async fn open(
     peer: &PeerIdentity,
     client: String,
 ) -> Result<MetadataReply, ServiceError> {
-    // The chunk servers report their lineage through access lists. A server without certificates has no access lists,
-    // and therefore does not wait for a report.
+    // Before it opens a session, the leader waits for a chunk server to report its lineage, which shows whether a
+    // restore has replaced this metadata group. The lineage is reported through access lists. A metadata server without
+    // certificates has no access lists, and therefore does not wait.
     if context.certificates.get().is_some() {
         leader.second_group.wait_for_first_lineage().await;
     }
@@ -153,8 +154,8 @@ pub(super) async fn reclaim(
     let (refused, epoch) = leader.leases.with(|table| {
         let now = context.clock.monotonic();
         let refused = table.grant(session, &inodes, now);
-        // The files that got no lease are recorded as open. Once the session has confirmed the new lease epoch, nothing
-        // else would show that the session has these files open.
+        // The files that got no lease are recorded as open. Without this record, the leader would no longer know that
+        // the session has these files open once the session has confirmed the new lease epoch.
         table.record_open(session, &refused, now);
         (refused, table.epoch(session))
     });
@@ -185,7 +186,7 @@ pub(super) fn check_count(inodes: &[InodeId]) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// Waits at most `wait` for recalls for the session.
+/// Waits until there are lease recalls for the session, but no longer than `wait`.
 pub(super) async fn poll(
     context: &Context,
     leader: &Leader,

@@ -1,5 +1,5 @@
-//! The status page shows the output of `cairnctl status` in a browser. Every metadata server serves it, and followers
-//! get the data from the leader. The page is a single file that refreshes its data automatically.
+//! The status page shows the output of `cairnctl status` in a browser. Every metadata server serves the page, and
+//! followers get the data from the leader. The page is a single file that refreshes its data automatically.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Administrators create, list and remove the tokens with which machines join.
+//! Handles the administrative requests that create, list and remove the tokens with which machines join.
 
 use std::sync::Arc;
 
@@ -55,7 +55,8 @@ pub(super) async fn create(
     Ok(JoinToken { cluster: own.authority.cluster(), authority, secret, metadata })
 }
 
-/// Rejects a token whose restrictions would have no effect on one of the certificates that are issued with it.
+/// Rejects a token that has access restrictions and allows any role other than the client role. The restrictions apply
+/// only to client certificates, so the token's other certificates would be unrestricted.
 pub(super) fn check_restrictions(terms: &TokenTerms) -> Result<(), ServiceError> {
     match terms.roles.iter().find(|role| **role != Role::Mount) {
         Some(role) if terms.grant != Grant::ALL => Err(invalid(format!(

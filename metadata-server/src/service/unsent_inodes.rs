@@ -15,8 +15,9 @@ use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// Makes the clients that may have created these absent inodes send their operation logs. `granted` is the granted
-/// directory of the requesting session. No lease outside that directory is recalled.
+/// Asks each client that may have created any of these absent inodes to send its operation log. `granted` is the
+/// directory to which the requesting session's grant restricts that session. No lease outside that directory is
+/// recalled.
 pub(super) async fn flush_creators(
     context: &Context,
     leader: &Arc<Leader>,

@@ -18,7 +18,8 @@ struct Empty {
     to: Vec<u8>,
     /// The range is empty in this version of the data and in all later ones.
     since: u64,
-    /// The oldest ranges are evicted first: compaction has most likely removed their tombstones.
+    /// The position of the range in the order of insertion. The oldest ranges are evicted first, because compaction has
+    /// most likely removed their tombstones.
     insertion: u64,
 }
 

@@ -1,8 +1,8 @@
-//! The production engine, based on RocksDB. Its write-ahead log is disabled, because the Raft log serves that purpose
-//! and the mark in every batch records the applied position. A batch is always in a single memtable and memtables are
-//! flushed in order, so a crash leaves a prefix of the batches. The state becomes durable only through
-//! [`StorageEngine::flush`], a checkpoint, or RocksDB's own flushes, each of which syncs its table file and the
-//! manifest.
+//! The production engine, based on RocksDB. RocksDB's write-ahead log is disabled, because the Raft log serves that
+//! purpose and every batch records the applied position (its mark). A batch is always in a single memtable, and
+//! memtables are flushed in order. After a crash, the database therefore contains all batches up to some point and no
+//! later batch. The state becomes durable only through [`StorageEngine::flush`], a checkpoint, or RocksDB's own
+//! flushes, each of which syncs its table file and the manifest.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -28,16 +28,16 @@ use super::{ReadView, StorageError, Visit};
 
 /// The size of a memtable, in bytes. This is roughly the most that a restart has to replay from the Raft log.
 const WRITE_BUFFER_BYTES: usize = 64 << 20;
-/// The size of the RocksDB level into which flushed files are merged, in bytes. Each flush contains keys of every kind,
-/// so a merge rewrites that whole level. The default of 256 MiB is meant for much larger flushes than Cairn's, which
-/// happen every 10 s.
+/// The size of the RocksDB level into which flushed files are merged, in bytes. The level is kept small because each
+/// flush contains keys of every kind, so every merge rewrites the whole level. RocksDB's default of 256 MiB is meant
+/// for much larger flushes than Cairn produces by flushing every 10 s.
 const BASE_LEVEL_BYTES: u64 = 32 << 20;
 /// The size of the table files in the base level, in bytes. The size doubles with each deeper level. A compaction
 /// rewrites only the files that overlap its key range.
 const TABLE_FILE_BYTES: u64 = 8 << 20;
 /// The size of a window of consecutive keys. If half of the keys in such a window are tombstones, the table file is
-/// compacted without delay. The cache of empty ranges is bounded and does not survive a restart, so the tombstones
-/// themselves must be removed.
+/// compacted without delay. The cache of empty ranges is not enough to keep scans fast, because that cache is bounded
+/// and does not survive a restart.
 const TOMBSTONE_WINDOW_KEYS: usize = 16_384;
 
 /// An engine that keeps the state in a RocksDB directory.
@@ -101,7 +101,8 @@ impl StorageEngine for RocksEngine {
                 None => batch.delete(key),
             }
         }
-        // A scan can include the mark's key, so that key must also be excluded from the cache of empty ranges.
+        // The key that stores the applied position (the mark) is written too, and a scan can include that key. The key
+        // must therefore also be excluded from the cache of empty ranges.
         put.insert(0, Bytes::from_static(MARK_KEY));
         batch.put(MARK_KEY, mark.encode());
         let mut without_log = WriteOptions::default();
@@ -175,7 +176,8 @@ impl Drop for Database {
     }
 }
 
-/// Returns the key ranges of consecutive deletes, split into pieces of equal key count that overlap by one key.
+/// Returns the key ranges of consecutive deletes. Long ranges are split into pieces with the same number of keys, and
+/// neighbouring pieces overlap by one key.
 fn deleted_runs(changes: &Changes) -> Vec<ScanRange> {
     let (mut runs, mut current) = (Vec::new(), None);
     for (key, change) in changes {
@@ -201,7 +203,7 @@ fn options(cache: &Cache) -> Options {
     table.set_block_cache(cache);
     table.set_block_size(16 << 10);
     table.set_format_version(6);
-    // Lookups of missing names are as frequent as lookups of existing names.
+    // The Bloom filter speeds up lookups of missing names, which are as frequent as lookups of existing names.
     table.set_bloom_filter(10.0, false);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);

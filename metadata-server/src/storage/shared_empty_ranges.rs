@@ -1,6 +1,6 @@
 //! The empty ranges of a database that is read and written concurrently. When a reader finds a range empty in its
 //! snapshot, later commits may already have written keys in that range. This module therefore keeps the keys of recent
-//! commits and excludes them from every range that a reader reports. Versions are RocksDB sequence numbers.
+//! commits, and excludes these keys from every range that a reader reports. Versions are RocksDB sequence numbers.
 
 use std::collections::VecDeque;
 

@@ -21,10 +21,12 @@ pub struct Transaction<'base> {
     /// that the key had not been changed before.
     replaced: Vec<(Bytes, Option<Option<Bytes>>)>,
     savepoints: usize,
-    /// A cache of reads from the base. The thousands of changes in one transaction read the same records repeatedly.
-    /// Most of those records do not exist, so the engine would have to search every file for them.
+    /// A cache of reads from the base view. The thousands of changes in one transaction read the same records
+    /// repeatedly. Most of those records do not exist, so without the cache the engine would search every file for each
+    /// such read.
     known: RefCell<HashMap<Box<[u8]>, Option<Bytes>>>,
-    /// Ranges that scans have found empty. A transaction has only its current version, which is number 0.
+    /// The ranges that scans have found empty. The cache tracks versions of the data, but a transaction has only one
+    /// version, so the version number is always 0.
     empty_ranges: RefCell<EmptyRanges>,
 }
 

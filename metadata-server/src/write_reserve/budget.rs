@@ -1,7 +1,8 @@
 //! Computes the budget: the total number of bytes that all clients may have acknowledged but not yet committed.
 //!
-//! A client acknowledges a write before the hash of its block, and therefore its partition, is known. Every partition
-//! must therefore keep a write quorum even if the whole budget is stored in that partition.
+//! A client acknowledges a write before it knows the hash of the block, so the block could belong to any partition.
+//! Even if the whole budget goes to a single partition, a write quorum of that partition's disks must therefore have
+//! enough space.
 
 use std::collections::BTreeMap;
 
@@ -49,10 +50,10 @@ impl Reserves {
         Self(live.iter().map(|(id, disk)| (*id, usable(disk))).collect())
     }
 
-    /// Returns the budget for a pool with these rows. Each partition has a write quorum whose smallest reserve is as
-    /// large as possible. The budget is half of the smallest such reserve among all partitions. The other half is left
-    /// for records, the index and the file system. The budget is 0 when the cluster is full, that is, when every
-    /// partition needs a full disk for its write quorum.
+    /// Returns the budget for the pool whose partitions are described by `rows`. For each partition, the function picks
+    /// the write quorum with the largest reserves, and takes the smallest reserve in that quorum. The budget is half of
+    /// the smallest of these values. The other half is left for records, the index and the file system. The budget is 0
+    /// when the cluster is full, that is, when no partition can form a write quorum without a full disk.
     pub fn budget(&self, rows: &[PartitionRow]) -> u64 {
         let (mut least, mut has_space) = (None, false);
         for row in rows {
@@ -65,7 +66,8 @@ impl Reserves {
         match least {
             Some(bytes) if has_space => bytes / 2,
             Some(_) => 0,
-            // No owner sends reports, or there is no table yet. Any of the disks may become an owner.
+            // No owner sends reports, or there is no partition table yet. Any disk may become an owner, so the disk
+            // with the smallest reserve determines the budget.
             None => self.0.values().map(|disk| if disk.is_full { 0 } else { disk.bytes / 2 }).min().unwrap_or(0),
         }
     }

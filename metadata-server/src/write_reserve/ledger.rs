@@ -1,10 +1,11 @@
 //! Divides the write reserve among the sessions. The ledger is kept only in memory: a new leader learns the space
 //! reservations from the clients' reports.
 //!
-//! Whenever the ledger grants more space, the total of all reservations stays within the budget at that time. The total
-//! includes reservations that clients may only believe that they hold, because a response may be lost or still in
-//! flight. Each session is therefore charged the amount that it last reported or the amount in the last response,
-//! whichever is larger. Space is reassigned only after its previous holder has reported a smaller reservation.
+//! Whenever the ledger grants more space, the total of all reservations stays within the budget at that time. A
+//! response that changes a reservation may be lost or still in flight, so the leader cannot know whether a client uses
+//! the old or the new amount. Each session is therefore charged the amount that it last reported or the amount in the
+//! last response, whichever is larger. Space is reassigned only after its previous holder has reported a smaller
+//! reservation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

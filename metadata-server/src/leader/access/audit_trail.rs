@@ -7,8 +7,8 @@ use cairn_proto::protocol::metadata::Stamp;
 use cairn_runtime::telemetry::AuditLog;
 use parking_lot::Mutex;
 
-/// The maximum number of request slots that are tracked. If a slot is dropped, the worst result is an extra line in the
-/// audit log that is marked as unconfirmed.
+/// The maximum number of request slots that are tracked in order to recognize retries. If a slot is dropped, the worst
+/// result is an extra line in the audit log that is marked as unconfirmed.
 const MAX_SLOTS: usize = 65_536;
 
 /// The audit state of a server. It exists only if the configuration specifies an audit log.

@@ -34,7 +34,7 @@ pub(crate) struct Locations {
     within: Mutex<Within>,
 }
 
-/// The inodes that are known to be inside a granted directory. The set is valid until something is moved.
+/// The inodes that are known to be inside a granted directory. The set is valid until any inode is moved.
 #[derive(Default)]
 struct Within {
     moves: u64,
@@ -48,8 +48,8 @@ impl Access {
         let grant = match known {
             Some(grant) => grant,
             None => {
-                // The lock is held during the read. Otherwise a concurrent change could clear the cache before the old
-                // grant is inserted.
+                // The lock is held while the grant is read from the state. Otherwise a concurrent change of the grant
+                // could clear the cache after the read, and this call would then insert the outdated grant.
                 let mut grants = self.grants.write();
                 let grant = access::grant_of(&*context.group.view(), certificate).map_err(broken)?;
                 if grants.len() >= MAX_CACHED_ENTRIES {
@@ -81,7 +81,8 @@ impl Access {
             }
             is_owner = self.is_owner(context, session, certificate)?;
         }
-        // If the session has ended, the request's handler detects that.
+        // A request for a session that has ended is allowed here, because the request's handler detects that the
+        // session no longer exists.
         match is_owner.unwrap_or(true) {
             true => Ok(()),
             false => Err(ServiceError::Forbidden {

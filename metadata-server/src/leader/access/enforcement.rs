@@ -19,8 +19,8 @@ use crate::namespace::{access, ancestry, cluster};
 const NAMES_PER_COMMAND: u32 = 2000;
 const INDEX_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Ends the sessions that were opened before their certificate was revoked or its grant was changed. Their clients open
-/// new sessions if they are still allowed to.
+/// Ends the sessions that were opened before their certificate was revoked or the certificate's grant was changed. The
+/// affected clients open new sessions if they are still authorized.
 #[derive(Default)]
 pub(crate) struct Enforcement {
     enforced: Changes,
@@ -33,8 +33,8 @@ impl Worker for Enforcement {
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let Some((changes, sessions)) = overdue(context, &self.enforced)? else { return Ok(Next::Idle) };
-        // The request that proposed the change normally clears the cache of grants, but that request may have timed out
-        // before the change was applied.
+        // The request that proposed a grant change normally clears the cache of grants. The cache is cleared here as
+        // well, because that request may have timed out before the change was applied.
         leader.access.forget_grants();
         let mut result = Ok(Next::Idle);
         for session in sessions {

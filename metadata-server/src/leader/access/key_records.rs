@@ -21,8 +21,8 @@ pub(crate) fn are_recorded(list: &AccessList) -> bool {
     matches!(list.policy(), RecordPolicy::FirstUse | RecordPolicy::Required)
 }
 
-/// Records keys that were checked against `list`, and uses the token if there is one. Returns false if the token can no
-/// longer be used. The caller holds `KeyChanges::lock`.
+/// Records keys that were checked against `list`. If a join token is given, consumes one use of the token. Returns
+/// false if the token can no longer be used. The caller holds `KeyChanges::lock`.
 pub(crate) async fn record(
     context: &Context,
     request: RequestId,

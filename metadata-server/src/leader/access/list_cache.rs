@@ -19,7 +19,8 @@ pub(crate) struct Lists {
 #[derive(Default)]
 pub(crate) struct AccessLists {
     pub(crate) lists: watch::Sender<Lists>,
-    /// The change counters of the state from which `lists` was read. The lock also serializes concurrent refreshes.
+    /// The values that the state's change counters had when `lists` was read. The lock also serializes concurrent
+    /// refreshes.
     pub(crate) counters: Mutex<Option<[u64; 3]>>,
 }
 

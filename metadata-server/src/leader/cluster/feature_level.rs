@@ -20,7 +20,7 @@ use crate::raft::MemberStatus;
 /// The timeout of a request to a member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the capabilities of this server's release.
+/// Returns the capabilities of this server's software version.
 pub(crate) fn abilities(context: &Context) -> Abilities {
     Abilities {
         node: context.group.status().member.node,
@@ -29,7 +29,7 @@ pub(crate) fn abilities(context: &Context) -> Abilities {
     }
 }
 
-/// Returns the current level, and the members that prevent raising it to the newest level.
+/// Returns the current feature level, and the members that prevent an upgrade to the newest level.
 pub(crate) async fn status(context: &Context) -> Result<FeatureLevelStatus, ServiceError> {
     let level = Features::read(&*context.fresh_view().await?).map_err(broken)?.level;
     let group = context.group.status();
@@ -59,8 +59,9 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
     Ok(FeatureLevelStatus { level, ..before })
 }
 
-/// Raises the level automatically if the cluster has no files, so that a new cluster starts with all features. A
-/// cluster with files waits for its administrator, who may want to roll back to an older release.
+/// Raises the level automatically if the cluster has no files, so that a new cluster starts with all features. In a
+/// cluster with files, only the administrator raises the level, because the administrator may want to roll back to an
+/// older version.
 pub(crate) struct InitialFeatureLevel;
 
 impl Worker for InitialFeatureLevel {

@@ -50,7 +50,8 @@ fn set(context: &Context, leader: &Leader) {
     }
 }
 
-/// The inputs of the last partition count. There are many partitions, so they are counted again only after a change.
+/// The inputs from which the partition gauges were last computed. There are many partitions, so they are counted again
+/// only after an input has changed.
 #[derive(Default)]
 struct Partitions {
     table: Option<TableEpoch>,
@@ -63,7 +64,8 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
     let silent = group.members.iter().filter(|member| !group.hears(member)).count();
     metrics::gauge!(names::METADATA_SERVERS_DOWN).set(silent as f64);
     let voters: Vec<_> = group.members.iter().filter(|member| member.role == MemberRole::Voter).collect();
-    // A leader that is cut off from the majority still considers itself the leader, but cannot commit anything.
+    // A leader that is cut off from the majority still considers itself the leader, but cannot commit anything. The
+    // quorum gauge therefore depends on how many voters respond.
     let has_majority = voters.iter().filter(|member| group.hears(member)).count() > voters.len() / 2;
     metrics::gauge!(names::METADATA_QUORUM).set(f64::from(u8::from(has_majority)));
     let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
@@ -91,8 +93,8 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
     *counted = Partitions { table: Some(table.epoch), present, drained };
 }
 
-/// Resets the gauges when this server stops being the leader. The next leader sets them. `replicas` is the highest
-/// replication factor.
+/// Resets the gauges when this server stops being the leader. The next leader reports these gauges instead. `replicas`
+/// is the highest replication factor.
 pub(crate) fn clear(replicas: u8) {
     replica_count::set_gauges(&vec![0; usize::from(replicas)]);
     metrics::gauge!(names::METADATA_QUORUM).set(0.0);

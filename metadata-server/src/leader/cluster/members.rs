@@ -21,7 +21,7 @@ use crate::raft::MemberStatus;
 /// The timeout of a request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the description of this server's release.
+/// Returns the description of this server's software version.
 pub(crate) fn own_program() -> Program {
     Program::own(Some(OFFERED_FEATURE_LEVEL))
 }

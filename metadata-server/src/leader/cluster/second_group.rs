@@ -1,12 +1,13 @@
 //! Detects that the chunk servers' data does not belong to this metadata group. The group then serves no clients and
 //! deletes nothing. There are two cases:
 //!
-//! - A majority of the metadata servers lost their data and were formatted again while the others were down, so they
-//!   formed a new, empty group. The leader detects this when a chunk server reports blocks although the group has never
-//!   had a partition table.
-//! - The cluster was restored or recovered, and the former metadata servers have returned. The leader detects this from
-//!   the [lineage](crate::raft::lineage) of the chunk servers' access lists. The majority of the chunk servers decides,
-//!   so that one stolen key cannot stop the cluster.
+//! - A majority of the metadata servers lost their data and were formatted again while the others were down, so the
+//!   formatted servers formed a new, empty group. The leader detects this when a chunk server reports blocks although
+//!   the group has never had a partition table.
+//! - The cluster was restored or recovered, and the former metadata servers have returned. The leader of the former
+//!   servers detects this because the chunk servers' access lists have a newer [lineage](crate::raft::lineage), a
+//!   number that increases with each restore or recovery. A majority of the chunk servers must agree, so that one
+//!   stolen key cannot stop the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -97,7 +98,8 @@ impl SecondGroup {
         self.support.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns an error if a majority of the chunk servers that have reported their lineage follow a later group.
+    /// Returns an error if a majority of the chunk servers that have reported their lineage follow a newer metadata
+    /// group.
     pub(crate) fn check_not_superseded(&self) -> Result<(), ServiceError> {
         match self.support.load(Ordering::Relaxed) {
             0.. => Ok(()),

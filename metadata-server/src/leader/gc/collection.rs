@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 
 use super::condemned_batches::CondemnedBatches;
 
-/// The maximum number of discarded blocks that are kept in memory. Blocks beyond this limit are found later by the
-/// periodic inventory of the disks.
+/// The maximum number of discarded blocks (blocks that a client has stored but will never commit) that are kept in
+/// memory. Blocks beyond this limit are found later by the periodic inventory of the disks.
 const DISCARDS_MAX: usize = 262_144;
 /// The window over which the rate of reclaimed space is averaged, and the interval between samples.
 const RATE_SPAN: Duration = Duration::from_secs(10);
@@ -49,12 +49,13 @@ impl Collection {
         std::iter::from_fn(|| discarded.pop_first()).take(limit).collect()
     }
 
-    /// Returns the generations whose blocks are being deleted.
+    /// Returns the batches of blocks that are being deleted. Each batch is identified by its generation number.
     pub(crate) fn deleting(&self) -> BTreeSet<Generation> {
         self.batches.lock().deleting()
     }
 
-    /// Returns whether a newer table may be created for a waiting client, which is allowed once per `interval`.
+    /// Returns whether a newer partition table may be created for a waiting client, which is allowed once per
+    /// `interval`.
     pub(crate) fn may_renew_table(&self, now: Duration, interval: Duration) -> bool {
         let mut renewed = self.renewed.lock();
         let is_due = renewed.is_none_or(|last| now >= last + interval);

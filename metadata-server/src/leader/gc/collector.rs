@@ -1,6 +1,7 @@
 //! Deletes the blocks that no file references. The leader condemns such blocks (marks them for deletion) in the
-//! replicated state, asks every owner to delete its replicas, and removes the deletion records when all owners have
-//! confirmed. One worker changes the state, and another sends the requests to the chunk servers.
+//! replicated state, and asks the chunk servers to delete the replicas. When the deletion is confirmed for every disk
+//! that owns the blocks, the leader removes the deletion records. One worker changes the state, and another sends the
+//! requests to the chunk servers.
 //!
 //! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Nothing is deleted until the cluster's
 //! feature level supports block garbage collection.
@@ -32,8 +33,8 @@ use crate::namespace::feature_level::Feature;
 
 /// The pause between two steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval between batches of condemned blocks. Even a small batch costs Raft commands and a sync on every chunk
-/// server.
+/// The interval at which a batch of blocks is marked for deletion. Even a small batch costs Raft commands and a sync on
+/// every chunk server.
 const CONDEMN_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between batches while there are enough unreferenced blocks to fill each batch. The interval limits the
 /// deletion rate, because deletion slows down applications.
@@ -43,10 +44,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pace at which blocks are marked for deletion. The work is throttled because the search for unreferenced blocks
 /// is slow after many deletions.
 const CONDEMN_PACE: Next = Next::Throttled { factor: 4, min: STEP_INTERVAL };
-/// The maximum number of batches that one step closes.
+/// The maximum number of batches whose deletion records one step removes.
 const CLOSED_PER_STEP: usize = 8;
-/// The interval at which every chunk server is sent the newest generation. A new generation is sent immediately,
-/// because puts may be waiting for it.
+/// The interval at which the current value of the generation counter is sent to every chunk server. When the counter
+/// increases, the new value is sent immediately, because block uploads may be waiting for it.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a request to a chunk server, which syncs its index before it responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,10 +56,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The leader does not wait for a chunk server that has been unresponsive for this long.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The worker that condemns blocks (marks them for deletion), and closes the batches whose deletion has finished.
+/// The worker that condemns blocks (marks them for deletion). The worker also closes each batch whose deletion has
+/// finished, which removes the batch's deletion records.
 #[derive(Default)]
 pub(crate) struct Condemner {
-    /// The last block that was condemned because it had lost a reference.
+    /// The position of the scan for blocks that have lost a reference: the last such block that was marked for
+    /// deletion.
     cursor: Option<BlockId>,
     /// The earliest time for the next batch.
     next: Duration,
@@ -102,7 +105,7 @@ impl Worker for Condemner {
     }
 }
 
-/// Adds the blocks that a command has condemned to the metrics. Returns their generation.
+/// Updates the metrics with the blocks that a command has marked for deletion. Returns the generation of these blocks.
 pub(crate) fn record_condemned(outcome: &Outcome) -> Option<Generation> {
     let Outcome::Condemned { generation, blocks } = outcome else { return None };
     metrics::counter!(names::BLOCKS_CONDEMNED).increment(u64::from(*blocks));
@@ -138,7 +141,7 @@ struct Peer {
     last_sent: Generation,
     /// No request is sent to the server before this time.
     retry_at: Duration,
-    /// The server runs a release that does not delete blocks.
+    /// Whether the server runs an older version that does not delete blocks.
     is_old: bool,
     /// A request to the server is in flight.
     is_busy: bool,
@@ -212,13 +215,14 @@ fn is_responsive(server: &Server, now: Duration) -> bool {
     server.seen.is_some() && server.silence(now) <= SERVER_TIMEOUT
 }
 
-/// Determines which batches are done.
+/// Determines which batches have been deleted from all disks that the leader waits for.
 fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Peer>, now: Duration) {
     let mut runs: BTreeMap<DiskId, Run> = BTreeMap::new();
     for server in servers.iter().filter(|server| is_responsive(server, now)) {
         let run = match peers.get(&server.record.node) {
             Some(peer) if peer.is_old => None,
-            // Until the server has reported its run ID, the ID 0 is used, which matches no confirmed deletion.
+            // Until the server has reported its run ID, the placeholder 0 is used. No confirmation carries this ID, so
+            // the server's disks count as not having confirmed any deletion.
             peer => Some(peer.and_then(|peer| peer.run).unwrap_or(0)),
         };
         for report in server.reports.iter().filter(|report| report.failure.is_none()) {
@@ -279,9 +283,10 @@ impl Peer {
     }
 }
 
-/// Sends one delete request. The chunk server has reported its run ID before this call. The leader then confirms that
-/// it is still the leader, and only then reads the watermark to send. A chunk server therefore never executes a request
-/// that was prepared before the chunk server started.
+/// Sends one delete request. The request carries the run ID that the chunk server reported before this call, which
+/// changes whenever the chunk server restarts. The leader confirms that it is still the leader, and only then reads the
+/// generation numbers (the watermark) to send. A chunk server therefore never executes a request that was prepared
+/// before the chunk server started.
 async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Response {
     let failed = |error: ServiceError| TransportError::Refused { address, error };
     context.group.linearize().await.map_err(failed)?;

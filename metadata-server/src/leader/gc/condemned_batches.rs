@@ -1,7 +1,7 @@
 //! Tracks the condemned blocks (blocks marked for deletion) whose deletion records still exist. Each command that
 //! condemns blocks creates one batch. The module decides which replicas to delete now on which disks, and which batches
-//! can be closed, which removes their records. The block lists are in the replicated state, and only the lists of a few
-//! batches are in memory at a time.
+//! can be closed. Closing a batch removes its deletion records. The block lists are in the replicated state, and only
+//! the lists of a few batches are in memory at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,13 +12,14 @@ use cairn_proto::protocol::block_gc::{DeleteReplicas, MAX_DELETES};
 
 /// The maximum number of batches whose blocks are deleted concurrently.
 const MAX_CONCURRENT_BATCHES: usize = 8;
-/// The delay before deletion starts. The delay lets reads of replaced blocks finish, and lets in-flight commits
-/// reference their blocks while the replicas still exist.
+/// The delay between marking a block for deletion and deleting its replicas. During the delay, reads of the block can
+/// finish, and an in-flight commit can still reference the block.
 const DELETE_DELAY: Duration = Duration::from_secs(1);
 /// The time after which an unconfirmed delete is sent again.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
-/// The time for which a batch stays open. Closing a batch raises the oldest generation that commits may rely on, so
-/// closing it early would force clients to repeat in-flight uploads.
+/// The time for which a batch stays open, which means that its deletion records are kept. Once a batch is closed,
+/// commits can no longer rely on replicas that were stored before the batch was created. Closing a batch early would
+/// therefore force clients to repeat in-flight uploads.
 const RETENTION_TIME: Duration = Duration::from_secs(120);
 /// The maximum number of batches that stay open only because of `RETENTION_TIME`.
 const MAX_RETAINED_BATCHES: usize = 512;
@@ -42,7 +43,7 @@ pub(crate) enum Reach {
 #[derive(Default)]
 pub(crate) struct CondemnedBatches {
     open: BTreeMap<Generation, Batch>,
-    /// For each batch, the blocks that are stored on disks other than their owners.
+    /// For each batch, the blocks that are stored on disks to which the partition table does not assign them.
     strays: BTreeMap<Generation, BTreeMap<DiskId, Vec<BlockId>>>,
 }
 
@@ -53,7 +54,7 @@ struct Batch {
     targets: Option<BTreeMap<DiskId, Vec<BlockId>>>,
     /// The time at which the deletes were last sent to each disk.
     sent: BTreeMap<DiskId, Duration>,
-    /// The disks that have confirmed the deletion, each with the run of its server.
+    /// The disks that have confirmed the deletion, each with the run ID that the disk's server had at that time.
     confirmed: BTreeMap<DiskId, Run>,
     /// The disks that the leader did not wait for.
     skipped: BTreeSet<DiskId>,
@@ -67,7 +68,7 @@ impl CondemnedBatches {
         self.open.last_key_value().map(|(generation, _)| *generation)
     }
 
-    /// Returns the batches that some disk has not confirmed.
+    /// Returns the batches whose deletion at least one disk has not confirmed yet.
     pub(crate) fn deleting(&self) -> BTreeSet<Generation> {
         self.open.iter().filter(|(_, batch)| !batch.is_done).map(|(generation, _)| *generation).collect()
     }
@@ -96,9 +97,10 @@ impl CondemnedBatches {
     /// Returns the batches whose blocks must be read from the state so that their deletion can start. The result
     /// alternates between the newest and the oldest batches.
     ///
-    /// After a leader change or a chunk server restart, all open batches are processed again, although most are already
-    /// deleted. The newest batches must not wait behind this repeated work, because their blocks still use space. The
-    /// oldest batches must not wait either, because batches are closed in order.
+    /// After a leader change or a chunk server restart, all open batches are processed again, although the blocks of
+    /// most batches are already deleted. The newest batches must not wait behind this repeated work, because their
+    /// blocks still use space. The oldest batches must not wait either, because no batch can be closed before all older
+    /// batches.
     pub(crate) fn to_load(&self, now: Duration) -> Vec<Generation> {
         let busy = self.open.values().filter(|batch| batch.targets.is_some()).count();
         let is_due = |batch: &Batch| batch.targets.is_none() && !batch.is_done && now >= batch.seen + DELETE_DELAY;
@@ -113,7 +115,8 @@ impl CondemnedBatches {
         let Some(batch) = self.open.get_mut(&generation) else { return };
         let mut targets: BTreeMap<DiskId, BTreeSet<BlockId>> = BTreeMap::new();
         for (block, owners) in blocks {
-            // A disk that was skipped may still have the block, even if the block has other owners by now.
+            // The deletion is also sent to the disks that the leader did not wait for earlier. Such a disk may still
+            // have the block, even if the block is assigned to other disks by now.
             for disk in owners.into_iter().chain(batch.skipped.iter().copied()) {
                 targets.entry(disk).or_default().insert(block);
             }
@@ -160,8 +163,8 @@ impl CondemnedBatches {
         }
     }
 
-    /// Marks a batch as done when its disks have confirmed the deletion. A batch is no longer done if a disk that was
-    /// skipped responds again.
+    /// Marks each batch as done once its disks have confirmed the deletion. If a disk that was skipped as unresponsive
+    /// responds again, the batch is no longer done.
     pub(crate) fn settle(&mut self, reach: impl Fn(DiskId) -> Reach) {
         for batch in self.open.values_mut() {
             let Some(targets) = &batch.targets else {

@@ -1,6 +1,6 @@
-//! Removes, in small steps, the extents that deleted and truncated files have left behind. The allocated size of a
-//! truncated file includes these extents. Once the extents are removed, the leader therefore makes clients drop the
-//! file's cached attributes.
+//! Removes, in small steps, the extents that deleted and truncated files have left behind. These extents count towards
+//! the allocated size of a truncated file, so removing them changes the file's attributes. After the removal, the
+//! leader therefore makes clients drop the cached attributes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::namespace::command::Action;
 use crate::namespace::{self, cluster};
 use crate::storage::StorageError;
 
-/// The pace while there is garbage. The work is throttled because its load slows down applications.
+/// The pace while there are extents to remove. The work is throttled because its load slows down applications.
 const BUSY_PACE: Next = Next::Throttled { factor: 9, min: Duration::from_millis(10) };
 
 /// Removes one batch of extents in each run.
 #[derive(Default)]
 pub(crate) struct ExtentCollector {
-    /// The files whose garbage a command may have removed. The set is kept across runs, because a command that timed
-    /// out may still be applied.
+    /// The files from which a command may have removed leftover extents. The set is kept across runs, because a command
+    /// that timed out may still be applied.
     collecting: BTreeSet<InodeId>,
 }
 
@@ -44,8 +44,8 @@ impl Worker for ExtentCollector {
     }
 }
 
-/// Makes clients drop the cached attributes of the files that have no garbage left. If the leader changes before this
-/// step, clients read the attributes again anyway.
+/// Makes clients drop the cached attributes of each file whose leftover extents have all been removed. If the leader
+/// changes before this step, clients read the attributes again anyway.
 fn recall_finished(context: &Context, leader: &Leader, collecting: &mut BTreeSet<InodeId>) -> Result<(), StorageError> {
     let view = context.group.view();
     for file in collecting.clone() {

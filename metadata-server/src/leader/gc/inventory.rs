@@ -1,8 +1,8 @@
 //! Compares the blocks on the chunk servers with the blocks that files reference, one disk at a time.
 //!
-//! Unreferenced blocks are condemned once they are so old that no upload can still need them. Such blocks remain when a
-//! server is disconnected during their deletion, or when a client crashes. Blocks that are missing from an owner are
-//! added to the repair queue.
+//! An unreferenced block is marked for deletion once it is so old that no upload can still need it. Such blocks are
+//! left behind when a chunk server is disconnected during a deletion, or when a client crashes. A block that is missing
+//! from a disk to which it is assigned is added to the repair queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -38,14 +38,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of unreferenced blocks that are kept in memory. Later comparisons find the remaining blocks.
 const ORPHANS_MAX: usize = 262_144;
-/// The inventory adds nothing to a repair queue of this length. A later round finds the missing blocks again.
+/// The inventory adds nothing to the repair queue once the queue has this many entries. A later comparison finds the
+/// missing blocks again.
 const QUEUE_MAX: u64 = 16_384;
 /// The delay before a disk is compared again if the repair queue was too long.
 const QUEUE_FULL_DELAY: Duration = Duration::from_secs(60);
 /// The delay before a disk is compared again if its server did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Compares at most one disk in each run, and condemns the unreferenced blocks that earlier runs have found.
+/// The worker that compares at most one disk in each run, and marks for deletion the unreferenced blocks that earlier
+/// runs have found.
 #[derive(Default)]
 pub(crate) struct Inventory {
     /// The time of each disk's next comparison. A disk without an entry is due immediately.
@@ -61,8 +63,8 @@ impl Worker for Inventory {
     const WAITS_FIRST: bool = true;
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        // If the chunk servers' data belongs to another metadata group, this group may have no files, and would mark
-        // every block for deletion.
+        // The inventory does not run if the chunk servers' data belongs to another metadata group. This group may then
+        // have no files, and the inventory would mark every block for deletion.
         if !context.features().map_err(Failure::expected)?.has(Feature::BlockGc) || leader.second_group.check().is_err()
         {
             return Ok(Next::Idle);
@@ -162,8 +164,8 @@ async fn condemn(
     Ok(())
 }
 
-/// Returns, for each disk, the blocks in `orphans` that were condemned in `generation`. The other blocks were not
-/// condemned, because a commit referenced them before the condemning command was applied.
+/// Returns, for each disk, the blocks in `orphans` that were marked for deletion in `generation`. The other blocks in
+/// `orphans` were not marked, because a commit referenced them before the marking command was applied.
 fn strays(
     view: &dyn ReadView,
     generation: Generation,
@@ -187,8 +189,8 @@ async fn compare(
 ) -> Result<bool, CompareError> {
     let (mut after, mut missed, mut is_complete) = (None, 0, true);
     loop {
-        // The view of the state is taken before the disk's page is read. A block that is committed between these two
-        // steps is either on the disk or in the repair queue.
+        // The view of the metadata is taken before the disk is asked for its list of blocks. In the opposite order, a
+        // block that was stored and committed between the two steps would wrongly appear to be missing from the disk.
         context.group.linearize().await?;
         let (view, table, deleting) = (context.group.view(), context.partition_table()?, leader.collection.deleting());
         let (stored, end) = page(context, address, disk, after).await?;
@@ -294,9 +296,9 @@ pub(crate) fn differences(
         }
     }
     for (block, (_, _, generation)) in stored.into_iter().filter(|(_, (_, is_referenced, _))| !is_referenced) {
-        // A condemned block can remain on the disk in two cases. A late upload may have stored the block again after it
-        // was condemned. Or a late repair or move may have copied the block to the disk after the disk had confirmed
-        // the deletion.
+        // A block that is already marked for deletion can still remain on the disk, and must then be marked again. This
+        // happens in two cases. A late upload may have stored the block again after it was marked. Or a late repair or
+        // partition move may have copied the block to the disk after the disk had confirmed the deletion.
         let stays = |condemned| generation >= condemned || !deleting.contains(&condemned);
         let stays = condemned::recorded(view, &block)?.is_none_or(stays);
         if stays && !condemned::is_referenced(view, &block)? {
@@ -308,8 +310,8 @@ pub(crate) fn differences(
 
 type Runs = Vec<(Range<u32>, Option<BlockId>)>;
 
-/// Returns the partitions that the disk owns within a range of blocks, as runs of consecutive partitions. Each run
-/// comes with the block after which its scan starts.
+/// Returns the partitions that the disk owns within a range of blocks, grouped into runs of consecutive partitions. For
+/// each run, the result also contains the block ID after which the scan of that run starts.
 fn owned_runs(table: &PartitionTable, disk: DiskId, (after, upto): (Option<BlockId>, Option<BlockId>)) -> Runs {
     let count = table.rows.len() as u32;
     if count == 0 {

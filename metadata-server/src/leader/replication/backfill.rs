@@ -1,9 +1,11 @@
-//! Copies blocks to the next owners of moving partitions. Only blocks that files reference are copied. These blocks are
-//! found through the back-references, which are ordered by block, so that each partition is one key range.
+//! Copies the blocks of a moving partition to the disks that will own the partition. Only blocks that files reference
+//! are copied. These blocks are found through the back-references (the index from blocks to extents). That index is
+//! ordered by block, so each partition is one key range.
 //!
 //! Every block of a moving partition is added to the repair queue for each new owner. Commits that are applied during
-//! the move add their blocks as well (see `namespace`). When none of these entries remains in the queue, and every
-//! client has had time to learn of the move, `next` becomes `current`.
+//! the move add their blocks as well (see `namespace`). The move finishes when none of these entries remains in the
+//! queue, and every client has had time to learn of the move. The partition's `next` owners then become its `current`
+//! owners.
 //!
 //! A block that is missing from all its owners does not delay the move. Such a block stays in the queue, and
 //! [`super::repair`] searches other disks for it. A new leader restarts the backfill, which costs one check for each
@@ -29,7 +31,8 @@ use crate::namespace::command::Action;
 use crate::namespace::{cluster, missing, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
-/// No further moves are queued while unfinished moves have this many entries, so that the repair queue stays short.
+/// While unfinished moves have this many entries in the repair queue, the blocks of further moves are not queued. This
+/// keeps the queue short.
 const OPEN_ENTRIES: usize = 16_384;
 /// The number of blocks that one read of the back-references returns.
 const PAGE: usize = 1024;
@@ -164,7 +167,8 @@ impl Backfill {
         if partitions.is_empty() {
             return Ok(partitions);
         }
-        // The view must include everything that was committed before this point.
+        // The view must include every command that was committed before this point, so that no entry of the repair
+        // queue is missed.
         context.group.linearize().await?;
         let owners = Owners::now(&leader.chunk_servers, table, &context.options.timings, context.clock.monotonic());
         let (shared, table) = (context.clone(), table.clone());
@@ -188,7 +192,7 @@ impl Backfill {
     }
 }
 
-/// Returns the next owners of a row that are not among its current owners.
+/// Returns the disks that a partition is moving to and that are not among the partition's current owners.
 fn new_owners(row: &PartitionRow) -> impl Iterator<Item = DiskId> {
     row.next.iter().copied().filter(|disk| !row.current.contains(disk))
 }
@@ -222,9 +226,9 @@ pub(crate) fn entries_of(
 
 /// The state of the disks, which determines whether a move can finish.
 pub(crate) struct Owners {
-    /// The disks on which partitions may be placed. A move waits only for these disks. A failed disk, or a disk of a
-    /// lost server, is excluded. Such a disk may have been the last owner of a partition, and the partition would stay
-    /// unwritable if the move waited for the disk.
+    /// The disks on which partitions may be placed, which excludes failed disks and the disks of lost servers. A move
+    /// waits only for disks in this set. An excluded disk may have been the last owner of a partition, and the
+    /// partition would stay unwritable if the move waited for that disk.
     eligible: BTreeSet<DiskId>,
     /// The eligible disks that their servers have recently reported as working.
     living: BTreeSet<DiskId>,
@@ -244,9 +248,10 @@ impl Owners {
         Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living }
     }
 
-    /// Returns whether finishing the move would drop a live replica while one of the next owners is unresponsive. The
-    /// move then waits until that owner returns, or is considered lost and replaced. The move does not wait if the live
-    /// current owners no longer form a write quorum, because the partition is then unwritable until the move finishes.
+    /// Returns whether finishing the move would drop a live replica while at least one of the destination disks is
+    /// unresponsive. The move then waits until that disk returns, or is considered lost and replaced. The move does not
+    /// wait if the live current owners no longer form a write quorum, because the partition is then unwritable until
+    /// the move finishes.
     pub(crate) fn would_lose_replicas(&self, row: &PartitionRow) -> bool {
         let is_living = |disk: &DiskId| self.living.contains(disk);
         let drops_live_owner = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));

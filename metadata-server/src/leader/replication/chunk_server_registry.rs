@@ -1,11 +1,12 @@
 //! The leader's registry of chunk servers: their records from the replicated state, and their latest heartbeats.
 //!
 //! A server that registers under the name of another server replaces that server. This happens when a server is wiped
-//! or started with another data directory. The replaced server is retired, and its disks count as gone until it
-//! registers again. `service/admission.rs` ensures that two servers with the same name do not run at once.
+//! or started with another data directory. The replaced server is called retired, and its disks are treated as missing
+//! until that server registers again. `service/admission.rs` ensures that two servers with the same name do not run at
+//! once.
 //!
-//! A new leader can tell only from the partition table which servers were lost. A server without partitions therefore
-//! receives no partitions until it has reported to the current leader.
+//! The partition table is a new leader's only evidence of which servers were lost: a server that owns no partitions may
+//! be a lost server. Such a server therefore receives no partitions until it has reported to the current leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -31,8 +32,8 @@ pub(crate) struct ChunkServerRegistry {
 #[derive(Default)]
 struct State {
     servers: BTreeMap<ChunkNodeId, Server>,
-    /// The servers that were replaced by another incarnation with the same name, or whose incarnation is moving to
-    /// another address.
+    /// The retired servers. A server is retired if a server with the same name and another data directory has replaced
+    /// it, or if its data directory is being registered from another address.
     retired: BTreeSet<ChunkNodeId>,
     /// The time at which the set of servers or their disks last changed.
     changed: Duration,
@@ -93,7 +94,7 @@ impl Server {
 }
 
 impl State {
-    /// Retires all other servers with the same name as this server, which is known to be running.
+    /// Retires all other servers that have the same name as the server `node`, which is known to be running.
     fn retire_others(&mut self, node: ChunkNodeId) {
         let Some(name) = self.servers.get(&node).map(|server| server.record.name.clone()) else { return };
         let others = self.servers.extract_if(.., |other, server| *other != node && server.record.name == name);
@@ -151,7 +152,7 @@ impl ChunkServerRegistry {
         changed
     }
 
-    /// Retires a server. Its disks count as gone until it registers again.
+    /// Retires a server. The server's disks are treated as missing until the server registers again.
     pub(crate) fn retire(&self, node: ChunkNodeId) {
         let mut state = self.state.lock();
         state.servers.remove(&node);
@@ -310,8 +311,9 @@ impl ChunkServerRegistry {
         space
     }
 
-    /// Returns the write reserves of the working disks whose servers reported within `timeout`. Returns None while this
-    /// leader is still waiting for the first report of a server that owns partitions.
+    /// Returns, for each working disk, the space that is set aside for acknowledged writes. Only servers that reported
+    /// within `timeout` are included. Returns None while this leader is still waiting for the first report of a server
+    /// that owns partitions.
     pub(crate) fn reserves(
         &self,
         timeout: Duration,
@@ -332,8 +334,8 @@ impl ChunkServerRegistry {
         Some(live)
     }
 
-    /// Returns whether all servers that own partitions have reported at or after `since`, except those that are
-    /// considered down.
+    /// Returns whether every server that owns partitions has reported at or after `since`. Servers that are considered
+    /// down are ignored.
     pub(crate) fn have_reported(
         &self,
         since: Duration,
@@ -455,7 +457,8 @@ mod tests {
         register(3, 3);
         assert!(!hear(&registry, 1, 4), "the former self must register");
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(20), DiskId(30)]));
-        // The data directory was not mounted before and is mounted now, so the original server's disks count again.
+        // The server's original data directory, which was not mounted in the previous step, is mounted again. The
+        // original disks therefore count again.
         register(1, 5);
         assert!(hear(&registry, 1, 6) && !hear(&registry, 3, 6));
         assert_eq!(registry.working_disks(), BTreeSet::from([DiskId(10), DiskId(20)]));

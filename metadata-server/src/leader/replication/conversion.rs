@@ -1,7 +1,7 @@
-//! Moves the blocks of files to the pool that their directory's replication factor requires. The new owners copy the
-//! data from the old owners. When all new owners have the data, a command makes the extents reference the new block,
-//! and the old block is garbage-collected as usual. The queue of files is replicated, so a new leader continues where
-//! the previous leader stopped.
+//! Moves the blocks of files to the pool that their directory's replication factor requires. The disks that own a block
+//! in the new pool copy the data from the disks in the old pool. When all new owners have the data, a command makes the
+//! extents reference the new block, and the old block is garbage-collected as usual. The queue of files is replicated,
+//! so a new leader continues where the previous leader stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -145,8 +145,8 @@ async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Optio
     context.propose(Action::ConvertFiles { files: step.files, stored }).await?;
     // Any new block that no file references after this step is deleted.
     leader.collection.discard(blocks.into_iter().collect());
-    // A client that has cached the old block references would recover without a recall, but only after failed reads
-    // from the old owners.
+    // The leases on the converted files are recalled, so that clients drop their cached references to the old blocks.
+    // Without the recall, a client would find the new blocks only after its reads of the old blocks had failed.
     let view = context.group.view();
     converted.retain(|file| matches!(cluster::exclusive_holder(&*view, *file), Ok(None)));
     leader.leases.with(|leases| leases.recall_shared(&converted, context.clock.monotonic()));
@@ -162,8 +162,8 @@ struct NewOwners<'s> {
 }
 
 impl NewOwners<'_> {
-    /// Makes every owner of a block copy the block from the pool `from`. A write quorum is not enough, because the
-    /// conversion would then replace the existing replicas with fewer replicas.
+    /// Makes every owner of a block copy the block from the pool `from`. All owners must succeed. If only a write
+    /// quorum were required, the conversion could replace the existing replicas with fewer replicas.
     async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
         let replicas = self.table.replicas_of(block.pool);
         let row = self.table.row_of(&block).ok_or_else(|| {

@@ -178,7 +178,7 @@ fn check_others(
     drained: &BTreeSet<DiskId>,
 ) -> Result<(), String> {
     let is_drained = |disk: &PlacementDisk| disk.weight == 0 || drained.contains(&disk.disk);
-    // An unresponsive disk may not return, so it does not count.
+    // An unresponsive disk may never return, so it does not count as a destination for the data.
     let present = disks.iter().filter(|disk| disk.gains || is_drained(disk));
     let then: Vec<PlacementDisk> = present
         .map(|disk| PlacementDisk { weight: if is_drained(disk) { 0 } else { disk.weight }, ..disk.clone() })

@@ -1,9 +1,10 @@
 //! When a chunk server is down, the leader waits for some time before it re-replicates that server's data. This module
 //! reports the remaining time, and lets an administrator end the wait.
 //!
-//! Ending the wait early has the same effect on placement as letting the wait expire. Nothing is deleted: a server that
-//! returns keeps each replica until the block's owners have the block, and supplies the blocks that no other server
-//! has. The separate wait before a server is admitted at another address is not shortened.
+//! Ending the wait early has the same effect on placement as letting the wait expire. Nothing is deleted. If the server
+//! returns, it keeps each replica until the block's new owners have the block, and it supplies the blocks that no other
+//! server has. A separate wait applies before a server may register from another address, and that wait is not
+//! shortened.
 
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ use crate::namespace::command::{Action, Outcome};
 use crate::namespace::folder_pools;
 use crate::placement::{PlacementDisk, Plan, plan};
 
-/// The maximum number of rows in one proposal, which keeps it well below `MAX_ENTRY_BYTES`.
+/// The maximum number of partition table rows in one proposal. The limit keeps a proposal well below `MAX_ENTRY_BYTES`.
 const ROWS_PER_PROPOSAL: usize = 8192;
 
 /// The state of the placement task.
@@ -28,7 +28,7 @@ pub(crate) struct Rebalance {
 }
 
 impl Rebalance {
-    /// Computes and installs new rows if the disks have changed since the last computation.
+    /// Computes and installs new owners for the partitions if the disks have changed since the last computation.
     pub(crate) async fn step(&mut self, context: &Context, leader: &Leader) -> Result<(), ServiceError> {
         let (partitions, replicas) = (leader.cluster.partitions, leader.cluster.replicas);
         leader.second_group.check()?;
@@ -105,8 +105,9 @@ fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, 
             continue;
         };
         let part = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows, left);
-        // A new pool must start with the full number of owners. With fewer owners, a write quorum would be less than a
-        // majority of the replication factor. Until the pool has rows, clients use the default pool.
+        // A new pool is added to the table only if each of its partitions gets as many owners as the replication factor
+        // requires. With fewer owners, a write quorum would be less than a majority of the replication factor. Until
+        // the pool is in the table, clients use the default pool.
         let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
         if pool != PoolId::DEFAULT && rows.is_empty() && part.changes.iter().any(|(_, row)| is_short(row)) {
             continue;
@@ -149,17 +150,18 @@ pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTre
     })
 }
 
-/// Returns whether the first table can be created from these disks. The servers of a new cluster register one after
-/// another. The leader waits briefly until there are as many servers as replicas. It waits indefinitely for a write
-/// quorum of disks, because rows with fewer owners would accept data that a single failure could lose.
+/// Returns whether the first partition table can be created from these disks. The servers of a new cluster register one
+/// after another, so the leader waits a short time for the number of servers to reach the replication factor. The
+/// leader waits indefinitely until there are enough disks for a write quorum, because partitions with fewer owners
+/// would accept data that a single failure could lose.
 fn suffice_for_first_table(disks: &[PlacementDisk], replicas: u8, waits_briefly: bool) -> bool {
     let nodes = disks.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
     let quorum = usize::from(replicas) / 2 + 1;
     disks.len() >= quorum && (nodes >= usize::from(replicas) || !waits_briefly)
 }
 
-/// Installs rows in batches. Returns the new epoch, or None if the table was changed concurrently. Batches that were
-/// already installed remain.
+/// Installs rows of the partition table in batches. Returns the table's new epoch, or None if the table was changed
+/// concurrently. Batches that were already installed are not rolled back.
 pub(crate) async fn install(
     context: &Context,
     mut base: TableEpoch,

@@ -1,9 +1,9 @@
-//! Counts the replicas of blocks. An owner counts as having a block if the disk is reported as working and the repair
-//! queue has no entry for that block and disk. If all owners of a partition are working, only the queue must be read.
-//! If an owner is missing, every referenced block of the partition must be visited.
+//! Counts the replicas of blocks. A disk that owns a block counts as having a replica if the disk is reported as
+//! working and the repair queue has no entry for that block and disk. If all owners of a partition are working, reading
+//! the repair queue is enough. If an owner is missing, every referenced block of the partition must be visited.
 //!
 //! Each request starts a new count, which runs in the background, page by page. The count first waits for a new report
-//! from every server, so that it reflects what an administrator has just done to a disk.
+//! from every server, so that the result reflects what an administrator has just done to a disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -88,7 +88,7 @@ impl ReplicaCounter {
         self.latest.send_replace(Some(count));
     }
 
-    /// Waits at most `timeout` for a request that needs a newer count than the one that started at `begun`.
+    /// Waits, for no longer than `timeout`, until a request needs a newer count than the count that started at `begun`.
     pub(super) async fn wait_for_request(&self, begun: Duration, timeout: Duration) {
         // A request that arrived during the count needs a new count immediately.
         if *self.requested.lock() <= begun {

@@ -44,8 +44,8 @@ pub(crate) fn tasks(
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
     let due = leader.repair.hand_out(disks, &RepairInputs { table: &table, live, retry: timings.repair_retry, now });
-    // A deleted block is removed from the repair queue without a report from a chunk server. The block's task is
-    // withdrawn, because no server could finish the task.
+    // When a block is deleted, its entries leave the repair queue without a report from a chunk server. A task whose
+    // entry is no longer in the queue is therefore withdrawn here, because no server could finish the task.
     let (view, mut tasks, mut withdrawn) = (context.group.view(), Vec::with_capacity(due.len()), Vec::new());
     for task in due {
         match condemned::wanted(&*view, &task.block, task.disk).map_err(broken)? {
@@ -83,9 +83,9 @@ pub(crate) async fn record_damage(
 }
 
 /// Adds each reported replica to the repair queue, if the partition table assigns the block to the reported disk.
-/// Returns the number of newly damaged replicas: replicas that were not in the queue and whose block a file references.
-/// Reports of other replicas also occur in a healthy cluster, when a block is read just after it was deleted or before
-/// its last replica is written.
+/// Returns the number of newly damaged replicas, which counts only replicas that were not in the queue yet and whose
+/// block a file references. The other reports do not indicate new damage. They also occur in a healthy cluster, when a
+/// block is read just after it was deleted or before its last replica is written.
 pub(crate) async fn record_findings(
     context: &Context,
     request: RequestId,
@@ -97,8 +97,9 @@ pub(crate) async fn record_findings(
         let mut wanted = Vec::with_capacity(damaged.len());
         for (block, disk) in damaged {
             let is_owned = table.row_of(&block).is_some_and(|row| row.owns(disk));
-            // A task that repairs a deleted block requests the block from its owners, and each owner then reports the
-            // block as missing. Queuing those reports would cause an endless loop.
+            // Reports about deleted blocks are ignored. A task that tries to repair a deleted block requests the block
+            // from its owners, and each owner then reports the block as missing. Queuing those reports would create new
+            // tasks, in an endless loop.
             if is_owned && !condemned::is_deleted(&*view, &block).map_err(broken)? {
                 let is_queued = condemned::wanted(&*view, &block, disk).map_err(broken)?.is_some();
                 new += usize::from(!is_queued && condemned::is_referenced(&*view, &block).map_err(broken)?);
@@ -113,8 +114,9 @@ pub(crate) async fn record_findings(
     Ok(new)
 }
 
-/// Records the replicas that a chunk server reports as repaired. If block garbage collection is enabled, a replica
-/// counts as repaired only if its generation is at least the generation that the repair queue requires.
+/// Records the replicas that a chunk server reports as repaired. If block garbage collection is enabled, each entry of
+/// the repair queue specifies a minimum generation, because garbage collection may delete older replicas. A replica
+/// counts as repaired only if it has at least that generation.
 pub(crate) async fn record_reported(
     context: &Context,
     leader: &Leader,
@@ -200,8 +202,8 @@ async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceEr
     };
     let at_end = page.len() < PAGE;
     if !at_end {
-        // The entries of the last block may be incomplete, so they are left for the next page. One block always has
-        // fewer entries than fit in a page.
+        // The page may end in the middle of the last block's entries, so that block is left for the next page. The page
+        // does not become empty, because one block always has fewer entries than fit in a page.
         let last = page.last().map(|(block, _)| *block);
         let whole = page.iter().rposition(|(block, _)| Some(*block) != last).map_or(page.len(), |at| at + 1);
         page.truncate(whole);

@@ -1,9 +1,9 @@
 //! The repair tasks that are sent to chunk servers in heartbeat responses. The number of tasks per disk is limited. A
 //! task is sent repeatedly until the server reports the block as repaired.
 //!
-//! If no owner is known to have a block, all other disks are searched for the block. Former owners keep their blocks,
-//! and a disconnected disk may return with the block. The search handles such blocks one group at a time, so that
-//! permanently lost blocks do not delay the search for other blocks.
+//! If no owner is known to have a block, all other disks are searched for the block. The search can succeed because
+//! former owners keep their blocks, and because a disconnected disk may return with the block. The search handles such
+//! blocks one group at a time, so that permanently lost blocks do not delay the search for other blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,8 @@ const ENTRIES_PER_DISK: usize = 2048;
 const LOST_BLOCKS_PER_DISK: usize = 256;
 /// The time for which the leader searches for one group of lost blocks, before it continues with the next group.
 const SEARCH_PERIOD: Duration = Duration::from_secs(15);
-/// The maximum number of sources in one task that are not owners of the block. The next attempt lists different disks.
+/// The maximum number of disks that one task lists as possible sources in addition to the block's owners. The next
+/// attempt lists different disks.
 const OTHERS_PER_TASK: usize = 8;
 
 /// The tasks that wait for the next heartbeat of their server.
@@ -140,8 +141,8 @@ impl RepairTasks {
         let has_turn =
             |block: &BlockId| u64::from(u16::from_le_bytes([block.hash.0[30], block.hash.0[31]])) % turns == turn;
         if state.cursor.is_none() {
-            // A new scan starts. Tasks that were created from an old partition table, or for a server that is no longer
-            // live, must not count against the limits.
+            // A new scan starts, so outdated tasks are removed. Otherwise tasks that were created from an old partition
+            // table, or for a server that is no longer live, would count against the limits.
             let wanted = |block: &BlockId, disk: &DiskId| table.row_of(block).is_some_and(|row| row.owns(*disk));
             state.disks.retain(|disk, _| live.contains(disk));
             for (disk, queued) in &mut state.disks {

@@ -33,7 +33,8 @@ impl Worker for ReplicaCount {
         self.logged = log_lost_blocks(&count.result, self.logged);
         set_gauges(&count.result.blocks_by_copies);
         self.counted = Some(count.begun);
-        // The time spent waiting for reports, before the count began, causes no load.
+        // The delay is based on the duration of the count alone. The preceding wait for the servers' reports is
+        // excluded, because waiting causes no load.
         let took = context.clock.monotonic().saturating_sub(count.begun);
         leader.replica_counter.publish(count);
         Ok(Next::After((took * THROTTLE_FACTOR).min(COUNT_INTERVAL)))

@@ -19,14 +19,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum Probe {
     /// The generation of each replica, or None if the disk does not have the block.
     Replicas(Vec<Option<Generation>>),
-    /// The server runs a release that cannot report generations. Such a server never deletes blocks.
+    /// The server runs an older version that cannot report generations. Such a server never deletes blocks.
     Unknown,
     /// The server does not respond.
     NoResponse,
 }
 
-/// Asks a chunk server for its replicas of blocks that the partition table assigns to `disk`. Each block comes with a
-/// generation. If a replica has an older generation, the server raises it to the given generation.
+/// Asks a chunk server which of the given blocks are stored on `disk`. The partition table must assign these blocks to
+/// `disk`. For each block, the caller passes a minimum generation (the number by which garbage collection tells new
+/// replicas from replicas that it may delete). If a stored replica has a lower generation, the server raises the
+/// replica's generation to that minimum.
 pub(crate) async fn probe(
     context: &Context,
     table: &PartitionTable,

@@ -1,5 +1,5 @@
-//! Finds disks that are much slower than the others. Such a disk delays every write that it takes part in, but reports
-//! no error.
+//! Finds disks that are much slower than the others. Such a disk reports no error, but delays every write that involves
+//! the disk.
 
 use std::time::Duration;
 

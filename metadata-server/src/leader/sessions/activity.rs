@@ -1,5 +1,5 @@
-//! Tracks the time of each session's last request. This is not replicated, so a new leader gives every session the full
-//! timeout again.
+//! Tracks the time of each session's last request. These times are not replicated, so a new leader gives every session
+//! the full timeout again.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,8 +19,8 @@ struct Activity {
     at: Duration,
     /// True if the session has sent a request to this leader, and false if it is known only from the replicated state.
     heard: bool,
-    /// The client was restarted. The session is assumed to belong to a dead process unless further requests arrive for
-    /// it.
+    /// Whether the session's client was restarted. Such a session is assumed to belong to a dead process unless further
+    /// requests arrive for the session.
     superseded: bool,
 }
 

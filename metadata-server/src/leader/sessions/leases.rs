@@ -24,9 +24,10 @@ pub(crate) struct Leases {
 
 struct State {
     table: LeaseTable,
-    /// Wakes a session's polls and keep-alives when its recalls or its renewal have changed, or when it has ended.
+    /// Wakes a session's waiting polls and keep-alives when the session's recalls or lease renewal have changed, or
+    /// when the session has ended.
     sessions: HashMap<SessionId, Arc<Notify>>,
-    /// Wakes a waiting mutation when it should poll again.
+    /// Wakes a waiting mutation when the mutation should check the lease table again.
     mutations: HashMap<MutationId, Arc<Notify>>,
 }
 
@@ -87,8 +88,8 @@ impl Leases {
         })
     }
 
-    /// Returns the `Notify` that signals when the mutation should poll again. The caller must get the `Notify` before
-    /// polling, so that no notification is missed.
+    /// Returns the `Notify` that signals when the mutation should check the lease table again. The caller must get the
+    /// `Notify` before it checks the table, so that no notification is missed.
     pub(crate) fn mutation_notify(&self, id: MutationId) -> Arc<Notify> {
         self.state.lock().mutations.entry(id).or_default().clone()
     }

@@ -39,7 +39,7 @@ impl LockWaits {
                     poll.notify_one();
                 }
             }
-            // Each poll checks again later, so logging the error is enough.
+            // Each waiting client's poll repeats this check later, so logging the error is enough.
             Err(error) => tracing::error!(
                 %error, %inode, "cannot read the locks of a file"),
         }
@@ -69,7 +69,8 @@ impl LockWaits {
     }
 
     /// Returns the mutation to propose. A `SetLock` is marked as `behind` if an earlier, conflicting lock request
-    /// currently has priority. A non-blocking request, which has no ticket, may bypass the queue.
+    /// currently has priority. A non-blocking request (`ticket` is 0) has no place in the queue, and may bypass the
+    /// waiting requests.
     pub(crate) fn enqueue(&self, context: &Context, session: SessionId, mutation: Mutation) -> Mutation {
         match mutation {
             Mutation::SetLock { lock, ticket, behind: _ } => {
@@ -94,7 +95,8 @@ impl LockWaits {
                 if matches!(result, Ok(MutationResult::Done)) {
                     self.leave(context, (session, *ticket));
                 }
-                // The request may have downgraded a lock, or released a lock in order to acquire it again.
+                // The request may have downgraded a lock, or released a lock in order to acquire it again. In both
+                // cases, a waiting request may now be able to proceed.
                 self.check(context, lock.inode);
             }
             Mutation::Unlock { inode, .. } => self.check(context, *inode),
@@ -120,8 +122,8 @@ pub(crate) struct LockPoll<'w> {
 impl LockPoll<'_> {
     /// Returns the current state of the wait.
     pub(crate) fn check(&self, context: &Context, lock: &LockRequest) -> Result<LockWait, ServiceError> {
-        // This poll may give another waiter its turn to acquire the lock. The queue reports a new turn only once, so
-        // the other waiter must be notified now.
+        // While this poll checks the queue, another waiter may get its turn to acquire the lock. The queue reports each
+        // new turn only once, so this poll must wake the other waiter, which would otherwise not be notified.
         self.waits.check(context, lock.inode);
         let session = self.ticket.0;
         let mut state = self.waits.state.lock();
@@ -142,7 +144,8 @@ impl LockPoll<'_> {
 impl Drop for LockPoll<'_> {
     fn drop(&mut self) {
         let mut state = self.waits.state.lock();
-        // A newer poll for the same ticket may have replaced this poll's entry. The newer entry must not be removed.
+        // A newer poll for the same lock request may have replaced this poll's entry. The newer entry must not be
+        // removed.
         if state.polls.get(&self.ticket).is_some_and(|notify| Arc::ptr_eq(notify, &self.notify)) {
             state.polls.remove(&self.ticket);
         }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::leases::Leases;
 
-/// The outstanding checks during one leader's term, by session and ticket.
+/// The outstanding checks during one leader's term, by session and by the check's ID (its ticket).
 #[derive(Default)]
 pub(crate) struct ReleaseChecks(Mutex<BTreeMap<(SessionId, u64), Check>>);
 
@@ -22,7 +22,7 @@ struct Check {
     inode: InodeId,
     /// The session's next poll must deliver the check.
     is_due: bool,
-    /// This sender is dropped with the check, which wakes the waiting request.
+    /// This sender is dropped when the check is removed. Dropping the sender wakes the waiting request.
     _waiter: oneshot::Sender<()>,
 }
 
@@ -39,7 +39,8 @@ impl ReleaseChecks {
     /// Sends a check and waits for the response. The check is sent again at the interval `redeliver`, because the poll
     /// response that carries the check can be lost.
     pub(crate) async fn ask(&self, leases: &Leases, session: SessionId, inode: InodeId, redeliver: Duration) {
-        // The ticket is random, so that a late response to an earlier leader matches nothing.
+        // The ID of the check is random, so that a late response to a previous leader's check does not match any check
+        // of this leader.
         let key = (session, RELEASE_CHECK | RequestId::random().0);
         let (waiter, mut done) = oneshot::channel();
         self.0.lock().insert(key, Check { inode, is_due: true, _waiter: waiter });

@@ -15,16 +15,17 @@ use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 
-/// The timeout of a session whose client was restarted. Within this time, a client that is still running would renew
-/// the session, and otherwise the session's shared leases expire.
+/// The timeout of a session that appears to be abandoned because its client was restarted and has opened a newer
+/// session. If the old client process is in fact still running, it renews the session within this time. If the process
+/// is gone, this time is long enough for the session's shared leases to expire.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
 /// The sessions in memory are synchronized with the replicated state once in this many checks.
 const CHECKS_PER_SYNC: u64 = 5;
 /// If the worker wakes up this much later than scheduled, the leader assumes that its own process was suspended.
 const SUSPENSION_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// Ends a session in the replicated state, and then wakes all requests that wait for it. The client must no longer be
-/// using any lease: either it has closed the session, or its leases have expired.
+/// Ends a session in the replicated state, and then wakes all requests that wait for the session. The client must no
+/// longer be using any lease: either the client has closed the session, or the leases have expired.
 pub(crate) async fn end(
     context: &Context,
     leader: &Leader,
@@ -49,7 +50,8 @@ pub(crate) async fn evict(
 ) -> Result<(), ServiceError> {
     if let Some(until) = leader.leases.with(|table| table.fence(session)) {
         wait_until(context, leader, until.shared).await?;
-        // Mutations that were in flight when the eviction began have been applied by now.
+        // Mutations that were in flight when the eviction began have been applied by now, so the state shows every
+        // exclusive lease of the session. If there is such a lease, the leader also waits for it to expire.
         let holds = !cluster::held_exclusively(&*context.group.view(), session, 1).map_err(broken)?.is_empty();
         if holds {
             wait_until(context, leader, until.exclusive).await?;
@@ -60,7 +62,8 @@ pub(crate) async fn evict(
     Ok(())
 }
 
-/// Evicts the sessions that the lease table reports as stuck, one in each run.
+/// Evicts the sessions that the lease table reports as stuck, one session in each run. A stuck session has not released
+/// a recalled exclusive lease.
 #[derive(Default)]
 pub(crate) struct SessionEviction {
     /// The session that is being evicted. The field stays set until the eviction succeeds.

@@ -58,9 +58,9 @@ impl<'t, T: Sync> Runner<'t, T> {
 
     /// Runs the workers until the returned future is dropped.
     pub(crate) async fn run(mut self) -> Infallible {
-        // No task is spawned and nothing is random, so a simulation sees the same order in every replay. The workers
-        // take turns at being polled first, so that a busy worker cannot use up the task's Tokio scheduling budget
-        // every time.
+        // This loop spawns no task and makes no random choice, so a simulation sees the same order in every replay. The
+        // workers take turns at being polled first, so that a busy worker cannot use up the task's Tokio scheduling
+        // budget every time.
         std::future::poll_fn(|context| {
             for worker in &mut self.loops {
                 let _ = worker.as_mut().poll(context);

@@ -37,8 +37,8 @@ pub(crate) enum Next {
     Idle,
     /// The worker runs again after this delay.
     After(Duration),
-    /// The delay is `factor` times the duration of the run, which limits the load that the worker causes. It is at
-    /// least `min` and at most the worker's [`Worker::INTERVAL`].
+    /// The delay is `factor` times the duration of the run, which limits the load that the worker causes. The delay is
+    /// at least `min` and at most the worker's [`Worker::INTERVAL`].
     Throttled { factor: u32, min: Duration },
     /// The worker does not run again in this term.
     Finished,

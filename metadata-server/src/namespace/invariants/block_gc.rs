@@ -1,4 +1,4 @@
-//! Checks the records of condemned blocks and their generations.
+//! Checks the records of blocks that are marked for deletion, and the generations in these records.
 
 use cairn_proto::ids::Generation;
 

@@ -1,4 +1,5 @@
-//! Checks that open files are recorded both by inode and by session, and that every slot belongs to a session.
+//! Checks that open files are recorded both by inode and by session, and that every request slot (the stored result of
+//! a mutation) belongs to a session.
 
 use cairn_proto::codec;
 use cairn_proto::ids::{InodeId, SessionId};

@@ -16,8 +16,8 @@ use crate::storage::StorageError;
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
     if state.features()?.has(Feature::KeyRecords) {
         revoke_keys(state, revocation.role, &revocation.name)?;
-        // The revoked metadata server has the key of the joining CA, so a signature by that CA must no longer be enough
-        // to admit a new key.
+        // A revoked metadata server still has the key of the joining CA, and could issue certificates with it. From now
+        // on, a signature by that CA is therefore not enough to admit a new key.
         if revocation.role == Role::Metadata {
             require_records(state)?;
         }

@@ -97,7 +97,7 @@ fn stored(state: &State<'_, '_>, id: InodeId, inode: &Inode, kind: AclKind) -> R
     Ok(acl)
 }
 
-/// Writes or removes the row of an ACL and updates the inode's flag. The caller stores the inode.
+/// Writes or removes the record of an ACL and updates the inode's flag. The caller stores the inode.
 fn keep(
     state: &mut State<'_, '_>,
     id: InodeId,

@@ -41,8 +41,8 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
     Ok(Outcome::Condemned { generation: batch, blocks: count })
 }
 
-/// Removes the deletion records of the blocks that were condemned in one generation. The generation floor is raised,
-/// which records that replicas from older generations may have been deleted.
+/// Removes the deletion records of the blocks that were marked for deletion in one generation. Also raises the
+/// generation floor, which from then on records that replicas from older generations may have been deleted.
 pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result<(), StorageError> {
     let mut watermark = watermark(state.view())?;
     if !state.features()?.has(Feature::BlockGc) || generation > watermark.generation {
@@ -53,7 +53,8 @@ pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result
         fields.u64()?;
         let block = fields.block()?;
         fields.end()?;
-        // The block may have been condemned again in a later generation.
+        // The block may have been marked for deletion again in a later generation. In that case, its record must be
+        // kept.
         if recorded(state.view(), &block)? == Some(generation) {
             state.delete(keys::condemned(&block));
         }

@@ -72,13 +72,14 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     if !extents.is_empty() || size != inode.size {
         inode.data_version.0 += 1;
         privileges::clear(state, id, &mut inode, commit.clear_suid_sgid)?;
-        // Responses are also ordered by data version, so several commits of one write may share a ctime.
+        // The ctime does not have to advance here. Clients also order responses by data version, which has just
+        // increased, so several commits of one write may share a ctime.
         last_change = inode.ctime;
     }
     inode.size = size;
     inode.mtime = written.unwrap_or(inode.mtime);
-    // Applications have already seen the time of the write, so the later commit does not count as another change of the
-    // file.
+    // The ctime is derived from the time of the write, not from the time of this commit. Applications have already seen
+    // the time of the write, and the commit must not look like another change of the file.
     inode.ctime = written.map_or(last_change, |written| written.min(state.time).max(last_change));
     state.put_inode(id, &inode);
     Ok(MutationResult::Committed {
@@ -87,8 +88,9 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     })
 }
 
-/// Rejects blocks whose replicas may have been deleted or may be about to be deleted. This check runs before any extent
-/// is replaced, because a replaced extent may be the only reference to a block.
+/// Rejects blocks whose replicas may have been deleted or may be about to be deleted. The check depends on whether a
+/// file already references each block. It therefore runs before any extent is replaced, because a replaced extent may
+/// be the only reference to a block.
 fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(), Fault> {
     if commit.generations.is_some_and(|generations| generations.len() != commit.extents.len()) {
         return Err(FsError::Invalid.into());

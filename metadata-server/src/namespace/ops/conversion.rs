@@ -25,8 +25,8 @@ use crate::storage::StorageError;
 /// A pseudo-directory in the queue that represents all open, unlinked files. No inode has this number.
 const ORPHANS: InodeId = InodeId(0);
 
-/// Queues the open, unlinked files after a directory loses its replication factor. Their blocks may be in a pool that
-/// no directory requires any more.
+/// Queues the open, unlinked files after a directory's own replication factor is removed. The blocks of these files may
+/// be in a pool that no directory requires any more.
 pub(super) fn queue_orphans(state: &mut State<'_, '_>) {
     queue(state, true, ORPHANS);
 }
@@ -59,8 +59,9 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     if folder_pools::pools(view)?.is_empty() {
         return Ok(());
     }
-    // While queued directories are being scanned, the entry may have moved from a place that the scan has not reached
-    // to a place that the scan has already passed.
+    // While queued directories are being scanned, the inode is queued even if both directories have the same pool. The
+    // entry may have moved from a place that the scan has not reached to a place that the scan has already passed, and
+    // the scan would then miss the entry.
     if folder_pools::pool_of(view, from)? != folder_pools::pool_of(view, to)?
         || read::any(view, keys::conversions(true))?
     {
@@ -71,7 +72,7 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
 
 /// Returns whether new extents of a file have fewer replicas than the file's directory requires, and also fewer than
 /// the default pool has. In that case, the client chose the pool from outdated information. Such extents are unsafe: an
-/// administrator who was told that the conversion is complete may remove the only disk that stores them.
+/// administrator who was told that the conversion is complete may remove the only disk that stores their blocks.
 pub(super) fn have_too_few_replicas(
     state: &mut State<'_, '_>,
     id: InodeId,

@@ -1,5 +1,5 @@
-//! Maintains the entries of a directory, by name and by cookie, together with the directory's size, link count,
-//! timestamps and cookie counter.
+//! Maintains the entries of a directory, which are stored both by name and by cookie (the position in the listing).
+//! Also maintains the directory's size, link count, timestamps and cookie counter.
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;

@@ -1,5 +1,6 @@
-//! File locks. A new lock replaces the owner's existing locks in the same range. A conflict is reported as a result and
-//! not as an error. A rejected request may still change the state, and an error would roll that change back.
+//! Sets and releases file locks. A new lock replaces the owner's existing locks in the same range. A conflict is
+//! reported as a result and not as an error, because a rejected lock request may still change the state, and an error
+//! would roll that change back.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,8 @@ pub(super) fn set(
     read::file(state.view(), lock.inode)?;
     let holder = read::exclusive_holder(state.view(), lock.inode)?;
     if holder.is_some_and(|holder| holder != session) && state.features()?.has(Feature::OperationLog) {
-        // The holder of the exclusive lease may have granted locks locally that the server does not know about.
+        // The client that holds the exclusive lease may have granted locks locally that the server does not know about.
+        // The lease must therefore be recalled first.
         return Err(Fault::OutsideFence(vec![lock.inode]));
     }
     let held = locks::held(state.view(), lock.inode)?;
@@ -42,7 +44,8 @@ pub(super) fn set(
     }
     if behind || held.iter().any(|other| other.blocks(session, lock)) {
         if lock.owner.kind == LockKind::Flock {
-            // Release the old lock. Otherwise two owners that both upgrade a shared lock would deadlock.
+            // A refused `flock` request releases the owner's old lock. Otherwise two owners that both upgrade a shared
+            // lock would deadlock.
             write_spans(state, session, lock.inode, lock.owner, &own, &[])?;
         }
         return Ok(MutationResult::LockRefused);

@@ -1,5 +1,6 @@
-//! Applies a client's mutation exactly once. The session's request slot records the last mutation and its outcome, even
-//! if that outcome is an error.
+//! Applies a client's mutation exactly once. Each mutation names one of its session's request slots. The slot stores
+//! the sequence number and the result of its last mutation, even if the result is an error, and a retry receives that
+//! stored result.
 
 use bytes::Bytes;
 use cairn_proto::codec;
@@ -68,8 +69,8 @@ pub(crate) fn mutate(
     }
     let performed = state.atomically(|own| {
         own.affected.fenced = conditions.fenced.iter().copied().collect();
-        // The delegation is checked even if the mutation would fail, because only the holder of a directory delegation
-        // knows the directory's current entries.
+        // Another session's directory delegation is checked before anything else. Even an error must not be derived
+        // from the stored entries, because only the holder of the delegation knows the directory's current entries.
         for directory in plan::directories(mutation).into_iter().flatten() {
             if read::exclusive_holder(own.view(), directory)?.is_some_and(|holder| holder != stamp.session) {
                 return Err(Fault::OutsideFence(vec![directory]));
@@ -98,8 +99,8 @@ pub(crate) fn mutate(
 }
 
 /// Returns `Stale` if a name does not refer to the directory that the client's kernel has cached for that name. Without
-/// this check, Linux would mark the cached directory as removed by mistake. That would happen if the mutation removed
-/// or replaced a different directory, or renamed something to a name that the cached directory no longer has.
+/// this check, the mutation could remove or replace a different directory, or rename something to a name that the
+/// cached directory no longer has. Linux would then wrongly mark the cached directory as removed.
 fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &TakenFor) -> Result<(), Fault> {
     let is_other = match read::entry(state.view(), taken.parent, taken.name.as_bytes())? {
         Some(entry) => entry.kind == NodeKind::Directory && entry.inode != taken.inode,
@@ -115,7 +116,8 @@ fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &Tak
 pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::Release { .. } | Mutation::GiveUpExclusive { .. } => false,
-        // No client caches the locks of other clients. `plan` handles the holder of an exclusive lease separately.
+        // Locks need no fence, because no client caches the locks of other clients. `plan` handles the holder of an
+        // exclusive lease separately.
         Mutation::SetLock { .. } | Mutation::Unlock { .. } => false,
         // An access time update is not important enough to recall leases for it.
         Mutation::Accessed { .. } | Mutation::ReserveInodes { .. } => false,

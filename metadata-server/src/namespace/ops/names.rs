@@ -1,5 +1,6 @@
-//! The index from each inode to its directory entries. The index has one row per entry, so that a path can be followed
-//! upwards. A cluster at an older feature level has no index, and builds the index in steps once the level is raised.
+//! The index from each inode to the directory entries that refer to it. The index has one record per entry, so that a
+//! path can be followed upwards. A cluster at an older feature level has no index, and builds the index in steps once
+//! the level is raised.
 
 use std::ops::ControlFlow;
 

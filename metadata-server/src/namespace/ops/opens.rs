@@ -105,8 +105,9 @@ pub(super) fn release_exclusive(
     Ok(MutationResult::Done)
 }
 
-/// Takes the exclusive lease if the inode is new or has a mutation fence. The leader sets no mutation fence for this
-/// purpose on a file whose lease keeps moving between clients.
+/// Takes the exclusive lease if the inode is new or has a mutation fence, which shows that the leader has recalled all
+/// other leases. If the lease on a file keeps moving between clients, the leader deliberately sets no fence for a lease
+/// request, and the lease is not taken.
 fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
@@ -120,7 +121,8 @@ fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
 fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     if read::exclusive_holder(state.view(), id)? == Some(session) {
         state.delete(keys::exclusive(id));
-        // If the session does not have the inode open, the lease was the session's only reference to the inode.
+        // If the session does not have the inode open, the lease was the session's only reference to the inode. The
+        // inode is then removed from the session's index.
         if read::plain::<Open>(state.view(), &keys::open(id, session))?.is_none() {
             state.delete(keys::session_open(session, id));
         }

@@ -14,7 +14,7 @@ use crate::namespace::state::State;
 use crate::namespace::{folder_pools, read};
 use crate::storage::{ReadView, StorageError};
 
-/// The maximum number of disks in each list of a row.
+/// The maximum number of current owners, and of next owners, of one partition.
 const ROW_DISKS_MAX: usize = 64;
 
 /// Installs the rows if `base` is the current epoch and every row is valid. A row is valid if its partition exists, and
@@ -68,7 +68,8 @@ fn are_valid(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, Partiti
     Ok(known.values().all(|known| *known))
 }
 
-/// Returns a complete chunk of rows. Rows that were never installed are empty.
+/// Returns a chunk, which is a group of consecutive rows of the partition table that are stored in one value. Rows that
+/// were never installed are empty.
 pub(crate) fn chunk(
     view: &dyn ReadView,
     pool: PoolId,

@@ -1,5 +1,5 @@
 //! Operations on a range of a file that carry no data: allocation, hole punching, and copies that share blocks. Each
-//! processes at most `extents_per_message` extents at once and returns how much of the range it completed.
+//! operation processes at most `extents_per_message` extents at once, and returns how much of the range it completed.
 
 use cairn_proto::extent::Extent;
 use cairn_proto::ids::InodeId;
@@ -46,7 +46,8 @@ pub(super) fn allocate(
         return Err(FsError::Invalid.into());
     }
     let keep_size = keep_size || mode == AllocateMode::Punch;
-    // No extent may lie beyond the end of its file.
+    // If the file size must not change, the allocation stops at the end of the file, because no extent may lie beyond
+    // it.
     let to = if keep_size { end.min(inode.size) } else { end };
     let mut done = range.length;
     if range.offset < to {

@@ -35,9 +35,9 @@ impl Owners {
         }
     }
 
-    /// Queues a replica for every disk to which the block's partition is moving, because the client may have stored the
-    /// block according to a partition table from before the move. If a disk already has the block, its server reports
-    /// the replica as repaired.
+    /// Queues a replica for every disk to which the block's partition is moving, because the client may have used a
+    /// partition table from before the move to store the block. If a disk already has the block, the disk's server
+    /// reports the replica as repaired.
     pub(super) fn note_moving(&mut self, state: &mut State<'_, '_>, block: &BlockId) -> Result<(), StorageError> {
         let Some(OwnedRow { row, .. }) = self.row(state, block)? else { return Ok(()) };
         let new: Vec<DiskId> = row.next.iter().filter(|disk| !row.current.contains(disk)).copied().collect();
@@ -88,8 +88,8 @@ fn queue(state: &mut State<'_, '_>, block: &BlockId, disk: DiskId) -> Result<(),
             }
         }
     }
-    // Every replica has generation 1 or newer, so an entry that requires at most generation 1 omits the generation.
-    // Such an entry is encoded the same way at every feature level.
+    // Every replica has generation 1 or newer, so an entry that requires at most generation 1 is stored without a
+    // generation. Such an entry is encoded the same way at every feature level.
     match wanted {
         Generation(..=1) => state.put(key, &Marker),
         wanted => state.put(key, &Repair { wanted }),
@@ -101,8 +101,9 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
     let mut owners = Owners::default();
     for (block, disk) in damaged {
         owners.note_missing(state, block, *disk)?;
-        // The block's commit may still be in flight, in which case the replica is needed. If no commit arrives, garbage
-        // collection marks the block for deletion.
+        // No file references the block, but a commit that references it may still be in flight, so the replica is
+        // queued anyway. The block is also recorded as unreferenced, so that garbage collection deletes the block if no
+        // commit arrives.
         if state.features()?.has(Feature::BlockGc) && !read::any(state.view(), keys::backrefs_of(block))? {
             state.put(keys::unreferenced(block), &Marker);
         }

@@ -12,8 +12,8 @@ use crate::namespace::records::{Opaque, Session};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Session IDs are never reused, so every session starts at the same epoch. Renewing a session would increase the
-/// epoch.
+/// The epoch of a new session. Session IDs are never reused, so every session can start at the same epoch. No command
+/// currently increases a session's epoch.
 const FIRST_EPOCH: SessionEpoch = SessionEpoch(1);
 
 pub(crate) fn open_session(
@@ -33,8 +33,8 @@ pub(crate) fn open_session(
     Ok(Outcome::Session { session, epoch: FIRST_EPOCH })
 }
 
-/// Removes a session with its locks, open files and slots. Also deletes the unlinked files that no other session keeps
-/// open. The cost grows with the amount of the session's state, not with the size of the namespace.
+/// Removes a session with its locks, open files and stored mutation results. Also deletes the unlinked files that no
+/// other session keeps open. The cost grows with the amount of the session's state, not with the size of the namespace.
 pub(crate) fn end_session(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
     if read::plain::<Session>(state.view(), &keys::session(session))?.is_none() {
         return Ok(());

@@ -32,8 +32,8 @@ pub(crate) fn set_weight(
 }
 
 /// Removes a chunk server. The server's IDs remain reserved, so that the server cannot rejoin as a member that is
-/// assumed to still have its blocks. The epoch of the partition table increases. Rows that were computed before the
-/// removal, and that may list the server's disks, can therefore no longer be installed.
+/// assumed to still have its blocks. The removal also increases the epoch of the partition table. This invalidates
+/// table changes that were computed before the removal, which may still list the server's disks.
 pub(crate) fn remove_chunk_server(
     state: &mut State<'_, '_>,
     base: TableEpoch,

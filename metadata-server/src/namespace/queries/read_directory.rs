@@ -1,5 +1,6 @@
-//! Reads one page of a directory in cookie order. An entry keeps its cookie as long as it exists, and new entries
-//! receive larger cookies. A reader therefore sees every entry that exists throughout the listing exactly once.
+//! Reads one page of a directory. Entries are ordered by their cookie, a number that identifies their position in the
+//! listing. An entry keeps its cookie as long as the entry exists, and new entries receive larger cookies. If an entry
+//! exists throughout a listing, the reader therefore sees that entry exactly once.
 
 use std::ops::ControlFlow;
 

@@ -76,7 +76,8 @@ pub(super) fn read_grant(input: &mut Reader<'_>) -> Option<Grant> {
 impl Record for Granted {
     const NAME: &'static str = "grant";
 
-    /// `{at}{opens u8: 0, or 1 and the grant}`
+    /// Writes the time of the grant and then one byte. The byte is 1 if a grant follows, and 0 if the certificate
+    /// authorizes nothing.
     fn write(&self, out: &mut Writer) {
         out.time(self.at);
         out.u8(self.grant.is_some().into());

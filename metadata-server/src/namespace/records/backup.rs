@@ -20,8 +20,8 @@ pub(crate) struct Backup {
     pub(crate) last: CommitSequence,
 }
 
-/// The range of commands during which files referenced a retained block. The range covers the references that files
-/// have since dropped.
+/// The range of commands during which files referenced a retained block. The range includes references that files have
+/// since dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeptBlock {
     pub(crate) from: CommitSequence,

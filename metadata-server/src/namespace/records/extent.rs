@@ -37,8 +37,11 @@ impl Record for StoredExtent {
     }
 }
 
-/// `{length u64}{kind u8}`, then for inline (1) the bytes, for a block (2) `{pool u16}{hash 32}`
-/// `{block offset u32}{block length u32}`, for unwritten (3) nothing.
+/// An extent is encoded as `{length u64}{kind u8}`, followed by fields that depend on the kind:
+///
+/// - Inline data (kind 1) adds its bytes.
+/// - A block reference (kind 2) adds `{pool u16}{hash 32}{block offset u32}{block length u32}`.
+/// - An unwritten extent (kind 3) adds nothing.
 mod v1 {
     use super::*;
 

@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::{Attributes, NodeKind, XattrPresence};
 use super::wire::{Reader, Writer};
 use super::{Record, Versioned};
 
-/// The first cookie of a real entry. Lower cookies are reserved for `.` and `..`.
+/// The first cookie (position in a directory listing) of a real entry. Lower cookies are reserved for `.` and `..`.
 pub(crate) const FIRST_COOKIE: u64 = 3;
 
 /// Describes truncated extents that have not been removed yet. These are the extents at or after the offset `from`
@@ -151,10 +151,13 @@ impl Record for Inode {
     }
 }
 
-/// `{kind u8}{mode u16}{links u32}{uid u32}{gid u32}{size u64}{atime mtime ctime btime}`
-/// `{data version u64}{xattr list u32}`, then for a file `{allocated u64}{trim u8: 0, or 1 and
-/// {from u64}{before u64}}`, for a directory `{parent u64}{next cookie u64}`, for a device
-/// `{number u64}`. A time is `{seconds i64}{nanos u32}`.
+/// Every inode is encoded as `{kind u8}{mode u16}{links u32}{uid u32}{gid u32}{size u64}{atime mtime ctime btime}`
+/// `{data version u64}{xattr list u32}`. Each time is encoded as `{seconds i64}{nanos u32}`. Further fields depend on
+/// the kind of inode:
+///
+/// - A file adds `{allocated u64}{trim u8}`. If `trim` is 1, `{from u64}{before u64}` follows.
+/// - A directory adds `{parent u64}{next cookie u64}`.
+/// - A device adds `{number u64}`.
 mod v1 {
     use super::*;
 
@@ -234,7 +237,7 @@ mod v1 {
     }
 }
 
-/// Version 2 has the fields of version 1, followed by `{lists u8: 1 for an access list, 2 for a default list}`.
+/// Version 2 has the fields of version 1, followed by one byte of flags: 1 for an access ACL and 2 for a default ACL.
 mod v2 {
     use super::*;
 

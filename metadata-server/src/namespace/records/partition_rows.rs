@@ -11,8 +11,9 @@ use crate::storage::StorageError;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnedRow {
     pub(crate) row: PartitionRow,
-    /// The oldest table epoch whose write quorums are still valid. If a block was stored on a write quorum according to
-    /// this epoch or a later epoch, the block is also on a write quorum of the current row.
+    /// The oldest table epoch whose write quorums are still valid for this partition. If a block was stored on a write
+    /// quorum according to the table of this epoch or a later epoch, the block is also on a write quorum of the
+    /// partition's present owners.
     pub(crate) since: TableEpoch,
 }
 
@@ -20,7 +21,8 @@ impl OwnedRow {
     /// Replaces the row. `epoch` is the epoch of the table that contains the new row.
     pub(crate) fn install(&mut self, row: &PartitionRow, epoch: TableEpoch) {
         // Completing or cancelling a move does not change `since`. During the move, every write needed a quorum of the
-        // current owners and also a quorum of the next owners.
+        // old owners and also a quorum of the new owners. These writes therefore remain valid whichever set of owners
+        // is kept.
         let had = |owners: &Vec<DiskId>| owners.is_empty() || *owners == self.row.current || *owners == self.row.next;
         if !had(&row.current) || !had(&row.next) {
             self.since = epoch;
@@ -83,7 +85,8 @@ fn skip_disks(input: &mut Reader<'_>) -> Option<()> {
     input.skip(usize::from(count) * 4)
 }
 
-/// `{rows u16}`, then for each `{current u8}{disk u32}…{next u8}{disk u32}…`. This version has no `since` field.
+/// Version 1 is encoded as `{rows u16}`, followed for each row by `{current u8}{disk u32}…{next u8}{disk u32}…`. This
+/// version has no `since` field.
 mod v1 {
     use super::*;
 
@@ -106,7 +109,7 @@ mod v1 {
     }
 }
 
-/// `{rows u16}`, then for each `{since u64}{current u8}{disk u32}…{next u8}{disk u32}…`.
+/// Version 2 is `{rows u16}`, followed for each row by `{since u64}{current u8}{disk u32}…{next u8}{disk u32}…`.
 mod v2 {
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Sessions, their slots, and their open files.
+//! The records for sessions, for their open files, and for their request slots, which store results for retries.
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
@@ -16,7 +16,8 @@ pub(crate) struct Session {
     pub(crate) client: String,
 }
 
-/// The last mutation that was applied through a slot.
+/// A request slot. The slot stores the result of the last mutation that used it, so that a retry receives the same
+/// result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) sequence: u64,
@@ -105,8 +106,12 @@ impl Record for Open {
     }
 }
 
-/// Session: `{epoch u32}{slots u16}{opened}{client text}`. Slot: `{sequence u64}{outcome by the
-/// codec}`. Open: `{readers u32}{writers u32}`.
+/// Version 1 of the records has these encodings:
+///
+/// - A session is encoded as `{epoch u32}{slots u16}{opened}{client text}`.
+/// - A request slot, which stores the result of a mutation for retries, is encoded as `{sequence u64}`, followed by the
+///   serialized result.
+/// - The open counts of a file are encoded as `{readers u32}{writers u32}`.
 mod v1 {
     use super::*;
 
@@ -141,7 +146,9 @@ mod v1 {
     }
 }
 
-/// Slot: `{sequence u64}{changed u32}{inode u64}…{outcome by the codec}`.
+/// Version 2 of a request slot adds the list of inodes that the mutation changed.
+///
+/// The slot is encoded as `{sequence u64}{changed u32}{inode u64}…`, followed by the serialized result of the mutation.
 mod v2 {
     use super::*;
 

@@ -14,7 +14,7 @@ pub(crate) struct Token(pub(crate) TokenTerms);
 impl Record for Token {
     const NAME: &'static str = "token";
 
-    /// `{programs u8, a bit each}{uses u32}{until}{grant}`
+    /// Writes `{roles u8}{uses u32}{until}{grant}`. The first byte has one bit for each role.
     fn write(&self, out: &mut Writer) {
         let TokenTerms { roles, uses, until, grant } = &self.0;
         out.u8((0..).zip(ROLES).filter(|(_, role)| roles.contains(role)).map(|(place, _)| 1 << place).sum());

@@ -1,7 +1,7 @@
 //! Checks that a leader's log is consistent with the entries that this server has committed. Raft guarantees this
-//! consistency, so a mismatch means that some servers have lost their data and formed a second group. openraft would
-//! trust the leader about committed entries, and this server's state would differ from the leader's forever. On a
-//! mismatch, this server therefore stops and keeps its data.
+//! consistency, so a mismatch means that some servers have lost their data and formed a second group. Without this
+//! check, openraft would trust the leader about committed entries, and this server's state would differ from the
+//! leader's forever. On a mismatch, this server therefore stops and keeps its data.
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -59,7 +59,8 @@ impl Agreement {
 /// Returns the reason why the leader's log cannot be a continuation of this server's log, if there is one.
 fn contradiction(here: &Here, leader: VoteRecord, previous: Position) -> Option<String> {
     let committed = here.committed.is_some_and(|committed| committed.index >= previous.index);
-    // A deposed leader may have entries that were never committed.
+    // A mismatch counts only if the sender's term is current, because a deposed leader may have entries that were never
+    // committed.
     let leads = leader.term >= here.term;
     let own = here.at.filter(|own| committed && leads && own.term != previous.term)?;
     let Position { term, index } = previous;

@@ -1,5 +1,6 @@
-//! Asks the other members what they know about this server. Depending on their responses, the server starts to accept
-//! Raft messages and forms a new group, continues to ask, or stops participating in the group permanently.
+//! Asks the other members what they know about this server. The responses lead to one of three results: the server
+//! starts to accept Raft messages and forms a new group if necessary, the server continues to ask, or the server stops
+//! participating in the group permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -55,8 +56,8 @@ pub(in crate::raft) struct Introduction {
 }
 
 impl Introduction {
-    /// Starts the task, which ends with the runtime. The returned gate accepts Raft messages immediately if the server
-    /// has Raft state, or if the server is waiting to be added and knows no peer to ask.
+    /// Starts the task, which ends with the runtime. The returned gate accepts Raft messages immediately in two cases:
+    /// the server has Raft state, or the server is waiting to be added and knows no peer to ask.
     pub(in crate::raft) fn start(self, past: Past) -> Arc<Gate> {
         let knows_nobody = self.first.is_empty() && self.contacts(&BTreeMap::new()).is_empty();
         let gate = Arc::new(Gate::new(past == Past::Some || knows_nobody));
@@ -109,14 +110,14 @@ impl Introduction {
                 }
                 Verdict::Waits(_) => {}
             }
-            // Ask peers that run an older release again, because they may have been upgraded in the meantime.
+            // Ask peers that run an older version again, because they may have been upgraded in the meantime.
             answers.retain(|_, said| said.remembers);
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Admits a server that is waiting to be added. The server accepts messages only from peers that have no record of
-    /// having seen it before.
+    /// Admits a server that is waiting to be added to the group. The server accepts messages only from peers that have
+    /// confirmed that they have no record of this server.
     async fn join(&self, gate: &Gate) {
         let own = MemberIncarnation::of(self.raft.member());
         let mut answers = BTreeMap::new();
@@ -135,7 +136,8 @@ impl Introduction {
                 }
                 gate.trust(MemberIncarnation::of(&said.member));
             }
-            // The responses list members that are not in the configuration, and one of them may be the leader.
+            // New responses may list members that are missing from this server's configuration file, and one of those
+            // members may be the leader. The next round therefore starts immediately, and also asks those members.
             if answers.len() > before {
                 continue;
             }
@@ -193,7 +195,7 @@ impl Introduction {
     /// include this server.
     async fn stop_if_superseded(&self, gate: &Gate, answers: &BTreeMap<u64, Acquaintance>) -> bool {
         let (metrics, own) = (self.raft.metrics(), self.raft.member());
-        // A server that has no term yet is waiting to be added.
+        // A server that has no term yet is waiting to be added to a group, and therefore cannot have been superseded.
         let is_later = |term| metrics.current_term > 0 && lineage::of(term) > lineage::of(metrics.current_term);
         let successor = answers.values().find(|said| {
             let MembersAt { at, members } = &said.members;

@@ -74,7 +74,7 @@ impl Gate {
         let reason = match &*state {
             State::Open => return Ok(()),
             State::Shut(trusted) if trusted.contains(&from) => {
-                // From now on the server has Raft state.
+                // Accepting this message gives the server Raft state, so all further messages are accepted too.
                 *state = State::Open;
                 return Ok(());
             }
@@ -105,7 +105,8 @@ impl Gate {
         }
     }
 
-    /// Excludes the server permanently, unless it has already begun to participate. Returns whether it is excluded.
+    /// Excludes this server from the group permanently, unless the server has already begun to participate. Returns
+    /// whether the server is excluded.
     fn refuse(&self) -> bool {
         let mut state = self.0.lock();
         let shut = !matches!(*state, State::Open);

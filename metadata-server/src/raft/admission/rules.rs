@@ -3,12 +3,13 @@
 //!
 //! The server may have been wiped, in which case it has forgotten its acknowledgements and votes. Every server durably
 //! records the peers with which it has exchanged entries and votes, which allows these rules:
-//! - If any peer remembers this server, the server is rejected.
+//! - If any peer has a record of this server, the server is rejected.
 //! - If no responding peer has Raft state, a majority of empty servers forms a new group.
-//! - Otherwise the server may join the existing group if no unresponsive peer can have a record of the server. A leader
-//!   needs a majority. Suppose that the unresponsive peers and this server together are fewer than a majority. If one
-//!   of these servers was ever the leader, its majority included a peer that is responding now, and that peer would
-//!   remember the leader.
+//! - Otherwise the server may join the existing group if no unresponsive peer can have a record of the server.
+//!
+//! The last rule admits the server if the unresponsive peers and this server together are fewer than a majority, and no
+//! responding peer has a record of any of them. None of these servers can then have been the leader. A leader among
+//! them would have needed the vote of a peer that is responding now, and that peer would have recorded the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,8 +119,8 @@ mod tests {
     }
 
     proptest! {
-        /// A server that was part of a majority is never admitted without its data, as long as one peer with Raft state
-        /// responds. A server that was never part of a majority is admitted as soon as all peers respond.
+        /// A server that was part of a majority is never admitted without its data, as long as at least one peer with
+        /// Raft state responds. A server that was never part of a majority is admitted as soon as all peers respond.
         #[test]
         fn nobody_is_taken_back_who_counted(
             count in prop::sample::select(vec![3u64, 5]),

@@ -3,8 +3,9 @@
 //! One thread ([`writer`]) performs all writes in order, and one sync covers all waiting writes. Everything that was
 //! reported to openraft as flushed survives a power loss, in order and without holes. A log with a hole or a damaged
 //! record fails to open. A torn write at the end of RocksDB's write-ahead log was never acknowledged and is dropped
-//! ([`torn_tail`]). Damage before the end is an error (`TolerateCorruptedTailRecords`), whereas RocksDB's default would
-//! silently drop everything after the damage.
+//! ([`torn_tail`]). Damage anywhere else in the write-ahead log is reported as an error
+//! (`TolerateCorruptedTailRecords`). With its default setting, RocksDB would instead silently drop everything after the
+//! damage.
 
 mod reader;
 pub(in crate::raft) mod record;
@@ -51,7 +52,8 @@ impl RaftLog {
     /// Opens or creates the log in a directory, and reads and verifies every entry.
     pub fn open(directory: &Path) -> io::Result<Self> {
         let within = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", directory.display()));
-        // RocksDB would also create the directory, but would not sync its parent.
+        // The directory is created here because RocksDB, which could also create it, does not sync the parent
+        // directory.
         durable_file::create_directory(directory).map_err(io::Error::other)?;
         // Data that an earlier process wrote may be trusted only if it has reached the disk.
         page_cache::settle_folder(directory).map_err(within)?;
@@ -129,8 +131,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let entries: Vec<Entry> = entries.into_iter().collect();
         {
             let mut tail = self.shared.tail.write();
-            // An empty log accepts any first index, because openraft's test suite starts logs at index 1. Such a log is
-            // rejected when it is opened again.
+            // An empty log accepts any first index, because openraft's test suite starts logs at index 1. A log that
+            // starts at an unexpected index is rejected the next time that it is opened.
             if self.shared.positions.lock().last.is_none()
                 && let Some(first) = entries.first()
             {
@@ -212,7 +214,7 @@ fn options() -> Options {
     options.set_block_based_table_factory(&table);
     options.set_paranoid_checks(true);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // This also detects a write-ahead log file that is missing entirely.
+    // With this option, RocksDB also detects a write-ahead log file that is missing entirely.
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_write_buffer_size(64 << 20);
     options.set_max_write_buffer_number(3);
@@ -220,7 +222,7 @@ fn options() -> Options {
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(3);
     options.set_max_log_file_size(4 << 20);
-    // The manifest grows with every flush and is read at every start.
+    // The size of the manifest is limited, because the manifest grows with every flush and is read at every start.
     options.set_max_manifest_file_size(16 << 20);
     options
 }

@@ -49,7 +49,8 @@ impl LogReader {
             }
             !full
         };
-        // Read from memory first. Any entry that is evicted in the meantime is already in the database.
+        // Memory is read before the database. An entry is evicted from memory only after it has been written to the
+        // database, so this order cannot miss an entry.
         let (first, recent): (u64, Vec<Entry>) = {
             let tail = self.shared.tail.read();
             (tail.first(), tail.range(start, end).cloned().collect())

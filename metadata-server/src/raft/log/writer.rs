@@ -1,8 +1,8 @@
-//! The thread that writes the log. It puts all queued operations into one RocksDB batch in order of arrival, and one
-//! sync of the write-ahead log covers them all. An append or a vote is reported as complete only after that sync. Every
-//! write is synced before the next one begins, so a power loss can tear only the last write ([`super::torn_tail`]
-//! relies on this). After a failed write the thread writes nothing more, because the contents of the disk are unknown
-//! until a restart reads them back.
+//! The thread that writes the Raft log. The thread puts all queued operations into one RocksDB batch in order of
+//! arrival, and one sync of the write-ahead log covers them all. An append or a vote is reported as complete only after
+//! that sync. Every write is synced before the next one begins, so a power loss can tear only the last write
+//! ([`super::torn_tail`] relies on this). After a failed write the thread writes nothing more, because the contents of
+//! the disk are unknown until a restart reads them back.
 
 use std::io;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use super::tail::{entry_bytes, index_of};
 use crate::raft::metrics;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
-/// How long the thread waits for an operation with which it can write a new committed position. After this time, the
-/// position is written separately.
+/// How long the thread waits for another operation, so that a new committed position can be stored in the same write.
+/// If no operation arrives within this time, the position is written separately.
 const COMMITTED_WAIT: Duration = Duration::from_secs(1);
 /// A batch takes no further operations once it has this many bytes.
 const BATCH_BYTES: usize = 8 << 20;
@@ -110,7 +110,8 @@ impl Thread {
     fn write(&mut self, first: Option<Operation>, operations: &Receiver<Operation>) {
         let mut batch = Batch::default();
         // The committed position is read before the queue is drained. The entries up to that position, and any
-        // truncation that preceded those entries, have been queued by now.
+        // truncation that preceded those entries, have been queued by now. The position therefore never reaches the
+        // disk before the entries that it covers.
         let committed = self.shared.positions.lock().committed;
         let mut next = first.or_else(|| operations.try_recv().ok());
         let mut result = Ok(());

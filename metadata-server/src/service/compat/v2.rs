@@ -1,4 +1,4 @@
-//! Supports the clients and servers of release 0.2.0, which use `cairn/2`.
+//! Supports the clients and servers of version 0.2.0, which use the protocol `cairn/2`.
 
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::Grant;

@@ -16,10 +16,12 @@ impl Check<'_> {
             return Ok(());
         }
         let mut dry_run = DryRun::new(self.view, self.session);
-        // The leader's cache must not record inode locations from a dry run, whose state may never become real.
+        // The dry run gets its own cache of inode locations. The leader's cache must not record locations from a dry
+        // run, whose changes may never be applied.
         let locations = Locations::default();
-        // An inode number that is not in use or reserved yet counts as absent, because another client's new inode may
-        // receive that number before the batch is applied.
+        // An inode whose number has not been used or reserved yet is treated as absent throughout the batch. Another
+        // client's new inode may receive that number before the batch is applied, and the batch must not reach that
+        // inode.
         let last_inode = access::last_inode(self.view)?;
         let count = operations.len();
         for (number, operation) in (0..).zip(operations) {

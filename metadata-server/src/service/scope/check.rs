@@ -1,4 +1,4 @@
-//! Checks the access that a request needs to an inode against the grant and the state.
+//! Checks whether a client's grant allows the kind of access that a request needs to an inode, given the current state.
 
 use cairn_proto::grant_rules::{InodeFacts, Need, protects_entries};
 use cairn_proto::ids::{InodeId, SessionId};
@@ -63,8 +63,9 @@ impl<'c> Check<'c> {
         self.ensure(!self.grant.read_only, "allows only read access")
     }
 
-    /// Rejects the request if the inode exists and the grant does not allow this use of it. Returns the inode's
-    /// attributes if the inode exists and the grant is restricted, because further checks may then need the attributes.
+    /// Rejects the request if the inode exists and the grant does not allow the access that `need` describes. Returns
+    /// the inode's attributes if the inode exists and the grant is restricted, because further checks may then need the
+    /// attributes.
     pub(super) fn require(&mut self, inode: &mut InodeId, need: Need) -> Result<Option<Attributes>, Refusal> {
         if self.is_unlimited() {
             if !namespace::exists(self.view, *inode)? {
@@ -101,8 +102,8 @@ impl<'c> Check<'c> {
         Ok(())
     }
 
-    /// Removes the forbidden items from a request that treats each inode separately. An inode that was moved or removed
-    /// must not make the request fail for the other inodes.
+    /// Removes the forbidden items from a request that treats each inode separately. If one inode was moved or removed,
+    /// the request must still succeed for the other inodes.
     pub(super) fn retain<T>(
         &self,
         items: &mut Vec<T>,

@@ -47,8 +47,9 @@ pub(super) async fn admit(
     let mut admission = Admission { grant, session: message.session().unwrap_or_default(), denied: Vec::new() };
     let absent = decide(context, leader, &mut admission, message, false)?;
     if !absent.is_empty() {
-        // The request is allowed for the inodes that exist. The absent inodes may have been created by another client
-        // that has not sent them yet.
+        // The grant allows the request as far as the existing inodes are concerned. An absent inode may have been
+        // created by another client that has not sent it to the leader yet. Such clients are made to send their
+        // changes, and a restricted grant is then checked again.
         unsent_inodes::flush_creators(context, leader, deadline, (admission.session, grant.folder), &absent).await?;
         if grant != Grant::ALL {
             decide(context, leader, &mut admission, message, true)?;
@@ -76,9 +77,11 @@ fn decide(
         }
         Err(Refusal::Storage(error)) => Err(broken(error)),
         Err(Refusal::Forbidden(reason)) => {
-            // A mutation can remove the permission that it needed. A retry of that mutation must still get the
-            // remembered result, because the client would otherwise reuse the sequence number. The state machine does
-            // not apply a retry, so the mutation is replaced with an empty one.
+            // A mutation can remove the permission that it needed, so that a retry of the mutation is forbidden. The
+            // retry must still receive the stored result of the first attempt, because the client would otherwise reuse
+            // the sequence number. The retry is therefore admitted, but with an empty mutation in place of the
+            // forbidden one. This does not affect the result, because the state machine does not execute the mutation
+            // in a retry.
             if let MetadataRequest::Mutate { stamp, mutation, taken_for, .. } = message
                 && access::was_applied(&*view, stamp).map_err(broken)?
             {
@@ -112,8 +115,8 @@ pub(super) fn limit_reply(
     if let MetadataReply::Answered { answer: Ok(QueryResult::Names(names)), .. } = reply {
         names.retain(|name| need_to_read_xattr(name) != Need::Administer);
     }
-    // A client can open a file that its grant allows it to write but not to read. The client must then not receive the
-    // file's extents.
+    // A client may open a file for which its grant allows writing but not reading. In that case, the client must not
+    // receive the file's extents.
     if let MetadataReply::Mutated { result: Ok(MutationResult::Opened { attributes, extents, .. }), .. } = reply {
         let facts = access::facts(&*context.group.view(), *session, attributes.inode).map_err(broken)?;
         if !facts.is_some_and(|facts| facts.allow(grant, Need::Read)) {
@@ -123,9 +126,9 @@ pub(super) fn limit_reply(
     Ok(())
 }
 
-/// Returns the sessions that may read all these files. When the last link to a file is removed, a session is registered
-/// as a reader if it reports the file as open or does not respond. This registration must not give the session access
-/// that it did not have before.
+/// Returns the sessions that may read all these files. When the last link to a file is removed, the leader registers a
+/// session as a reader of the file if the session reports the file as open or does not respond. This registration must
+/// not give the session access that the session did not have before.
 pub(super) fn permitted_readers(
     context: &Context,
     leader: &Leader,

@@ -39,7 +39,7 @@ impl Check<'_> {
                 }
                 Ok(())
             }
-            // These requests concern only the client's own session.
+            // These requests need no further check, because they concern only the client's own session.
             MetadataRequest::OpenSession { .. }
             | MetadataRequest::CloseSession { .. }
             | MetadataRequest::ReturnLeases { .. }
@@ -51,7 +51,8 @@ impl Check<'_> {
             | MetadataRequest::Describe { .. }
             | MetadataRequest::Rights { .. }
             | MetadataRequest::Grant { .. } => Ok(()),
-            // Every reader needs the partition table, and may encounter a damaged replica.
+            // These requests are always allowed, because every client that reads data needs the partition table and may
+            // encounter a damaged replica.
             MetadataRequest::PartitionTable { .. }
             | MetadataRequest::WholeTable { .. }
             | MetadataRequest::ReportDamage { .. } => Ok(()),
@@ -63,7 +64,8 @@ impl Check<'_> {
             Query::Lookup { parent, .. } => (parent, Need::Search),
             Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } => (inode, Need::Read),
             Query::Xattr { inode, name } => (inode, need_to_read_xattr(name)),
-            // Nothing above the granted directory is shown.
+            // The client must not see anything above the granted directory, so that directory is reported as its own
+            // parent.
             Query::Parent { inode } if *inode == self.grant.folder => {
                 *query = Query::Attributes { inode: self.grant.folder };
                 return Ok(());
@@ -132,7 +134,8 @@ impl Check<'_> {
             Mutation::SetLock { lock, .. } => self.lock(lock),
             // These mutations release only the session's own leases and locks, and ignore anything else.
             Mutation::GiveUpExclusive { .. } | Mutation::Unlock { .. } => Ok(()),
-            // Closing a file needs a check because, in a batch, the close recalls the leases on an unlinked file.
+            // Closing a file needs a check, because closing an unlinked file within a batch recalls the leases on that
+            // file.
             Mutation::Release { opens } => self.retain(opens, |(inode, _)| *inode, Need::Reach),
             Mutation::Accessed { accesses } => {
                 self.ensure_writable()?;
@@ -142,8 +145,8 @@ impl Check<'_> {
                 self.ensure_writable()?;
                 self.retain(inodes, |inode| *inode, Need::Write)
             }
-            // A client with reserved inode numbers acknowledges namespace operations before the server has checked the
-            // operations.
+            // A client with reserved inode numbers acknowledges namespace operations before the leader has checked
+            // them. A grant that is restricted to certain users therefore does not allow reserving inode numbers.
             Mutation::ReserveInodes { .. } => {
                 self.ensure_writable()?;
                 self.ensure(
@@ -201,8 +204,8 @@ impl Check<'_> {
             *id = NOBODY;
         }
         let Some(directory) = self.require(parent, Need::ChangeEntries)? else { return Ok(()) };
-        // New files inherit the group of a directory that has the setgid bit. Even if the bit is not set now, the
-        // directory's owner could set it between this check and the mutation.
+        // New files inherit the group of a directory that has the setgid bit. The same is assumed if the client may act
+        // as the directory's owner, because the owner could set the bit between this check and the mutation.
         let may_inherit = directory.mode & SETGID != 0 || self.grant.speaks_for(directory.uid);
         if may_inherit && *node != NewNode::Directory && !may_set_setgid(&self.grant, NodeKind::File, directory.gid) {
             *mode &= !SETGID;

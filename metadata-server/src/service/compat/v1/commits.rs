@@ -1,6 +1,7 @@
-//! Handles commits from older clients, which do not know the generations of their replicas. A cluster that deletes
-//! blocks needs these generations, so the leader queries the owners and proposes the commit that a newer client would
-//! have sent.
+//! Handles commits from older clients, which do not report the generations of the replicas that they have stored. (A
+//! generation shows whether a replica was stored before or after its block was marked for deletion.) A cluster that
+//! deletes blocks needs these generations. The leader therefore requests them from the chunk servers, and proposes the
+//! commit that a newer client would have sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::leader::replication::replica_probe::{Probe, probe};
 use crate::namespace::condemned;
 use crate::namespace::feature_level::Feature;
 
-/// If an older client must put blocks again, it first waits for a newer partition table. The leader creates a newer
-/// table for such clients, but at most once in this interval.
+/// The minimum interval between two partition tables that the leader creates only for older clients. If such a client
+/// must upload blocks again, the client first waits for a newer partition table.
 const NEW_TABLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the mutation to propose. A commit is converted to a form that this cluster can store and that has all
@@ -48,8 +49,8 @@ pub(in crate::service) async fn translate_commit(
     }
 }
 
-/// Converts the response to a form that an older client understands. If the client must put blocks again, also creates
-/// the newer partition table that the client waits for.
+/// Converts the response to a form that an older client understands. If the client must upload blocks again, this
+/// function also creates the newer partition table that the client waits for.
 pub(in crate::service) async fn commit_reply(
     context: &Context,
     leader: &Leader,
@@ -67,8 +68,8 @@ pub(in crate::service) async fn commit_reply(
     Ok(reply)
 }
 
-/// The blocks to query on each disk. Each block comes with the minimum generation of its replica and the index of its
-/// extent.
+/// The blocks to query on each disk. Each item contains a block, the minimum generation that the block's replica must
+/// have, and the index of the extent that references the block.
 type OwnerRequests = BTreeMap<DiskId, Vec<(BlockId, Generation, usize)>>;
 
 /// Determines which owners have each block, and returns the generation of the oldest usable replica for each extent.

@@ -1,4 +1,4 @@
-//! Supports the clients and servers of release 0.1.0, which use `cairn/1`.
+//! Supports the clients and servers of version 0.1.0, which use the protocol `cairn/1`.
 
 mod commits;
 
@@ -13,7 +13,7 @@ use crate::leader::leadership::Leader;
 use crate::service::heartbeats::Instructions;
 pub(in crate::service) use commits::{commit_reply, translate_commit};
 
-/// Builds the response to a client's `PartitionTable` request, which cannot contain directory pools.
+/// Builds the response to a client's `PartitionTable` request. This response cannot describe directory pools.
 pub(in crate::service) fn client_table_reply(table: Option<PartitionTable>) -> Result<MetadataReply, ServiceError> {
     if table.as_ref().is_some_and(|table| !table.folder_pools.is_empty()) {
         let reason =
@@ -23,7 +23,8 @@ pub(in crate::service) fn client_table_reply(table: Option<PartitionTable>) -> R
     Ok(MetadataReply::Table(table))
 }
 
-/// Builds the response to a chunk server's `PartitionTable` request. Its encoding omits the directory pools.
+/// Builds the response to a chunk server's `PartitionTable` request. The encoding of this response omits the directory
+/// pools.
 pub(in crate::service) fn chunk_table_reply(table: Option<PartitionTable>) -> ChunkControlReply {
     ChunkControlReply::Table(table)
 }

@@ -270,7 +270,10 @@ pub(crate) fn only_config(directory: &Path, role: Role, flag: &str) -> Result<Pa
         (Some(only), None) => Ok(only),
         (one, _) => {
             let count = if one.is_none() { "no file" } else { "several files" };
-            let reason = format!("it contains {count} named NAME{ending}: specify the configuration with {flag}");
+            let mut reason = format!("it contains {count} named NAME{ending}: specify the configuration with {flag}");
+            if one.is_none() && role == Role::Admin {
+                reason += ", or run the command on the administrator's machine, which by default is the first server";
+            }
             Err(ControlError::Failed { name: directory.display().to_string(), reason })
         }
     }

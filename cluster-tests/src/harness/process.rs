@@ -23,6 +23,14 @@ pub fn is_alive(pid: i32) -> bool {
     !stat.rsplit_once(')').is_some_and(|(_, rest)| matches!(rest.trim_start().as_bytes().first(), Some(b'Z' | b'X')))
 }
 
+/// Returns whether a process has ended, or has a stopped thread and no running thread.
+fn has_stopped(pid: i32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    let states: Vec<char> = stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next()).collect();
+    !is_alive(pid) || (states.contains(&'T') && !states.contains(&'R'))
+}
+
 /// The number in a pid file, if that process lives and has `folder` on its command line: numbers
 /// are reused.
 pub(super) fn read_pid(file: &Path, folder: &Path) -> Option<i32> {
@@ -42,9 +50,11 @@ pub(super) fn kill(pid: i32) {
 pub struct Stopped(i32);
 
 impl Stopped {
-    /// Stops a process.
+    /// Stops a process, and waits until none of its threads is running. Until one thread has handled the signal, the
+    /// other threads can still serve requests.
     pub fn new(pid: i32) -> Self {
         signal(pid, Signal::STOP);
+        wait_for("the process to stop", DEATH, || has_stopped(pid).then_some(()));
         Self(pid)
     }
 }

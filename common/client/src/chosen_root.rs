@@ -16,7 +16,7 @@ pub enum RootError {
     /// The directory does not exist.
     #[error(
         "the cluster has no directory {}: create it through a mount of the whole file system, or mount another \
-         directory", path.display())]
+         directory. If a grant restricts this client, the path starts at the granted directory", path.display())]
     Absent {
         /// The path up to the component that is missing.
         path: PathBuf,

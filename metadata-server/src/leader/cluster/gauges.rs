@@ -36,7 +36,12 @@ fn set(context: &Context, leader: &Leader) {
     let leases = leader.leases.with(|table| table.totals().leases);
     metrics::gauge!(names::LEASES).set(leases as f64);
     leader.reserve.set_gauges();
-    let dead: u64 = leader.collection.space().iter().map(|disk| disk.dead_bytes).sum();
+    let dead: u64 = leader
+        .collection
+        .space_of_working_disks(&leader.chunk_servers.servers())
+        .iter()
+        .map(|disk| disk.dead_bytes)
+        .sum();
     metrics::gauge!(names::BLOCKS_DEAD_BYTES).set(dead as f64);
     let view = context.group.view();
     if let Ok(sessions) = cluster::sessions(&*view) {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::condemned_batches::CondemnedBatches;
+use crate::leader::replication::chunk_server_registry::Server;
 
 /// The maximum number of discarded blocks (blocks that a client has stored but will never commit) that are kept in
 /// memory. Blocks beyond this limit are found later by the periodic inventory of the disks.
@@ -93,5 +94,12 @@ impl Collection {
     /// Returns the space that blocks use on each disk that has reported it.
     pub(crate) fn space(&self) -> Vec<DiskSpace> {
         self.space.lock().values().copied().collect()
+    }
+
+    /// Like [`Self::space`], but omits the last reports of disks that have since failed or been removed.
+    pub(crate) fn space_of_working_disks(&self, servers: &[Server]) -> Vec<DiskSpace> {
+        let space = self.space.lock();
+        let working = servers.iter().flat_map(|server| server.reports.iter()).filter(|disk| disk.failure.is_none());
+        working.filter_map(|report| space.get(&report.disk).copied()).collect()
     }
 }

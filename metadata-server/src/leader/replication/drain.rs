@@ -131,7 +131,9 @@ pub(crate) async fn check_disk_removal(
     };
     let partitions = partitions_of(&*context.partition_table()?, &BTreeSet::from([disk]));
     if partitions > 0 || !leader.chunk_servers.drained_disks().contains(&disk) {
-        return Err(invalid(format!("the disk has not been drained; run `cairnctl disk drain --wait {disk}` first")));
+        return Err(invalid(format!(
+            "the disk has not been drained; run `cairnctl disk drain --wait {disk}` first, on the administrator's machine"
+        )));
     }
     check_copies(context, leader, &format!("disk {disk}")).await
 }

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::support::{Background, Client, Cluster, Mount, quick, until};
@@ -23,7 +23,7 @@ use cairn_proto::ids::{
 };
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, NodeState};
-use cairn_proto::protocol::block_gc::{DeleteReplicas, HeldBlock};
+use cairn_proto::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::chunk_control::{
     ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration, RepairTask,
@@ -53,6 +53,9 @@ pub(crate) struct ChunkServer {
 pub(crate) struct Replicas {
     incarnation: Incarnation,
     run: u64,
+    disk: OnceLock<DiskId>,
+    /// The failure of the disk that heartbeats report.
+    pub(crate) failure: Mutex<Option<String>>,
     pub(crate) blocks: Mutex<BTreeMap<BlockId, Generation>>,
 }
 
@@ -96,7 +99,10 @@ impl RequestHandler for Replicas {
             ChunkRequest::Collect { run, deletes, .. } => {
                 let done =
                     if run == self.run { deletes.iter().map(|delete| self.delete(delete)).collect() } else { vec![] };
-                ChunkReply::Collected { run: self.run, done, space: vec![] }
+                let live_bytes = 4096 * self.blocks.lock().len() as u64;
+                let space =
+                    self.disk.get().map(|&disk| DiskSpace { disk, live_bytes, dead_bytes: 1, returned_bytes: 0 });
+                ChunkReply::Collected { run: self.run, done, space: space.into_iter().collect() }
             }
             ChunkRequest::Held { blocks, .. } => {
                 ChunkReply::Held(blocks.into_iter().map(|(block, at_least)| self.raise(block, at_least)).collect())
@@ -143,7 +149,13 @@ impl ChunkServer {
         uuid: DiskUuid,
     ) -> Result<Self, ServiceError> {
         let identity = cluster.identity(Role::Chunk, name);
-        let replicas = Arc::new(Replicas { incarnation, run: RequestId::random().0, blocks: Mutex::default() });
+        let replicas = Arc::new(Replicas {
+            incarnation,
+            run: RequestId::random().0,
+            disk: OnceLock::new(),
+            failure: Mutex::default(),
+            blocks: Mutex::default(),
+        });
         // The address may be in use for a moment after its last server has ended.
         let endpoint = until("the address", || async {
             QuicServer::serve_with(address, &identity, replicas.clone(), tuning()).ok()
@@ -170,14 +182,16 @@ impl ChunkServer {
         };
         let tasks: Arc<Mutex<Vec<RepairTask>>> = Arc::default();
         let (sender, taken, damaged_blocks) = (client.clone(), tasks.clone(), Arc::new(AtomicU64::new(0)));
-        let damage = damaged_blocks.clone();
+        replicas.disk.set(disk).unwrap();
+        let (damage, state) = (damaged_blocks.clone(), replicas.clone());
         let beats = Background::spawn(async move {
             loop {
+                let failure = state.failure.lock().clone();
                 let heartbeat = Heartbeat {
                     node,
                     incarnation,
                     table: TableEpoch(0),
-                    disks: vec![report_of(disk, damage.load(SeqCst))],
+                    disks: vec![DiskReport { failure, ..report_of(disk, damage.load(SeqCst)) }],
                     damaged: vec![],
                     repaired: vec![],
                 };

@@ -160,3 +160,18 @@ async fn a_deleted_block_is_not_repaired() {
     assert!(tasks.iter().all(|task| task.block == block(1)), "{tasks:?}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_space_report_omits_a_failed_disk() {
+    let (mut cluster, _mount, servers) = start(patient()).await;
+    put(&servers, block(0));
+    let admin = cluster.client(Role::Admin, "admin");
+    let shows = async |disks: u64| match admin.admin(AdminRequest::Space).await {
+        Ok(AdminReply::Space(space)) => ((space.live_bytes, space.dead_bytes) == (disks * 4096, disks)).then_some(()),
+        _ => None,
+    };
+    until("the space of three disks", || shows(3)).await;
+    *servers[0].replicas.failure.lock() = Some("it is not mounted".to_owned());
+    until("the space of two disks", || shows(2)).await;
+    cluster.stop().await;
+}

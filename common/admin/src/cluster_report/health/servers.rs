@@ -144,7 +144,7 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
         };
         let action = format!(
             "{copies}. The server tries to open it again at least every 10 minutes; if that fails, replace it \
-             (docs/operations.md, \"Replace what is lost\")"
+             (docs/operations.md, \"If the disk has failed\")"
         );
         findings.push(Finding::new("disk-failed", Severity::Degraded, subjects, text, action));
     }

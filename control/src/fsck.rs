@@ -69,7 +69,8 @@ struct DiskFindings {
     /// The number of blocks that no file references. The cluster deletes them automatically.
     unreferenced: u64,
     unreferenced_bytes: u64,
-    /// The number of replicas that have moved to other disks. The chunk server deletes them automatically.
+    /// The number of leftover replicas whose blocks now belong on other disks. The chunk server deletes them
+    /// automatically.
     moved: u64,
     moved_bytes: u64,
     /// The error that ended the check of this disk early, if any.

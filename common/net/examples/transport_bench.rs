@@ -29,7 +29,7 @@ impl RequestHandler for Bench {
 struct Load {
     name: &'static str,
     send_bytes: usize,
-    /// Power of two of the answer's size; 0 for none.
+    /// The base-2 logarithm of the response size. The value 0 requests an empty response.
     receive_shift: u8,
     in_flight: usize,
 }

@@ -54,7 +54,7 @@ pub(super) struct PendingMutation {
     pub(super) awaits: BTreeMap<u64, SessionId>,
     /// The [`Need`] for each file whose last link the mutation removes.
     pub(super) last_names: BTreeMap<InodeId, Need>,
-    /// The sessions that reported a file in `last_names` as open.
+    /// The sessions that have reported that they have one of the files of `last_names` open.
     pub(super) openers: BTreeSet<SessionId>,
 }
 

@@ -247,7 +247,7 @@ impl SpaceReservation {
 /// Bytes that are charged to a [`SpaceReservation`]. They are released when this value is dropped.
 #[derive(Debug, Default)]
 pub struct Charge {
-    /// The reservation. It can be `None` only while the charge is empty.
+    /// The reservation. It can be `None` only while no bytes are charged.
     reservation: Option<Arc<SpaceReservation>>,
     bytes: u64,
 }

@@ -99,7 +99,7 @@ pub enum TokenError {
     /// The checksum does not match.
     #[error("it is truncated, or has a typing error or letters in the wrong case: copy the whole line again")]
     Damaged,
-    /// The text contains different tokens.
+    /// The text contains more than one distinct token.
     #[error("the text contains several tokens: give only the one for this machine")]
     Several,
     /// The text is too long to be searched.

@@ -15,7 +15,7 @@ pub(crate) struct Lists {
     pub(crate) of_servers: Arc<AccessList>,
 }
 
-/// The access list of this server's state.
+/// A cached copy of the access list that is stored in this server's replicated state.
 #[derive(Default)]
 pub(crate) struct AccessLists {
     pub(crate) lists: watch::Sender<Lists>,

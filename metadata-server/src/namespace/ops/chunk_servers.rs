@@ -82,7 +82,7 @@ fn register_disk(
     Ok((id, moved))
 }
 
-/// Removes a disk that has moved to another server from the record of its old server.
+/// Removes a disk from its old server's record after the disk has moved to another server.
 fn take_from(state: &mut State<'_, '_>, node: ChunkNodeId, disk: DiskId) -> Result<(), StorageError> {
     let key = keys::chunk_node(node);
     let mut record = read::plain::<ChunkNode>(state.view(), &key)?

@@ -52,6 +52,9 @@ pub struct Arguments {
     /// Do not update access times on reads. Without this option, they are updated as with relatime
     #[arg(long, help_heading = "Access times")]
     pub noatime: bool,
+    /// Update the access time on every read. Files then bypass the kernel's page cache, which makes reads slower
+    #[arg(long, conflicts_with = "noatime", help_heading = "Access times")]
+    pub strictatime: bool,
     /// Do not update the access time of a directory when it is listed
     #[arg(long, help_heading = "Access times")]
     pub nodiratime: bool,

@@ -24,6 +24,7 @@ use cairn_mount::fuse_adapter::remounts;
 use cairn_mount::lifetime::Lifetime;
 use cairn_mount::{mount_helper, mount_table, protected_directory};
 use cairn_net::exit_status;
+use cairn_proto::protocol::metadata::AccessRule;
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::{config, listen_address, program_version, telemetry, workers};
 use clap::Parser;
@@ -132,6 +133,7 @@ async fn run(
         dirty_limit_bytes: arguments.dirty_limit_mib.max(8) << 20,
         call_timeout: Duration::from_secs(arguments.call_timeout_s.max(1)),
         relatime: Relatime::new(!arguments.noatime && !arguments.read_only),
+        access_rule: if arguments.strictatime { AccessRule::Strict } else { AccessRule::Relative },
         read_only: arguments.read_only,
         noatime: arguments.noatime,
         no_directory_atime: arguments.nodiratime,

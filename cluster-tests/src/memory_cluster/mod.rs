@@ -71,6 +71,8 @@ pub struct MemoryCluster {
     pub jitter_ms: AtomicU32,
     /// Mounts ask for no leases and get none.
     pub no_leases: AtomicBool,
+    /// Requests that `cairn/2` does not have fail, as they do with a leader of release 0.2.0.
+    pub speaks_only_v2: AtomicBool,
     /// Blocks that were put.
     pub puts: AtomicU32,
     /// Answers have no more entries of a directory than this. At first a few, so that those make several pages.
@@ -99,6 +101,7 @@ impl MemoryCluster {
             answers: tokio::sync::Mutex::default(),
             jitter_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
+            speaks_only_v2: AtomicBool::new(false),
             puts: AtomicU32::new(0),
             listed_at_once: AtomicU32::new(3),
         })

@@ -19,6 +19,7 @@ use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult, SessionEvent,
 };
 use cairn_proto::protocol::write_reserve::ReserveShare;
+use cairn_proto::protocol::{Versioned, WireVersion};
 use parking_lot::Mutex;
 
 use super::MemoryCluster;
@@ -78,6 +79,10 @@ impl Transport for Network {
     async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
         let message: MetadataRequest = codec::decode(&call.header).expect("a message");
         let (cluster, certificate) = (self.cluster.clone(), self.certificate);
+        let (speaks, needs) = (WireVersion::V2, message.wire_version());
+        if needs > speaks && cluster.speaks_only_v2.load(Ordering::SeqCst) {
+            return Err(TransportError::TooOld { address, speaks, needs });
+        }
         let session = message.session();
         cluster.delay().await;
         if cluster.traffic.loses(session) {

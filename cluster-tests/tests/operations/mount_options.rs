@@ -1,6 +1,8 @@
 //! An option of `mount` takes effect or is refused, both for a new mount and for a remount.
 
 use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -63,9 +65,54 @@ fn options_take_effect_or_are_refused() {
     assert!(!client.log().contains("ERROR"), "applications that were killed are no error");
 
     let plain = machine.client("plain", "rw");
-    for (status, option) in [(32, "dirsync"), (32, "sync"), (1, "strictatime")] {
+    for (status, option) in [(32, "dirsync"), (32, "sync"), (32, "strictatime")] {
         let text = refused(status, Command::new("mount").args(["-o", &format!("remount,{option}")]).arg(&plain.point));
         assert!(text.contains(option), "{text}");
     }
     umount(&plain.point);
+}
+
+#[test]
+fn with_strictatime_every_read_updates_the_access_time() {
+    let machine = Machine::new();
+    let client = machine.client("strict", "strictatime");
+    let (point, elsewhere) = (&client.point, machine.cluster.mount(1).join("strict"));
+    let times = |path: &Path| {
+        let found = fs::symlink_metadata(path).expect("stat");
+        ((found.atime(), found.atime_nsec()), (found.ctime(), found.ctime_nsec()))
+    };
+    fs::create_dir(point.join("directory")).expect("mkdir");
+    std::os::unix::fs::symlink("file", point.join("link")).expect("symlink");
+    fs::write(point.join("file"), b"x").expect("write");
+    let file = File::open(point.join("file")).expect("open");
+    File::open(point).and_then(|directory| directory.sync_all()).expect("fsync");
+    let reads: [(&str, &dyn Fn()); 4] = [
+        ("file", &|| assert_eq!(file.read_at(&mut [0], 0).expect("read"), 1)),
+        ("file", &|| assert_eq!(file.read_at(&mut [0], 1).expect("read at the end"), 0)),
+        ("directory", &|| assert_eq!(fs::read_dir(point.join("directory")).expect("readdir").count(), 0)),
+        ("link", &|| assert_eq!(fs::read_link(point.join("link")).expect("readlink"), Path::new("file"))),
+    ];
+    for (name, read) in reads.iter().cycle().take(3 * reads.len()) {
+        let before = times(&point.join(name));
+        read();
+        let after = times(&point.join(name));
+        assert!(after.0 > before.0 && after.1 == before.1, "{name}: {before:?}, then {after:?}");
+    }
+
+    let remount = |options: &str| {
+        let mut command = Command::new("mount");
+        command.args(["-o", &format!("remount,{options}")]).arg(point);
+        command
+    };
+    must(&mut remount("noexec"));
+    must(&mut remount("strictatime"));
+    assert!(!shown(point, "OPTIONS").contains("atime"), "the mount table names only the other rules");
+    assert!(refused(32, &mut remount("relatime")).contains("cannot change relatime"));
+
+    // Another client sees the times once they are stored. It has not cached any earlier ones.
+    let names = ["file", "directory", "link"];
+    let last = names.map(|name| times(&point.join(name)));
+    drop(file);
+    umount(point);
+    assert_eq!(names.map(|name| times(&elsewhere.join(name)).0), last.map(|(accessed, _)| accessed));
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use cairn_proto::limits;
 use cairn_proto::protocol::access::{Grant, KnownGrant};
+use cairn_proto::protocol::metadata::AccessRule;
 use cairn_proto::tunables::tunables;
 
 use crate::lease::CacheLimits;
 
-/// Whether reads update access times, following the relatime rule of Linux. A remount may change the setting. All
-/// clones of this value share the same setting.
+/// Whether reads update access times. A remount may change the setting, and all clones share it.
 #[derive(Clone, Debug)]
 pub struct Relatime(Option<Arc<AtomicBool>>);
 
@@ -49,6 +49,8 @@ pub struct MountSettings {
     pub commit_batch_bytes: u64,
     /// Whether reads update access times.
     pub relatime: Relatime,
+    /// Which reads update access times. Under the strict rule, files bypass the page cache.
+    pub access_rule: AccessRule,
     /// Whether the client buffers namespace operations for up to a second and stores them in batches.
     pub delays_names: bool,
     /// Whether the client immediately requests exclusive leases on the directory entries next to a changed entry, even
@@ -124,6 +126,7 @@ impl Default for MountSettings {
             flush_interval: Duration::from_secs(1),
             commit_batch_bytes: 16 << 20,
             relatime: Relatime::new(true),
+            access_rule: AccessRule::Relative,
             delays_names: true,
             holds_eagerly: false,
             reads_local_files: true,

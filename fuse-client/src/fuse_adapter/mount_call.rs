@@ -7,6 +7,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+use cairn_proto::protocol::metadata::AccessRule;
 use fuser::{Config, MountOption, Session, SessionACL};
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::{geteuid, getgid, getuid};
@@ -26,7 +27,7 @@ pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> 
     config.acl = if is_root || settings.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(THREADS);
     config.clone_fd = true;
-    if is_root && (settings.no_symlinks || settings.no_directory_atime) {
+    if is_root && (settings.no_symlinks || settings.no_directory_atime || settings.access_rule == AccessRule::Strict) {
         return mount_directly(adapter, path, settings, config);
     }
     if settings.no_symlinks {
@@ -62,6 +63,7 @@ fn mount_directly(
 ) -> io::Result<Session<Guarded>> {
     let switches = [
         (settings.noatime, MountFlags::NOATIME),
+        (settings.access_rule == AccessRule::Strict, MountFlags::STRICTATIME),
         (settings.no_directory_atime, MountFlags::NODIRATIME),
         (settings.read_only, MountFlags::RDONLY),
         (settings.no_suid, MountFlags::NOSUID),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 /// Options that the helper ignores. Each of these options is meant for mount(8) or systemd, is copied from the kernel's
 /// mount table, or requests behavior that is the default anyway.
-const OF_OTHERS: [&str; 24] = [
+const OF_OTHERS: [&str; 23] = [
     "_netdev",
     "auto",
     "noauto",
@@ -24,7 +24,6 @@ const OF_OTHERS: [&str; 24] = [
     // Timestamps are always updated in memory first, and are stored within a second.
     "lazytime",
     "nolazytime",
-    "nostrictatime",
     "norelatime",
     "silent",
     "loud",
@@ -42,6 +41,8 @@ pub(super) struct Options {
     pub(super) remounts: bool,
     pub(super) read_only: bool,
     pub(super) noatime: bool,
+    /// `None` if no rule for access times was given, or if `noatime` has replaced it.
+    pub(super) strictatime: Option<bool>,
     /// Whether namespace operations are buffered, or `None` if neither `delay_names` nor `dirsync` was given.
     pub(super) delay_names: Option<bool>,
     pub(super) sync: bool,
@@ -65,17 +66,12 @@ impl Options {
             if options.take(option) || sloppy {
                 continue;
             }
-            return Err(match option {
-                "strictatime" => "the option \"strictatime\" is not supported, because the client does not see \
-                                  reads from the page cache: use relatime, nodiratime or noatime"
-                    .to_owned(),
-                _ => format!(
-                    "the option {option:?} is not known; the supported options are ro, rw, noatime, nodiratime, \
-                     lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, log=FILE, {}=…, and the \
-                     options for mount(8) and systemd",
-                    VALUES.join("=…, ")
-                ),
-            });
+            return Err(format!(
+                "the option {option:?} is not known; the supported options are ro, rw, noatime, strictatime, \
+                 nodiratime, lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, log=FILE, {}=…, \
+                 and the options for mount(8) and systemd",
+                VALUES.join("=…, ")
+            ));
         }
         Ok(options)
     }
@@ -85,7 +81,12 @@ impl Options {
         match (key, value) {
             ("remount", None) => {}
             ("ro" | "rw", None) => self.read_only = key == "ro",
-            ("noatime" | "atime" | "relatime", None) => self.noatime = key == "noatime",
+            ("noatime", None) => (self.noatime, self.strictatime) = (true, None),
+            ("atime", None) => self.noatime = false,
+            ("strictatime" | "relatime", None) => {
+                (self.noatime, self.strictatime) = (false, Some(key == "strictatime"))
+            }
+            ("nostrictatime", None) => self.strictatime = Some(false),
             ("delay_names" | "dirsync", None) => self.delay_names = Some(key == "delay_names"),
             ("sync" | "async", None) => self.sync = key == "sync",
             ("nodiratime" | "diratime", None) => self.nodiratime = key == "nodiratime",
@@ -112,6 +113,7 @@ impl Options {
         let switches = [
             ("--read-only", self.read_only),
             ("--noatime", self.noatime),
+            ("--strictatime", self.strictatime == Some(true)),
             ("--delay-names", self.delay_names == Some(true)),
             ("--delay-names=false", self.delay_names == Some(false)),
             ("--sync", self.sync),
@@ -140,6 +142,7 @@ impl Options {
             (Some(self.sync), has("--sync"), ["async", "sync"]),
             (dirsync, has("--sync") || has("--delay-names=false"), ["delay_names", "dirsync"]),
             (Some(self.nodiratime), has("--nodiratime"), ["diratime", "nodiratime"]),
+            (self.strictatime, has("--strictatime"), ["relatime", "strictatime"]),
         ];
         let switches = switches.into_iter().filter_map(|(wanted, is_on, names)| {
             wanted.filter(|wanted| *wanted != is_on).map(|wanted| names[usize::from(wanted)].to_owned())
@@ -172,8 +175,9 @@ mod tests {
     fn options_of_every_file_system_take_effect_or_are_refused() {
         assert_eq!(flags("sync,nodiratime,nosymfollow,lazytime"), "--sync --nodiratime --nosymfollow");
         assert_eq!(flags("sync,async,nodiratime,diratime,nosymfollow,symfollow"), "");
+        assert_eq!([flags("noatime,strictatime"), flags("strictatime,noatime")], ["--strictatime", "--noatime"]);
+        assert_eq!([flags("strictatime,relatime"), flags("strictatime,nostrictatime")], ["", ""]);
         let parse = |list: &str| Options::parse(&[list.to_owned()], false);
-        assert!(parse("strictatime").unwrap_err().contains("use relatime"));
         assert!(parse("max_read=4096").is_err() && parse("max_read=4096,remount").is_ok());
     }
 
@@ -191,6 +195,8 @@ mod tests {
         );
         let others = "async,delay_names,diratime,call-timeout-s=6,log=/b";
         assert_eq!(changed(others, all), others);
+        assert_eq!([changed("strictatime", "rw"), changed("relatime", "strictatime")], ["strictatime", "relatime"]);
+        assert_eq!(["strictatime", "noatime", "ro"].map(|list| changed(list, "strictatime")), ["", "", ""]);
     }
 
     #[test]

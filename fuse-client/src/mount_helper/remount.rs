@@ -20,7 +20,9 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let found = point.canonicalize().and_then(|point| mount_table::find(&point));
     let mounted = found.map_err(|error| failed(error.to_string()))?;
     let mounted = mounted.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
-    check_changes(&mounted, options).map_err(failed)?;
+    let command_line = Server::find(mounted.user, &mounted.device).and_then(|client| client.command_line());
+    check_changes(&mounted, command_line.as_deref(), options).map_err(failed)?;
+    let is_strict = command_line.iter().flatten().any(|argument| argument == "--strictatime");
     // An fsync on a Cairn directory stores all of the client's pending changes.
     let store = || -> io::Result<()> { if options.read_only { File::open(point)?.sync_all() } else { Ok(()) } };
     let stored = |result: io::Result<()>| {
@@ -32,7 +34,7 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let flags = [
         (options.read_only, MountFlags::RDONLY),
         (options.noatime, MountFlags::NOATIME),
-        (!options.noatime, MountFlags::RELATIME),
+        (!options.noatime, if is_strict { MountFlags::STRICTATIME } else { MountFlags::RELATIME }),
         (options.nosuid, MountFlags::NOSUID),
         (options.nodev, MountFlags::NODEV),
         (options.noexec, MountFlags::NOEXEC),
@@ -61,9 +63,10 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
 
 /// Rejects changed options that would need a restart of the client. Unchanged options are accepted, because mount(8)
 /// also passes on the options from /etc/fstab.
-fn check_changes(mounted: &TableEntry, options: &Options) -> Result<(), String> {
-    let command_line = Server::find(mounted.user, &mounted.device).and_then(|client| client.command_line());
-    let mut changed = options.unchangeable(command_line.as_deref().unwrap_or_default());
+fn check_changes(mounted: &TableEntry, command_line: Option<&[String]>, options: &Options) -> Result<(), String> {
+    let mut changed = options.unchangeable(command_line.unwrap_or_default());
+    // The mount table shows `relatime` for an ordinary user's mount with `strictatime`, and mount(8) passes that on.
+    changed.retain(|option| option != "relatime" || !mounted.has_option("relatime"));
     if command_line.is_none() && !changed.is_empty() {
         let unknown = std::mem::take(&mut changed).join(", ");
         telemetry::print_warning(format!("mount.cairn: a remount does not change {unknown}"));

@@ -43,6 +43,8 @@ pub enum Feature {
     /// The state records the keys of certificates. A certificate from the joining CA is admitted only if its key is
     /// recorded.
     KeyRecords,
+    /// The log may contain access times that follow the `strictatime` rule.
+    StrictAccessTimes,
 }
 
 impl Feature {
@@ -53,7 +55,7 @@ impl Feature {
             Self::BlockGc => 3,
             Self::AccessControl => 4,
             Self::OperationLog | Self::Weights | Self::Tokens | Self::Backups | Self::DirectoryPools => 5,
-            Self::KeyRecords => 6,
+            Self::KeyRecords | Self::StrictAccessTimes => 6,
         }
     }
 }

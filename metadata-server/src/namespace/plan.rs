@@ -132,6 +132,7 @@ impl Plan<'_> {
             | Mutation::SetLock { .. }
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
+            | Mutation::AccessedStrictly { .. }
             | Mutation::ReserveInodes { .. } => {}
             Mutation::Batch { operations } => {
                 self.is_batch = true;

@@ -98,7 +98,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::Hold { .. } => "hold",
         Mutation::SetLock { .. } => "set_lock",
         Mutation::Unlock { .. } => "unlock",
-        Mutation::Accessed { .. } => "accessed",
+        Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } => "accessed",
         Mutation::CreateUnnamed { .. } => "create_unnamed",
     }
 }

@@ -100,6 +100,9 @@ async fn answer(
             if matches!(mutation, Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. }) {
                 operation_log::check(context, &mutation).await?;
             }
+            if matches!(mutation, Mutation::AccessedStrictly { .. }) {
+                context.require(Feature::StrictAccessTimes)?;
+            }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
             // Only a non-blocking lock request (`ticket` is 0) waits here for unlocking that is in progress on other

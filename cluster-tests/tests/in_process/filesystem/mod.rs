@@ -1,6 +1,7 @@
 //! The mount without a kernel, on the real namespace and leader: what it answers, caches, keeps and gives back, with
 //! messages that are late or lost and calls that fail.
 
+mod access_times;
 mod defects;
 mod extent_limits;
 mod kept_locks;

@@ -233,7 +233,9 @@ impl Model {
             }
             Mutation::SetLock { lock, .. } => self.lock(lock),
             Mutation::GiveUpExclusive { .. } | Mutation::Release { .. } | Mutation::Unlock { .. } => Allowed,
-            Mutation::Accessed { .. } | Mutation::Hold { .. } => only_if(!self.terms.read_only),
+            Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::Hold { .. } => {
+                only_if(!self.terms.read_only)
+            }
             Mutation::ReserveInodes { .. } => only_if(!self.terms.read_only && self.terms.users == (0, u32::MAX)),
             // Longer batches are compared with their operations one by one.
             Mutation::Batch { operations } => {

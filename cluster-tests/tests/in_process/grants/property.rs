@@ -218,8 +218,8 @@ impl Trial {
         };
         assert!(is_right, "{mutation:?}\nexpected {expected:?}, got {result:?}\n{:#?}", self.model);
         for inode in before {
-            let is_unread =
-                matches!(mutation, Mutation::Accessed { .. }) && self.model.read(inode.inode) != Verdict::Allowed;
+            let is_unread = matches!(mutation, Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. })
+                && self.model.read(inode.inode) != Verdict::Allowed;
             if expected != Verdict::Allowed || is_unread || self.model.stat(inode.inode) != Verdict::Allowed {
                 assert_eq!(cluster.find(inode.inode), Some(inode), "{mutation:?} changed it\n{:#?}", self.model);
             }
@@ -263,7 +263,9 @@ async fn every_request_is_decided_as_the_model_says() {
             let all = requests::mutations(trial.sites[0], trial.sites[1]).into_iter();
             let (allowed, failing): (Vec<_>, Vec<_>) =
                 all.partition(|one| trial.model.mutation(one) == Verdict::Allowed);
-            let lists = allowed.iter().filter(|one| matches!(one, Mutation::Accessed { .. } | Mutation::Hold { .. }));
+            let lists = allowed.iter().filter(|one| {
+                matches!(one, Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::Hold { .. })
+            });
             for mutation in failing.iter().chain(lists).chain(allowed.choose(&mut rng)) {
                 trial.check_change(&world.cluster, mutation.clone()).await;
             }

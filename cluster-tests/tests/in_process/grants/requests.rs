@@ -127,6 +127,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::Link { inode: parent, parent: other.directory, name: name("link") },
         Mutation::Unlock { inode, owners: vec![owner], range: LockRange::WHOLE },
         Mutation::Accessed { accesses: vec![(inode, LATER), (parent, LATER)] },
+        Mutation::AccessedStrictly { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::ReserveInodes { count: 1 },
         Mutation::Hold { inodes: vec![inode, parent] },
     ];

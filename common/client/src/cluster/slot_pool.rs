@@ -31,6 +31,7 @@ impl SlotClass {
             | Mutation::Release { .. }
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
+            | Mutation::AccessedStrictly { .. }
             | Mutation::ReserveInodes { .. } => true,
             // A batch never waits for another client, because the sender keeps its leases on all affected inodes until
             // the batch is stored.

@@ -1,13 +1,15 @@
-//! Updates access times on reads, following the relatime rule. A new access time is visible on this client immediately,
+//! Updates access times on reads, following the mount's rule. A new access time is visible on this client immediately,
 //! and is sent to the cluster shortly afterwards in a batch. The client does not see reads that the kernel serves from
 //! its page cache. If the kernel keeps a file's cached pages at a read-only open, the client therefore counts the open
 //! itself as a read.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::protocol::metadata::Mutation;
+use cairn_proto::protocol::metadata::{AccessRule, Mutation};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::persistent;
 use futures::FutureExt;
@@ -16,6 +18,7 @@ use tokio::time::Instant;
 
 use super::router::Router;
 use super::shared::Shared;
+use crate::cluster::ClientError;
 use crate::open_files::{AccessIsSent, FileHandle};
 
 /// The interval at which the client checks for access times to send.
@@ -42,6 +45,8 @@ pub struct AccessTimes {
     /// Held while a batch is being sent, so that an older access time from the batch cannot overwrite an access time
     /// that an application sets explicitly.
     sending: tokio::sync::Mutex<()>,
+    /// Whether the log already says that the cluster does not support the strict rule.
+    has_warned: AtomicBool,
 }
 
 impl AccessTimes {
@@ -51,6 +56,7 @@ impl AccessTimes {
             router: router.clone(),
             waiting_since: Mutex::default(),
             sending: tokio::sync::Mutex::default(),
+            has_warned: AtomicBool::new(false),
         })
     }
 
@@ -62,7 +68,7 @@ impl AccessTimes {
             return false;
         }
         let at = self.shared.leases.clock().time_of_day();
-        let changed = file.lock().accessed(at);
+        let changed = file.lock().accessed(at, self.shared.settings.access_rule);
         if changed == Some(AccessIsSent::ByItself) {
             self.shared.leases.lock().note_access(file.inode, at);
             self.note();
@@ -83,8 +89,9 @@ impl AccessTimes {
 
     /// Records that an application has read a directory or a symlink.
     pub(super) fn accessed(&self, inode: InodeId) {
-        if self.shared.settings.relatime.is_on()
-            && self.shared.leases.lock().accessed(inode, self.shared.leases.clock().time_of_day())
+        let Shared { settings, leases, .. } = &*self.shared;
+        if settings.relatime.is_on()
+            && leases.lock().accessed(inode, leases.clock().time_of_day(), settings.access_rule)
         {
             self.note();
         }
@@ -98,19 +105,37 @@ impl AccessTimes {
         }
         let _sending = self.sending.lock().await;
         self.reset_timer();
-        loop {
-            let accesses = self.shared.leases.lock().accesses().first(tunables().leases_per_message);
-            if accesses.is_empty() {
-                return;
-            }
-            match self.router.submit(RequestId::random(), Mutation::Accessed { accesses: accesses.clone() }).await {
-                Ok(_) => self.shared.leases.lock().accesses().sent(&accesses),
+        // Later reads wait for the next round. Under the strict rule, a busy reader could prolong this one forever.
+        let unsent = self.shared.leases.lock().accesses().first(usize::MAX);
+        for accesses in unsent.chunks(tunables().leases_per_message) {
+            match self.send(accesses).await {
+                Ok(()) => self.shared.leases.lock().accesses().sent(accesses),
                 Err(error) => {
                     tracing::debug!(%error, "cannot send access times; will try again later");
                     return self.note();
                 }
             }
         }
+    }
+
+    /// Sends one batch. A cluster that does not support the strict rule applies the relative rule until it is upgraded.
+    async fn send(&self, accesses: &[(InodeId, Timestamp)]) -> Result<(), ClientError> {
+        if self.shared.settings.access_rule == AccessRule::Strict {
+            let mutation = Mutation::AccessedStrictly { accesses: accesses.to_vec() };
+            match self.router.submit(RequestId::random(), mutation).await {
+                // The leader has an older release, or it rejects the request because the feature level is too low.
+                Err(error @ (ClientError::TooOld { .. } | ClientError::Protocol { .. })) => {
+                    if !self.has_warned.swap(true, Ordering::Relaxed) {
+                        tracing::warn!(
+                            %error,
+                            "the cluster does not support strictatime yet; it stores access times as with relatime"
+                        );
+                    }
+                }
+                result => return result.map(drop),
+            }
+        }
+        self.router.submit(RequestId::random(), Mutation::Accessed { accesses: accesses.to_vec() }).await.map(drop)
     }
 
     /// Discards the access times from earlier reads, because an application is setting the access time explicitly. Must

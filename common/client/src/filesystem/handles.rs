@@ -5,7 +5,9 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, NewNode, NodeKind, OpenMode};
+use cairn_proto::protocol::metadata::{
+    AccessRule, AttributeChanges, Attributes, Mutation, NewNode, NodeKind, OpenMode,
+};
 
 use super::Caller;
 use super::access_times::AccessTimes;
@@ -191,7 +193,8 @@ impl Handles {
             OpenMode::Write => is_alone && file.lock().exclusive_lease.may_buffer(&time),
             OpenMode::Read => is_alone,
         };
-        if !may_cache {
+        // Under the strict rule, the client must see every read.
+        if !may_cache || self.shared.settings.access_rule == AccessRule::Strict {
             return KernelPages::Bypass;
         }
         let Some(attributes) = known.or_else(|| self.cache.try_attributes_of(file)) else {

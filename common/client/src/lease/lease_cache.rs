@@ -19,7 +19,7 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{Attributes, LeaseGrant};
+use cairn_proto::protocol::metadata::{AccessRule, Attributes, LeaseGrant};
 use cairn_proto::tunables::tunables;
 
 use super::cached_inode::{CachedInode, KnownName};
@@ -490,11 +490,11 @@ impl LeaseCache {
 
     // --- Access times, which need no lease.
 
-    /// Records a read by an application. Returns whether the read updates the access time, according to the cached
-    /// attributes.
-    pub fn accessed(&mut self, inode: InodeId, at: Timestamp) -> bool {
+    /// Records a read by an application. Returns whether it updates the access time, according to the cached
+    /// attributes. Only the strict rule can do without them.
+    pub fn accessed(&mut self, inode: InodeId, at: Timestamp, rule: AccessRule) -> bool {
         let known = self.inodes.get(&inode).and_then(|cached| cached.attributes);
-        let is_due = known.is_some_and(|attributes| attributes.access_is_due(at));
+        let is_due = known.map_or(rule == AccessRule::Strict, |attributes| attributes.access_is_due(at, rule));
         if is_due {
             self.note_access(inode, at);
         }

@@ -102,6 +102,7 @@ impl MutationScope {
             | Mutation::SetLock { .. }
             | Mutation::Unlock { .. }
             | Mutation::Accessed { .. }
+            | Mutation::AccessedStrictly { .. }
             | Mutation::Batch { .. }
             | Mutation::ReserveInodes { .. }
             | Mutation::Hold { .. } => {}

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId, PoolId};
 use cairn_proto::mode;
-use cairn_proto::protocol::metadata::{Attributes, OpenMode};
+use cairn_proto::protocol::metadata::{AccessRule, Attributes, OpenMode};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -339,8 +339,8 @@ impl FileInner {
 
     /// Records a read by an application. If the read updates the access time, returns how the new time reaches the
     /// cluster.
-    pub fn accessed(&mut self, at: Timestamp) -> Option<AccessIsSent> {
-        let known = self.known.filter(|known| self.shown(*known).access_is_due(at))?;
+    pub fn accessed(&mut self, at: Timestamp, rule: AccessRule) -> Option<AccessIsSent> {
+        let known = self.known.filter(|known| self.shown(*known).access_is_due(at, rule))?;
         match self.pending.as_mut().and_then(|pending| pending.atime.as_mut()) {
             Some(atime) if self.exclusive_lease.owns_memory() => {
                 *atime = at;

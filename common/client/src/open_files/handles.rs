@@ -22,11 +22,11 @@ pub enum KernelPages {
     /// The kernel drops the cached pages, and then caches pages again as they are read or written.
     Renew,
     /// Every read and write goes to the client, and only memory mappings use the page cache. This mode is used when
-    /// another client is also using the file. The client assumes such sharing if the file has no lease when it is
-    /// opened, or if the file's lease was recently recalled.
+    /// another client is also using the file, which shows as a missing or recently recalled lease at the open. A mount
+    /// with `strictatime` uses it for all files.
     ///
-    /// The page cache would cause two problems for such a file. The kernel requests the file's length before a cached
-    /// read, and discards the reply if the attributes are invalidated in the meantime. In addition, a WRITE that waits
+    /// The page cache would cause two problems for shared files. The kernel requests the file's length before a cached
+    /// read, and discards that reply if the attributes are invalidated in the meantime. In addition, a WRITE that waits
     /// for the other client would lock pages that the other client is waiting for.
     Bypass,
 }

@@ -62,13 +62,22 @@ pub struct Attributes {
     pub xattrs: XattrPresence,
 }
 
+/// Decides which reads update the access time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessRule {
+    /// `relatime`, the default of Linux: the first read after a change, and otherwise one read per day.
+    Relative,
+    /// `strictatime`: every read.
+    Strict,
+}
+
 impl Attributes {
-    /// Returns whether a read at time `at` updates the access time. The rule is `relatime`, the default of Linux. The
-    /// first read after a change updates the access time. Otherwise the access time is updated at most once per day.
-    pub fn access_is_due(&self, at: Timestamp) -> bool {
+    /// Returns whether a read at time `at` updates the access time. A read never moves it backwards.
+    pub fn access_is_due(&self, at: Timestamp, rule: AccessRule) -> bool {
         const DAY_SECONDS: i64 = 24 * 60 * 60;
         let is_news = self.atime <= self.mtime || self.atime <= self.ctime;
-        at > self.atime && (is_news || at.seconds.saturating_sub(self.atime.seconds) >= DAY_SECONDS)
+        let is_old = at.seconds.saturating_sub(self.atime.seconds) >= DAY_SECONDS;
+        at > self.atime && (rule == AccessRule::Strict || is_news || is_old)
     }
 
     /// Returns these attributes with the access time advanced to `at`, if `at` is given and is later than the current

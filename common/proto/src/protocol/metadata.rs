@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use super::attributes::{Attributes, NodeKind};
+pub use super::attributes::{AccessRule, Attributes, NodeKind};
 pub use super::lease_grant::{ChangeEffects, Covered, LeaseGrant};
 pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,

@@ -329,6 +329,15 @@ pub enum Mutation {
         /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,
     },
+    // The following variants were added in cairn/3.
+    /// Like `Accessed`, but follows [`AccessRule::Strict`]. The request is rejected below the feature level that
+    /// introduced it.
+    ///
+    /// [`AccessRule::Strict`]: super::metadata::AccessRule::Strict
+    AccessedStrictly {
+        /// As in `Accessed`.
+        accesses: Vec<(InodeId, Timestamp)>,
+    },
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -381,6 +390,7 @@ impl Versioned for Mutation {
             Self::CommitStored { .. } | Self::Batch { .. } | Self::ReserveInodes { .. } | Self::Hold { .. } => {
                 WireVersion::V2
             }
+            Self::AccessedStrictly { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }

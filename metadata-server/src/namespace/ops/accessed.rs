@@ -3,22 +3,30 @@
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::MutationResult;
+use cairn_proto::protocol::metadata::{AccessRule, MutationResult};
 use cairn_proto::tunables::tunables;
 
 use super::set_attributes::stamped;
 use crate::namespace::fault::Fault;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::read;
 use crate::namespace::state::State;
 
-pub(super) fn accessed(state: &mut State<'_, '_>, accesses: &[(InodeId, Timestamp)]) -> Result<MutationResult, Fault> {
+pub(super) fn accessed(
+    state: &mut State<'_, '_>,
+    accesses: &[(InodeId, Timestamp)],
+    rule: AccessRule,
+) -> Result<MutationResult, Fault> {
+    if rule == AccessRule::Strict && !state.features()?.has(Feature::StrictAccessTimes) {
+        return Err(FsError::NotSupported.into());
+    }
     if accesses.len() > tunables().leases_per_message {
         return Err(FsError::Invalid.into());
     }
     for (id, at) in accesses {
         let at = stamped(state, *at)?;
         let Some(mut inode) = read::inode(state.view(), *id)? else { continue };
-        if inode.attributes(*id).access_is_due(at) {
+        if inode.attributes(*id).access_is_due(at, rule) {
             inode.atime = at;
             state.put_access_time(*id, &inode);
         }

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use cairn_proto::codec;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, MutationResult, NodeKind, Stamp, TakenFor};
+use cairn_proto::protocol::metadata::{
+    AccessRule, LoggedOperation, Mutation, MutationResult, NodeKind, Stamp, TakenFor,
+};
 use cairn_proto::tunables::tunables;
 
 use super::commit::{self, Commit};
@@ -120,7 +122,7 @@ pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
         // exclusive lease separately.
         Mutation::SetLock { .. } | Mutation::Unlock { .. } => false,
         // An access time update is not important enough to recall leases for it.
-        Mutation::Accessed { .. } | Mutation::ReserveInodes { .. } => false,
+        Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::ReserveInodes { .. } => false,
         _ => true,
     }
 }
@@ -202,7 +204,8 @@ pub(crate) fn perform(
         }
         Mutation::SetLock { lock, ticket: _, behind } => locks::set(state, session, lock, *behind),
         Mutation::Unlock { inode, owners, range } => locks::unlock(state, session, *inode, owners, *range),
-        Mutation::Accessed { accesses } => accessed::accessed(state, accesses),
+        Mutation::Accessed { accesses } => accessed::accessed(state, accesses, AccessRule::Relative),
+        Mutation::AccessedStrictly { accesses } => accessed::accessed(state, accesses, AccessRule::Strict),
         Mutation::Batch { operations } => batch(state, session, operations, keep_open),
         Mutation::ReserveInodes { count } => inode_numbers::reserve(state, session, *count),
         Mutation::Hold { inodes } => opens::hold(state, session, inodes),

@@ -207,6 +207,7 @@ fn attributes() -> impl Strategy<Value = Mutation> {
         1 => (inode(), text()).prop_map(|(inode, name)| Mutation::RemoveXattr { inode, name }),
         1 => acl,
         1 => prop::collection::vec((inode(), time()), 0..4).prop_map(|accesses| Mutation::Accessed { accesses }),
+        1 => prop::collection::vec((inode(), time()), 0..4).prop_map(|accesses| Mutation::AccessedStrictly { accesses }),
     ]
 }
 

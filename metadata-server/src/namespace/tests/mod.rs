@@ -1,6 +1,7 @@
 //! Tests of the whole state machine; those of a single format sit beside it.
 
 mod access;
+mod access_times;
 mod acls;
 mod ancestry;
 mod backups;

@@ -137,7 +137,7 @@ impl Check<'_> {
             // Closing a file needs a check, because closing an unlinked file within a batch recalls the leases on that
             // file.
             Mutation::Release { opens } => self.retain(opens, |(inode, _)| *inode, Need::Reach),
-            Mutation::Accessed { accesses } => {
+            Mutation::Accessed { accesses } | Mutation::AccessedStrictly { accesses } => {
                 self.ensure_writable()?;
                 self.retain(accesses, |(inode, _)| *inode, Need::Read)
             }

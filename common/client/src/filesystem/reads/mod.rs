@@ -221,6 +221,7 @@ impl Reader {
         self.cache.try_attributes(file.inode)?;
         let view = view(file, offset, u64::from(length));
         if offset >= view.end {
+            self.access_times.handle_accessed(handle);
             return Some(Vec::new());
         }
         let mut buffer = vec![0; (view.end - offset) as usize];

@@ -116,7 +116,9 @@ impl MutationProperties {
                 Self { follows: Follows::Inode(inode), ..base }
             }
             Mutation::Release { .. } => Self { shortcut: Local, after_timeout: Send, ..base },
-            Mutation::GiveUpExclusive { .. } | Mutation::Accessed { .. } => Self { after_timeout: Send, ..base },
+            Mutation::GiveUpExclusive { .. } | Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } => {
+                Self { after_timeout: Send, ..base }
+            }
             Mutation::SetLock { lock, .. } => {
                 Self { follows: Follows::Inode(lock.inode), writes_back: WritesBack::Locks(lock.inode), ..base }
             }

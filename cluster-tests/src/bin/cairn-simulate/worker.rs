@@ -11,6 +11,7 @@ use cairn_cluster_tests::checker::{Call, Inode, Life, ROOT, Reply, cells};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::AttributeChanges;
+use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -95,9 +96,12 @@ impl Worker {
     /// refers to has been committed by the others, has lost its references and has been deleted.
     async fn share_content(&mut self) {
         let Some(inode) = self.create_own_file().await else { return };
+        // One write must fit into one commit. With the production limits, every write does.
+        let commit_bytes = tunables().extents_per_message as u64 * tunables().block_bytes;
+        let cells = u64::from(MAX_CELLS).min(commit_bytes / self.workload.cell_bytes as u64) as u32;
         while self.workload.activity() == Activity::ShareContent {
             let value = self.workload.shared_value(next_round().await);
-            self.record(Call::Write { inode, cell: 0, cells: MAX_CELLS, value }).await;
+            self.record(Call::Write { inode, cell: 0, cells, value }).await;
             if self.open.contains_key(&inode) {
                 self.record(Call::Sync { inode }).await;
             }

@@ -59,10 +59,13 @@ pub(super) fn check_replayed_log(cluster: &DevCluster) {
 
 /// `/t/kinds` has two replicas, and all of them are on the disks.
 pub(super) fn check_pool(cluster: &DevCluster) {
-    let replicas = json_of(cluster, &["replicas", "list"]);
+    // The leader works through the conversion queue in the background.
+    let replicas = wait_for("an empty conversion queue", BOUND, || {
+        Some(json_of(cluster, &["replicas", "list"])).filter(|replicas| replicas["pending"] == 0)
+    });
     assert_eq!(replicas["folders"].as_array().map(Vec::len), Some(1), "{replicas}");
     let pool = &replicas["folders"][0];
-    assert_eq!([&pool["folder"], &pool["replicas"], &replicas["pending"]], [&json!("/t/kinds"), &json!(2), &json!(0)]);
+    assert_eq!([&pool["folder"], &pool["replicas"]], [&json!("/t/kinds"), &json!(2)]);
     let report = json_of(cluster, &["fsck"]);
     assert!(report["sound"] == true && report["under_replicated"] == 0, "{report}");
 }

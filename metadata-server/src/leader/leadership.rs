@@ -50,7 +50,7 @@ pub(crate) struct Leader {
     pub(crate) sessions: SessionActivity,
     /// The clients' leases and the outstanding recalls.
     pub(crate) leases: Leases,
-    /// The clients' space reservations, which limit the writes that they may acknowledge before a commit.
+    /// The clients' space reservations, which limit how much uncommitted data a client may acknowledge to applications.
     pub(crate) reserve: WriteReserve,
     /// The lock requests that are waiting.
     pub(crate) locks: LockWaits,
@@ -64,7 +64,7 @@ pub(crate) struct Leader {
     pub(crate) collection: Collection,
     /// Backups of the metadata that are being read.
     pub(crate) backups: Backups,
-    /// The progress of moving blocks to the pools of their directories.
+    /// The progress of moving the blocks of files to the pools that the files' directories require.
     pub(crate) conversion: ConversionProgress,
     /// Counts the replicas of blocks.
     pub(crate) replica_counter: ReplicaCounter,
@@ -157,8 +157,8 @@ impl CurrentLeader {
         self.leader.read().as_ref().map_or(Ok(()), |leader| leader.second_group.check_not_superseded())
     }
 
-    /// Sets or clears the leader's state. Requests that are still waiting under the previous term's state are woken and
-    /// return.
+    /// Sets or clears the leader's state. Requests that are still waiting on the previous term's state are woken, so
+    /// that they can return.
     pub(crate) fn set(&self, leader: Option<Arc<Leader>>) {
         let old = std::mem::replace(&mut *self.leader.write(), leader);
         if let Some(old) = old {

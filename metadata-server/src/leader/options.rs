@@ -30,8 +30,8 @@ pub struct ServiceTimings {
     pub leases: LeaseRules,
     /// A chunk server is shown as down if it sends no report for this long.
     pub chunk_timeout: Duration,
-    /// If a new cluster has fewer chunk servers than its replication factor, the first partition table is created once
-    /// no further server has registered for this long.
+    /// How long a new cluster with fewer chunk servers than its replication factor waits for another server to
+    /// register. After this time, the leader creates the first partition table anyway.
     pub first_table_grace: Duration,
     /// The time within which every client fetches a new partition table. A partition move takes at least this long.
     pub table_spread: Duration,

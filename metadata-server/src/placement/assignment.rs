@@ -72,8 +72,8 @@ impl Assignment {
                     index.get(owner).copied().filter(|disk| self.tree.fits(kept.iter().flatten().copied(), *disk));
                 kept.push(stays);
             }
-            // If a partition needs fewer owners than before, the empty positions are removed first, and then the last
-            // owners.
+            // If a partition needs fewer owners than before, its list of owners is shortened. Empty positions are
+            // removed first, and then the owners at the end of the list.
             while kept.len() > self.tree.owners {
                 let last_free = kept.iter().rposition(Option::is_none).unwrap_or(kept.len() - 1);
                 kept.remove(last_free);
@@ -99,8 +99,8 @@ impl Assignment {
         }
     }
 
-    /// Returns the best disk for position `place` in a partition's list of owners. Only disks that the placement rules
-    /// allow there, and whose load is within the limit of `tier`, are considered.
+    /// Returns the best disk for position `place` in a partition's list of owners. A disk is considered only if the
+    /// placement rules allow it in that position and its load is within the limit of `tier`.
     pub(super) fn choose(&mut self, row: u32, place: usize, tier: Tier) -> Option<usize> {
         if self.numbers_of != Some(row) {
             self.numbers.clear();
@@ -134,7 +134,7 @@ impl Assignment {
                 free.then(|| score(&self.tree.disks[disk], self.disk_load[disk])).flatten().map(|score| (disk, score))
             }))
         };
-        // Even a node that is below its load limit is skipped if none of its disks is allowed to own this partition.
+        // A node is skipped if none of its disks may own this partition, even if the node is below its load limit.
         let nodes = self.tree.domains[domain].first..self.tree.domains[domain].end;
         let mut ranked: Vec<(usize, f64)> = nodes
             .filter_map(|node| score(&self.tree.nodes[node], self.node_load[node]).map(|score| (node, score)))

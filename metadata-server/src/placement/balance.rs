@@ -1,6 +1,6 @@
 //! Corrects the load of disks that are above their cap (maximum load) or below their floor (minimum load), with as few
-//! replica moves as possible. A new disk needs no special handling, because it is simply below its floor. After a disk
-//! is removed, the preceding step has already reassigned its partitions, which leaves little to correct.
+//! replica moves as possible. A new disk needs no special handling, because it is simply below its floor. The
+//! partitions of a removed disk are reassigned before balancing starts, so a removal leaves little to correct.
 
 use super::assignment::{Assignment, Tier};
 use super::rendezvous::mix;

@@ -1,6 +1,6 @@
-//! Selects the disks on which partitions may be placed. A disk with weight zero is drained: other disks take over its
-//! partitions, unless blocks would then have fewer replicas or be spread over fewer servers. In that case safety has
-//! priority, and the disk stays in use until other disks can replace it.
+//! Selects the disks on which partitions may be placed. A disk with weight zero is drained, which means that other
+//! disks take over its partitions. Draining must not leave blocks with fewer replicas, or spread them over fewer
+//! servers. If it would, the disk stays in use until other disks can replace it.
 
 use std::collections::BTreeSet;
 

@@ -5,8 +5,8 @@
 //! The algorithm has three parts, based on published work:
 //! - *Choice*: Weighted rendezvous hashing (Thaler & Ravishankar, "Using name-based mappings to increase hit rates",
 //!   1998; weights as -w/ln(h), Schindelhauer & Schomaker, 2005) chooses a failure domain, then a node in that domain,
-//!   then a disk of that node. A candidate's weight is its fair share minus its current load, so the distribution is
-//!   even from the first row.
+//!   then a disk of that node. A candidate's weight is its fair share minus its current load, so the load stays even
+//!   while the table is being filled.
 //! - *Bound*: No disk has more than [`CAP`] times its fair share (Mirrokni, Thorup & Zadimoghaddam, "Consistent hashing
 //!   with bounded loads", 2018), or less than [`FLOOR`] times its fair share.
 //! - *Stickiness*: An owner in the old table stays unless its disk is gone, a placement rule forbids it, or the bounds

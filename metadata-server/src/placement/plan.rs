@@ -61,8 +61,8 @@ pub fn plan(
     plan
 }
 
-/// Returns the disks that a partition should end up on. If one of these disks is gone, it is replaced by a current
-/// owner that was about to be removed, because that owner already has the blocks.
+/// Returns the disks that a partition should end up on. If one of these disks is gone, a current owner that was about
+/// to leave the partition takes its place, because that owner already has the blocks.
 fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let goal = if row.next.is_empty() { &row.current } else { &row.next };
     let mut spare = row.current.iter().copied().filter(|disk| present.contains(disk) && !goal.contains(disk));
@@ -76,7 +76,7 @@ fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
 fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, present: &BTreeSet<DiskId>, replicas: u8) -> PartitionRow {
     let replicas = usize::from(replicas);
     let left: Vec<DiskId> = row.current.iter().copied().filter(|disk| present.contains(disk)).collect();
-    // A replica is not removed until another one replaces it.
+    // A current owner is dropped only if another disk takes its place.
     let kept: Vec<DiskId> = left.iter().copied().filter(|disk| !owners.contains(disk)).collect();
     owners.extend(kept.into_iter().take(replicas.saturating_sub(owners.len())));
     if owners.len() < replicas / 2 + 1 {

@@ -16,8 +16,8 @@ pub struct PlacementDisk {
     /// The server's failure domain.
     pub failure_domain: String,
     /// The disk's capacity in bytes, or the part of the capacity that counts for placement. Zero means that the disk's
-    /// partitions should move to other disks. If no other disk can take the partitions, zero is treated as a weight of
-    /// one.
+    /// partitions should move to other disks. If no other disk can take the partitions, the disk is treated as if its
+    /// weight were 1.
     pub weight: u64,
     /// Whether the disk may receive new partitions. A disk whose server is unresponsive keeps its current partitions
     /// but receives no new partitions.
@@ -140,7 +140,8 @@ impl Topology {
                 let shares = fair_shares(share, &weights[first..end], &most(vec![1; end - first]));
                 for (disk, share) in (first..end).zip(shares) {
                     self.disks[disk].target = share;
-                    // The small offsets keep floating-point errors from shifting a bound that is a whole number.
+                    // Without the small offsets, a floating-point error could make the rounding change a whole-number
+                    // bound by one.
                     self.leaves[disk].cap = ((share * CAP - 1e-6).ceil()).min(partitions).max(0.0) as u32;
                     self.leaves[disk].floor = (share * FLOOR + 1e-6).floor() as u32;
                 }

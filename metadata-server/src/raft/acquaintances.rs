@@ -1,11 +1,11 @@
 //! Records in `acquaintances.toml` the peers with which this server has exchanged entries and votes. A member that has
-//! lost its data cannot tell that it ever had data. Its peers can tell from their records, and they notify the member
-//! when it contacts them at startup ([`super::admission`]).
+//! lost its data cannot tell that it ever had data. Its peers know from their records that the member had data, and
+//! they tell the member when it contacts them at startup ([`super::admission`]).
 //!
 //! A peer is recorded on stable storage before its first vote or acknowledgement is counted, and before this server
 //! accepts the peer as a leader or votes for the peer. The length of each peer's Raft log is recorded only
-//! periodically. The record therefore usually detects a peer whose data directory was restored from an older copy, but
-//! can miss a recent copy.
+//! periodically. If a peer's data directory is restored from an older copy, the recorded length therefore usually
+//! reveals the missing entries. A very recent copy may go unnoticed.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,7 @@
 //! Decides whether this server may vote. By acknowledging a heartbeat, a server promises the leader not to vote for
 //! some time. A restarted server has forgotten this promise, because openraft does not persist the time of the last
-//! heartbeat. After a restart, the server therefore does not vote for the duration `election_min`, which is longer than
-//! any leader lease that may rely on the promise.
+//! heartbeat. After a restart, the server therefore does not vote until `election_min` has passed. By then, every
+//! leader lease that relied on the promise has expired.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,8 @@ impl Ballot {
         Arc::new(Self { clock, opens })
     }
 
-    /// Returns an error while the server may still be bound by a promise not to vote that it made before its restart.
+    /// Returns an error if it is too early to vote. Before its restart, the server may have promised not to vote, and
+    /// that promise may still be in force.
     pub(super) fn check(&self) -> Result<(), ServiceError> {
         if self.clock.monotonic() >= self.opens {
             return Ok(());

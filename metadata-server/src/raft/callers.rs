@@ -47,7 +47,7 @@ impl Callers {
         for (_, told) in all.values().filter(|(when, _)| now.duration_since(*when) < MEMORY) {
             let weight = told.asked.min(MAX_WEIGHT);
             // A client near the leader does not measure its round-trip times to the other servers. For such a client,
-            // the time to `other` is estimated as if the path led through the leader.
+            // the time to `other` is estimated as the client's time to the leader plus the leader's time to `other`.
             let other = told.others.get(&other).copied().unwrap_or(between + told.leader);
             asked += weight;
             here += told.leader * weight;

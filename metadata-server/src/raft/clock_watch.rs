@@ -109,7 +109,8 @@ fn record_skew<'a>(shown: &mut BTreeSet<String>, answers: impl Iterator<Item = (
     gone.iter().for_each(|peer| metrics::clock_skew(peer, None));
 }
 
-/// Returns whether the feature level guarantees that all members keep ctimes in order even if time moves backwards.
+/// Returns whether the cluster's feature level is high enough that the ctimes of files stay in order even if cluster
+/// time moves backwards.
 fn keeps_order(store: &StateStore) -> bool {
     Features::read(&*store.engine().view()).is_ok_and(|features| features.has(Feature::ReturningTime))
 }

@@ -19,7 +19,7 @@ impl CommandCounts {
 }
 
 /// Returns the label for an outcome. `error` means that the application receives an error. `refused` means that nothing
-/// changed, and the sender either retries or is given the reason.
+/// changed, and that the sender of the command either retries or is told why the command was refused.
 fn outcome_word(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Mutated { result: Err(_), .. } => "error",

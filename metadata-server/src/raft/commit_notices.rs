@@ -1,6 +1,6 @@
 //! Coalesces commit notifications. openraft notifies each follower of each commit in a separate request, and the next
 //! entry cannot be sent until the follower has responded. This module delays each notification briefly, and drops it if
-//! another request follows. This is safe because nothing depends on followers applying entries promptly, and every
+//! another request follows. This is safe for two reasons: followers do not have to apply entries promptly, and every
 //! later request also carries the commit position. If an application syncs repeatedly, each sync then costs one request
 //! per follower instead of two.
 

@@ -88,8 +88,9 @@ impl MetadataGroup {
     }
 
     /// Starts the group on the caller's runtime, with a state and a Raft log that the caller has opened. This function
-    /// is for simulations, which control threads, time and storage. The log must not purge entries whose effects on the
-    /// state are not yet on stable storage. The group stops with the runtime, and [`Self::shutdown`] does nothing.
+    /// is for simulations, which control threads, time and storage. The log must keep each entry until the entry's
+    /// effects on the state are on stable storage. The group stops with the runtime, and [`Self::shutdown`] does
+    /// nothing.
     pub async fn start_on(
         options: GroupOptions,
         store: Arc<StateStore>,
@@ -196,8 +197,9 @@ impl MetadataGroup {
         })
     }
 
-    /// Queues the action and returns its outcome once it is applied. The leader drains its queue into one entry and
-    /// timestamps each command with the hybrid clock. After `Unavailable`, the action may or may not be applied.
+    /// Queues the action and returns its outcome once it is applied. The leader combines the queued actions into one
+    /// Raft entry, and timestamps each command with the hybrid clock. If the call fails with `Unavailable`, the action
+    /// may or may not be applied.
     pub async fn propose(&self, request: RequestId, action: Action) -> Result<Outcome, ServiceError> {
         self.ready_to_lead().await?;
         self.proposer.propose(request, action).await
@@ -227,8 +229,8 @@ impl MetadataGroup {
     }
 
     /// Returns a channel that holds the current term while this server is the leader and has applied an entry of that
-    /// term. Otherwise the channel holds `None`. Once the entry is applied, the state contains everything that previous
-    /// leaders acknowledged.
+    /// term. Otherwise the channel holds `None`. The applied entry proves that the state contains everything that
+    /// previous leaders acknowledged.
     pub fn leadership(&self) -> watch::Receiver<Option<u64>> {
         self.watched.leadership.clone()
     }
@@ -303,8 +305,8 @@ impl MetadataGroup {
         membership::add(&self.raft, new).await
     }
 
-    /// Removes a server from the group permanently, unless the other members could not continue without that server. If
-    /// the server to remove is the leader, the call only transfers the leadership and returns `NotLeader`.
+    /// Removes a server from the group permanently. The call fails if the other members need that server in order to
+    /// continue. If the server to remove is the leader, the call only transfers the leadership and returns `NotLeader`.
     pub async fn remove_member(&self, node: MetadataNodeId) -> Result<(), ServiceError> {
         let group = self.status();
         let own = group.members.iter().find(|member| member.member.node == node && node == group.member.node);
@@ -316,8 +318,8 @@ impl MetadataGroup {
         membership::remove(&self.raft, node).await
     }
 
-    /// Transfers the leadership to the server `to`, or else to the most up-to-date voter. Returns once that server
-    /// leads.
+    /// Transfers the leadership to the server `to`. If `to` is `None`, the most up-to-date voter is chosen. Returns
+    /// once the chosen server is the leader.
     pub async fn hand_over(&self, to: Option<MetadataNodeId>) -> Result<(), ServiceError> {
         handover::hand_over(&self.raft, &self.barrier.lease(), &self.callers, to).await
     }

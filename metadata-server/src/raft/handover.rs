@@ -1,7 +1,7 @@
 //! Transfers the leadership to another server. A leader that runs much too slowly starts a transfer. Otherwise a leader
 //! on an overloaded or throttled machine would keep sending heartbeats and delay every change in the cluster. A leader
-//! also starts a transfer if its latency to the clients is high, or if it is far from the other servers while those
-//! servers are close to each other. In both cases, the latency delays every change.
+//! also starts a transfer if its location delays every change. This is the case if the leader is far from the clients,
+//! or if the other servers are close to each other but far from the leader.
 //!
 //! An administrator can also request a transfer.
 //!
@@ -29,7 +29,8 @@ use super::wire::{Fitness, RaftReply, RaftRequest};
 
 /// The interval at which a server checks whether it is woken up on time.
 const TICK: Duration = Duration::from_millis(20);
-/// The maximum delay that is counted for one late wake-up, so that a single pause does not count as slowness.
+/// The maximum delay that is counted for one late wake-up. The limit keeps a single long pause from making the server
+/// count as slow.
 const LONGEST_LATENESS: Duration = Duration::from_millis(250);
 /// The length of the window over which the delays of wake-ups are summed.
 const WINDOW: Duration = Duration::from_secs(3);
@@ -38,12 +39,12 @@ const SLOW_PERMILLE: u32 = 500;
 /// Every change needs a round trip from the leader to the nearest majority. If that round trip is shorter than this
 /// time, latency never causes a leadership transfer.
 const FAR: Duration = Duration::from_millis(3);
-/// A transfer is worthwhile if the leader's round-trip time to a majority is more than this multiple of another
-/// server's round-trip time to a majority.
+/// A transfer is worthwhile if the leader's round-trip time to a majority is more than this many times as long as that
+/// of another server.
 const WORSE: u32 = 3;
 /// The minimum latency that a transfer must save. An application waits for two round trips: from its client to the
 /// leader, and from the leader to a majority. A transfer is worthwhile if it shortens the sum of the two round trips by
-/// more than this time, and also by more than the fraction `1 / GAIN_PART` of that sum.
+/// more than this time. The saving must also exceed `1 / GAIN_PART` of the sum.
 const GAIN: Duration = Duration::from_millis(5);
 /// A transfer that moves the leader closer to the clients must save more than `1 / GAIN_PART` of the total latency.
 const GAIN_PART: u32 = 3;
@@ -144,8 +145,8 @@ impl Handover {
             }
         });
         let is_better = |fitness: &Fitness, other: &MetadataMember| match is_slow {
-            // The other server must be much less delayed than this server. A transfer gains nothing if all servers are
-            // slow, for example because they share one busy machine.
+            // The other server's wake-ups must be much less late than this server's. A transfer gains nothing if all
+            // servers are slow, for example because they share one busy machine.
             true => fitness.late_permille * 2 < late,
             false => {
                 let ways = fitness.to_majority(members).zip(distance);
@@ -227,7 +228,8 @@ pub(super) async fn hand_over(
 }
 
 impl Fitness {
-    /// Returns the round-trip time to the nearest peers that, together with the server, form a majority of `members`.
+    /// Returns the time that the server needs for a round trip to a majority, in a group of `members` servers. The
+    /// majority consists of the server itself and its nearest peers.
     fn to_majority(&self, members: usize) -> Option<Duration> {
         let mut distances: Vec<u32> = self.distances.iter().map(|(_, micros)| *micros).collect();
         distances.sort_unstable();

@@ -1,6 +1,6 @@
-//! Finds the timestamp of the newest commands in the Raft log. A server that has just started may have no other recent
-//! timestamp, because its state reflects only the last flush. Without the timestamp from the log, a server whose clock
-//! is wrong could use the wrong time until the log has been applied.
+//! Finds the timestamp of the newest commands in the Raft log. After a restart, the state contains only the commands up
+//! to its last flush, so the log may hold the only recent timestamp. Without the timestamp from the log, a server whose
+//! clock is wrong could use the wrong time until the log has been applied.
 
 use std::io;
 

@@ -3,7 +3,7 @@
 //! valid until `t0 + length`. The lease is safe because every voter in that majority promised, at `t0` or later, not to
 //! vote during the following `election_max`.
 //!
-//! Unlike openraft's own lease, this lease is safe, for these reasons:
+//! openraft's own lease is not safe to rely on. This lease is safe for the following reasons:
 //! - The leader uses CLOCK_BOOTTIME, so it does not trust an old lease after its machine was suspended. Voters use
 //!   CLOCK_MONOTONIC, which stops during a suspension, so a suspension can only make a voter's promise last longer.
 //! - A restarted voter has forgotten its promise, so it neither grants nor requests a vote within `election_min` of its

@@ -1,10 +1,10 @@
 //! The lineage of a group counts how often the cluster was started again from a backup or from one surviving server.
 //!
-//! The servers that were abandoned by a restore or a recovery may return with their data and elect their own leader. To
-//! tell the groups apart, the Raft terms are divided into ranges, one for each lineage. Each restore and each recovery
-//! starts in the next range, and a group yields to any group in a later range. The lineage follows from the term, so it
-//! does not need to be stored. A group can also reach the next range through ordinary elections. That is harmless,
-//! because the group then supersedes only its own former leaders.
+//! After a restore or a recovery, the servers of the old group may return with their data and elect their own leader.
+//! To tell the groups apart, the Raft terms are divided into ranges, one for each lineage. Each restore or recovery
+//! starts the new group at the first term of the next range. A group in a later range supersedes every group in an
+//! earlier range. The lineage follows from the term, so it does not need to be stored. A group can also reach the next
+//! range through ordinary elections. That is harmless, because the group then supersedes only its own former leaders.
 
 use std::io;
 use std::path::Path;
@@ -14,7 +14,8 @@ use cairn_runtime::durable_file;
 
 /// The number of terms in a lineage.
 const TERMS: u64 = 1 << 20;
-/// The name of the file in a data directory that keeps a superseded server from starting. The file contains the reason.
+/// The name of a marker file in the data directory. A server that a newer group has replaced writes the reason to this
+/// file, and refuses to start while the file exists.
 const SUPERSEDED_FILE: &str = "SUPERSEDED";
 
 /// Returns the lineage that a term belongs to.
@@ -39,7 +40,8 @@ pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
     )
 }
 
-/// Prevents this server from starting again, even while the group that has replaced it is down.
+/// Writes the marker file that prevents this server from starting again. The marker works even while the newer group is
+/// down and cannot reject this server.
 pub(super) fn mark_superseded(data: &Path, reason: &str) -> io::Result<()> {
     durable_file::write(&data.join(SUPERSEDED_FILE), reason.as_bytes()).map_err(io::Error::other)
 }

@@ -65,7 +65,8 @@ impl Link {
         response.map(|(reply, _)| reply)
     }
 
-    /// Updates the target's address. openraft keeps using a link after the address of its member changes.
+    /// Updates the target's address. This is necessary because openraft does not create a new link when a member's
+    /// address changes.
     pub(super) fn follow_target(&mut self) {
         let Some(published) = self.network.published.get() else { return };
         if let Some(member) = published.borrow_watched().membership_config.membership().get_node(&self.target.node.0) {

@@ -1,6 +1,6 @@
 //! Limits the size of the Raft log and the work that a restart has to replay. The task flushes the state periodically
-//! and takes a snapshot when the log has grown, after which openraft purges the log. The log never purges entries whose
-//! effects on the state are not yet on stable storage.
+//! and takes a snapshot when the log has grown, after which openraft purges the log. An entry is purged only after its
+//! effects on the state are on stable storage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,8 +53,9 @@ pub(super) fn start(
             if !snapshot_due && !flush_due {
                 continue;
             }
-            // The state is also flushed just before a snapshot. Taking the snapshot involves another flush, during
-            // which no entries can be applied, and flushing now keeps that pause short.
+            // The state is also flushed just before a snapshot. Taking the snapshot flushes the state again, and no
+            // entries can be applied during that second flush. Flushing now leaves little for the second flush to
+            // write, so the pause is short.
             let engine = store.engine();
             let disk = store.disk_wait().clone();
             let flush = move || {

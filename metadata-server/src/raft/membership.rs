@@ -167,7 +167,8 @@ fn check(raft: &RaftHandle, lost: MetadataNodeId, new: &MetadataMember) -> Resul
     Ok(())
 }
 
-/// Rejects a new member that could be confused with an existing member, except for the member that is being replaced.
+/// Rejects a new member that could be confused with an existing member. The new member may reuse the name and address
+/// of the member `lost`, which it replaces.
 fn check_new(raft: &RaftHandle, new: &MetadataMember, lost: Option<MetadataNodeId>) -> Result<(), ServiceError> {
     check_leads(raft)?;
     for member in raft.members() {

@@ -113,8 +113,8 @@ impl LogDisk {
     }
 
     /// Simulates a process restart without a power loss. The kernel still writes the unsynced changes. Call
-    /// [`Self::detach`] first. The next process continues with the contents of the disk. After a failed sync, the disk
-    /// contains less than the page cache.
+    /// [`Self::detach`] first. The next process sees only what is on the disk. If a sync has failed, the disk lacks
+    /// some changes that were still readable from the page cache.
     pub fn restart(&self) {
         let mut state = self.state.lock();
         state.end_run(usize::MAX);
@@ -168,8 +168,8 @@ impl LogDisk {
 }
 
 impl State {
-    /// Writes the first `keep` unsynced changes to the disk. Writes nothing if a failed sync has left a hole before
-    /// these changes.
+    /// Writes the first `keep` unsynced changes to the disk. Writes nothing if an earlier sync has failed, because
+    /// RocksDB would not read past the failed write.
     fn end_run(&mut self, keep: usize) {
         let keep = if std::mem::take(&mut self.has_hole) { 0 } else { keep };
         std::mem::take(&mut self.unsynced).into_iter().take(keep).for_each(|change| self.durable.take(change));

@@ -2,7 +2,8 @@
 //!
 //! Changing an address is safe because a vote belongs to a node ID and an incarnation (the ID of a data directory), not
 //! to an address. Every message carries these two values, so a message that reaches the wrong member is never accepted.
-//! The only unsafe case is a copy of a server that runs alongside the original, and the leader rejects that case.
+//! A change would be unsafe only if a copy of a server ran at the same time as the original. The leader therefore
+//! rejects the change if the member still responds at its old address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,9 +27,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Announces this server's address until the group has recorded it. The `configured` addresses show whether the server
-/// has really moved. A listening address that differs from the recorded address does not prove a move: if a server
-/// listens on all addresses, or is behind address translation, the two addresses are expected to differ.
+/// Announces this server's address until the group has recorded it. A server can listen at an address other than the
+/// recorded address without having moved, for example if it listens on all addresses or is behind address translation.
+/// The server therefore counts as moved only if `configured` contains the new address and does not contain the recorded
+/// address.
 pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured: Vec<SocketAddr>) {
     let MetadataMember { node, address, .. } = network.own;
     let mut said = None;

@@ -54,8 +54,8 @@ pub struct GroupTimings {
     pub snapshot_entries: u64,
     /// The number of bytes of commands after which a snapshot is taken, regardless of the number of entries.
     pub snapshot_bytes: u64,
-    /// The number of entries preceding a snapshot that the log keeps, so that a briefly disconnected follower can catch
-    /// up without the snapshot.
+    /// The number of entries that the log keeps although a snapshot already includes them. With these entries, a
+    /// briefly disconnected follower can catch up without receiving the snapshot.
     pub keep_entries: u64,
     /// The state is flushed to stable storage at least this often while it changes.
     pub flush_interval: Duration,

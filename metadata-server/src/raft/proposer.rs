@@ -3,7 +3,8 @@
 //! sync therefore serve many callers.
 //!
 //! Timestamps increase along the Raft log. A leader proposes only after it has applied an entry of its own term, so its
-//! clock has already advanced past all timestamps in earlier entries. Each proposal is valid only in that term.
+//! clock has already advanced past all timestamps in earlier entries. A proposal is valid only in the term in which the
+//! leader timestamped it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use crate::namespace::command::{Action, Command, Outcome};
 const ENTRIES_UNDER_WAY: usize = 4;
 /// The maximum number of queued proposals. Further callers wait for space in the queue.
 const QUEUE_LENGTH: usize = 8192;
-/// The maximum number of bytes that a command occupies in an entry in addition to its action.
+/// The maximum overhead of a command in an entry: the bytes that the command needs in addition to its action.
 const COMMAND_OVERHEAD_BYTES: usize = 32;
 
 type Answer = oneshot::Sender<Result<Outcome, ServiceError>>;
@@ -82,9 +83,10 @@ impl Proposer {
     }
 }
 
-/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. The result also accounts for a second limit: the decoded
-/// size of an entry must be within [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply a
-/// larger entry. A command with many small integers reaches the limit on the decoded size first.
+/// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. An entry has a second limit: its decoded size must be within
+/// [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply a larger entry. The result
+/// reflects whichever limit the command uses more of. A command with many small integers reaches the limit on the
+/// decoded size first.
 fn entry_cost(action: &Action) -> Result<usize, CodecError> {
     let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
     Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)

@@ -10,8 +10,8 @@ fn spare(voters: usize, answering: usize) -> isize {
 }
 
 /// Checks whether a voter may leave a group of `voters` voters, of which `answering` respond. Returns an error if the
-/// removal would leave the group without a majority. Also returns an error if the group tolerates a failure now and
-/// would tolerate no failure after the removal.
+/// removal would leave the group without a majority. Also returns an error if the removal would take away the group's
+/// ability to tolerate a failure.
 pub(super) fn check_removal(voters: usize, answering: usize, it_answers: bool) -> Result<(), String> {
     let (others, others_answer) = (voters.saturating_sub(1), answering.saturating_sub(usize::from(it_answers)));
     if others == 0 {

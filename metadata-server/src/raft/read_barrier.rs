@@ -4,10 +4,10 @@
 //! to confirm with a majority that it is still the leader, and waits until that index is applied. The round also starts
 //! a new lease. A view taken afterwards shows everything that was committed before the call.
 //!
-//! Calls that arrive during a round of heartbeats share the next round, so the cost is one heartbeat per round and not
-//! per read. A lease that is in use is renewed shortly before it expires, so that readers do not have to wait. If the
-//! process is paused between the leadership check and the read, the read is still linearizable, because the view shows
-//! a state that was current at some point during the call.
+//! Calls that arrive during a round of heartbeats share the next round, so many reads need only one round. A lease that
+//! is in use is renewed shortly before it expires, so that readers do not have to wait. If the process is paused
+//! between the leadership check and the read, the read is still linearizable, because the view shows a state that was
+//! current at some point during the call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -97,8 +97,8 @@ impl ReadBarrier {
         if self.shared.lease.is_short(left) && !self.shared.renewing.swap(true, Ordering::AcqRel) {
             let (waiter, _nobody) = oneshot::channel();
             if self.waiters.try_send(waiter).is_err() {
-                // The renewal could not be queued because the queue is full of readers. The rounds of heartbeats for
-                // these readers will renew the lease anyway.
+                // The request to renew the lease could not be queued because the queue is full of readers. The rounds
+                // of heartbeats for these readers will renew the lease anyway.
                 self.shared.renewing.store(false, Ordering::Release);
             }
         }

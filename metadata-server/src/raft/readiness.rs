@@ -32,9 +32,9 @@ pub(super) fn of_leader(group: &GroupStatus, is_serving: bool) -> Result<(), Str
 /// Checks the readiness of a member that is not the leader.
 pub(super) async fn of_follower(raft: &RaftHandle, timings: &GroupTimings) -> Result<(), String> {
     let timeout = timings.election_max * MISSED_ELECTION_TIMEOUTS;
-    // Every request from a leader updates the modification time of this server's vote, so that time shows the last
-    // contact. After a restart, the leader's commit index is unknown until a leader has sent it, and the server counts
-    // as not in contact until then.
+    // openraft records when this server's vote was last modified. Every request from a leader updates that time, so it
+    // is also the time of the last contact with a leader. After a restart, the server counts as out of contact until a
+    // leader has sent its commit index.
     let leader_commit = move |state: &RaftState<TypeConfig>| {
         let is_recent = state.vote_last_modified().is_some_and(|heard| heard.elapsed() <= timeout);
         state.cluster_committed().filter(|_| is_recent && state.vote_ref().committed).map(|entry| entry.index)

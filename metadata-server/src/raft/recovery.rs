@@ -1,6 +1,6 @@
 //! Recovery after a majority of the metadata servers is permanently lost. One surviving server continues alone with
-//! everything in its Raft log. Changes that only the other servers had are lost, even if they were acknowledged. An
-//! administrator must therefore decide to recover. Recovery runs only on a stopped server.
+//! everything in its Raft log. A change that is missing from this log is lost, even if it was acknowledged. Recovery is
+//! therefore never automatic, and an administrator must start it. Recovery runs only on a stopped server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

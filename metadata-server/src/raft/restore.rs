@@ -51,7 +51,8 @@ pub enum RestoreError {
         /// The cluster in the server's certificate.
         own: ClusterId,
     },
-    /// The access list would undo restrictions that the backup has.
+    /// The given access list is older than the backup, so using the list would undo restrictions that the backup
+    /// contains.
     #[error(
         "the access list is older than the backup; use the list from a server that was running until the cluster \
          stopped, or omit the list"

@@ -1,7 +1,6 @@
 //! Handles requests from other metadata servers (`Service::Raft`). Each request names the incarnation (the ID of the
-//! data directory) of its sender and of its receiver. A request is rejected if the sender's incarnation differs from
-//! the incarnation in this server's configuration, or if the request is addressed to another incarnation of this
-//! server.
+//! data directory) of its sender and of its receiver. A request is rejected if this server's configuration lists
+//! another incarnation for the sender. It is also rejected if it is addressed to another incarnation of this server.
 
 use std::io;
 use std::sync::Arc;
@@ -71,9 +70,9 @@ impl RaftService {
                 "{} claims to be metadata server {}, but that server is {}",
                 peer.name, from.node, known.name
             )),
-            // The server from which a cluster was recovered keeps its identity, so the abandoned servers of the old
-            // group still send it requests. These requests are rejected, so that the abandoned servers do not adopt
-            // this server's term.
+            // A recovery turns one surviving server into a new group. That server keeps its identity, so the other
+            // servers of the old group still send it requests. These requests are rejected, so that the old servers do
+            // not adopt the new group's term.
             None if request
                 .term()
                 .is_some_and(|term| lineage::of(term) < lineage::of(self.raft.metrics().current_term)) =>

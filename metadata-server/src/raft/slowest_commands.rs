@@ -23,7 +23,8 @@ impl CommandTimes {
 pub(super) struct SlowestCommands(BTreeMap<&'static str, Duration>);
 
 impl SlowestCommands {
-    /// Records a transaction whose write took the time `write`, and reports each new maximum.
+    /// Records the commands of a transaction, and reports each new maximum. `write` is the time that the engine took to
+    /// write the transaction.
     pub(super) fn record(
         &mut self,
         times: &CommandTimes,

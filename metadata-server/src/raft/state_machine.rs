@@ -154,8 +154,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         result
     }
 
-    /// Takes the checkpoint immediately, because no entries are being applied during this call. The builder only
-    /// returns the finished checkpoint.
+    /// Takes the snapshot here instead of in the builder, because openraft applies no entries during this call. The
+    /// builder only returns the finished snapshot.
     async fn get_snapshot_builder(&mut self) -> Builder {
         let store = self.store.clone();
         let snapshot = cairn_runtime::blocking::run(move || store.take_snapshot()).await;

@@ -61,8 +61,8 @@ impl Applied {
     }
 }
 
-/// Returns an error if the data directory once had a Raft log and a state, and the log or the state is now missing. A
-/// server that has lost its votes and acknowledgements must not continue under the same ID.
+/// Returns an error if the Raft log or the state is missing from a data directory that once had both. A server that has
+/// lost its votes and acknowledgements must not continue under the same ID.
 pub fn refuse_lost(data: &Path) -> io::Result<()> {
     let needed = [data.join("state").join(CURRENT_FILE), data.join("log").join("CURRENT")];
     match needed.iter().find(|file| !file.exists()) {

@@ -56,8 +56,8 @@ pub(super) fn watch(raft: &RaftHandle, fail: watch::Sender<Option<String>>) -> W
             }
             publish(&now);
             let settles = now.state == ServerState::Leader && serving_term(&now).is_none();
-            // The end of the Raft instance is handled only here, after the code above has read the last metrics that
-            // openraft published. These metrics may contain the reason for the failure.
+            // If the Raft instance has ended, the loop exits only here, after the code above has read openraft's final
+            // metrics. These metrics may contain the reason for the failure.
             if ended {
                 lead.send_replace(None);
                 fail.send_if_modified(|failure| failure.is_none() && failure.replace(ENDED.into()).is_none());

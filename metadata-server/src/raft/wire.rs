@@ -3,9 +3,9 @@
 //! u32, little-endian}{entry}`.
 //!
 //! Each message carries the node ID and the incarnation (the ID of the data directory) of both the sender and the
-//! receiver. A receiver rejects a message that is addressed to another incarnation, or whose sender does not match the
-//! receiver's configuration. A wiped server has forgotten its votes and acknowledgements, and these checks keep the
-//! wiped server from being mistaken for its earlier incarnation.
+//! receiver. A receiver rejects a message that is addressed to another incarnation of itself. It also rejects a message
+//! if its configuration lists another incarnation for the sender. A wiped server has forgotten its votes and
+//! acknowledgements, and these checks keep the wiped server from being mistaken for its earlier incarnation.
 
 use std::net::SocketAddr;
 

@@ -37,7 +37,7 @@ impl EmptyRanges {
     }
 
     /// Splits a scan range at the first cached range that the scan reaches. The scan range must not be empty. If the
-    /// cached range was not yet empty in `version`, it becomes part of [`Split::near`].
+    /// cached range became empty only after `version`, the scan must not skip it, so it is included in [`Split::near`].
     pub(super) fn split(&self, range: &ScanRange, version: u64) -> Option<Split> {
         let (from, to) = (&range.from[..], &range.to[..]);
         let (start, empty) = if range.reverse {

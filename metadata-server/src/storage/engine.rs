@@ -1,5 +1,5 @@
-//! [`StorageEngine`] is the interface that the state machine adapter requires of an engine. An engine commits the
-//! changes of applied Raft entries together with a mark, which records the log position of the last applied entry.
+//! [`StorageEngine`] is the interface through which the Raft state machine uses a key-value store. An engine commits
+//! the changes of applied Raft entries together with a mark, which records the log position of the last applied entry.
 //! Changes are on stable storage only after [`StorageEngine::flush`] or an automatic flush by the engine. After a
 //! crash, the engine contains all commits up to some mark, and the remaining entries are replayed from the Raft log.
 

@@ -14,7 +14,7 @@ pub enum StorageError {
     /// A record cannot be decoded, or contradicts another.
     #[error("corrupt record: {0}")]
     Corrupt(String),
-    /// A newer release has used this state.
+    /// A newer release has raised the state to a feature level that this release does not support.
     #[error(
         "the cluster is at feature level {level}, but this program supports only levels up to {newest}; start the \
          release that was last used, or a newer release"

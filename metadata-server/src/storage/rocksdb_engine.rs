@@ -30,7 +30,7 @@ use super::{ReadView, StorageError, Visit};
 const WRITE_BUFFER_BYTES: usize = 64 << 20;
 /// The size of the RocksDB level into which flushed files are merged, in bytes. The level is kept small because each
 /// flush contains keys of every kind, so every merge rewrites the whole level. RocksDB's default of 256 MiB is meant
-/// for much larger flushes than Cairn produces by flushing every 10 s.
+/// for large flushes. Cairn flushes every 10 s, so its flushes are much smaller.
 const BASE_LEVEL_BYTES: u64 = 32 << 20;
 /// The size of the table files in the base level, in bytes. The size doubles with each deeper level. A compaction
 /// rewrites only the files that overlap its key range.
@@ -101,8 +101,8 @@ impl StorageEngine for RocksEngine {
                 None => batch.delete(key),
             }
         }
-        // The key that stores the applied position (the mark) is written too, and a scan can include that key. The key
-        // must therefore also be excluded from the cache of empty ranges.
+        // Every commit also writes the key that stores the applied position (the mark). A scan can include that key, so
+        // the cache of empty ranges must be told about it like any other written key.
         put.insert(0, Bytes::from_static(MARK_KEY));
         batch.put(MARK_KEY, mark.encode());
         let mut without_log = WriteOptions::default();
@@ -113,7 +113,8 @@ impl StorageEngine for RocksEngine {
         self.database.open().write_opt(batch, &without_log).map_err(|e| self.database.error(&e))?;
         *last = Some(mark.clone());
         drop(last);
-        // Record the deleted ranges now. Otherwise the first scan would step over all tombstones of many large commits.
+        // Add the deleted ranges to the cache of empty ranges now. Otherwise the first scan would step over all
+        // tombstones of many large commits.
         if !deleted_runs.is_empty() {
             let view = RocksView::new(self.database.clone());
             deleted_runs.into_iter().try_for_each(|run| view.record_if_empty(run))?;
@@ -254,8 +255,8 @@ impl RocksView {
 
     /// Records a range of deleted keys as empty, unless the range also contains keys that were not deleted.
     fn record_if_empty(&self, range: ScanRange) -> Result<(), StorageError> {
-        // The limit is larger than the number of deleted keys, because RocksDB also counts the values that the
-        // tombstones hide, and any older tombstones in the range.
+        // The limit on skipped keys must be larger than the number of deleted keys. Besides the new tombstones, RocksDB
+        // counts the values that the tombstones hide, and any older tombstones in the range.
         let max_skipped = 8 * (tunables().skipped_tombstones + 1);
         let mut is_empty = true;
         let pass = self.pass(&range, Some(max_skipped), &mut |_, _| {

@@ -54,8 +54,8 @@ impl SharedEmptyRanges {
         self.0.read().ranges.split(range, version)
     }
 
-    /// Records that a range is empty in `version`. Does nothing if the keys that were committed after that version are
-    /// no longer known.
+    /// Records that a range is empty in `version`. Does nothing if `version` is so old that the cache no longer knows
+    /// which keys were written since then.
     pub(super) fn found_empty(&self, ScanRange { from, to, .. }: ScanRange, version: u64) {
         let inner = &mut *self.0.write();
         if version < inner.complete_after {

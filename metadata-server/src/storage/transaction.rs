@@ -17,8 +17,8 @@ use super::{ReadView, StorageError, Visit};
 pub struct Transaction<'base> {
     base: &'base dyn ReadView,
     changes: Changes,
-    /// The undo log: the previous entry in `changes` for each write since the outermost [`Savepoint`]. `None` means
-    /// that the key had not been changed before.
+    /// The undo log. For each write since the outermost [`Savepoint`], it holds the entry of `changes` that the write
+    /// replaced. `None` means that the key had not been changed before.
     replaced: Vec<(Bytes, Option<Option<Bytes>>)>,
     savepoints: usize,
     /// A cache of reads from the base view. The thousands of changes in one transaction read the same records

@@ -7,8 +7,9 @@ use cairn_proto::protocol::metadata::Stamp;
 use cairn_runtime::telemetry::AuditLog;
 use parking_lot::Mutex;
 
-/// The maximum number of request slots that are tracked in order to recognize retries. If a slot is dropped, the worst
-/// result is an extra line in the audit log that is marked as unconfirmed.
+/// The maximum number of session slots that are tracked. A slot holds a client's latest mutation, so tracking the slots
+/// lets the server recognize retries. If a slot is dropped, the worst result is an extra line in the audit log that is
+/// marked as unconfirmed.
 const MAX_SLOTS: usize = 65_536;
 
 /// The audit state of a server. It exists only if the configuration specifies an audit log.

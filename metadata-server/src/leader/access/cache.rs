@@ -28,7 +28,8 @@ pub(crate) struct Access {
 }
 
 /// Determines whether inodes are inside granted directories, and caches the results. The results are valid only for the
-/// state from which they were read, so a dry run on a temporary copy of the state needs its own instance.
+/// state from which they were read. A dry run works on a temporary copy of the state, and must therefore use a separate
+/// `Locations`.
 #[derive(Default)]
 pub(crate) struct Locations {
     within: Mutex<Within>,
@@ -67,7 +68,7 @@ impl Access {
         })
     }
 
-    /// Rejects a request for a session that another certificate has opened, or that has not been opened yet.
+    /// Rejects a request if its session was opened with another certificate, or has not been opened yet.
     pub(crate) async fn check_owner(
         &self,
         context: &Context,

@@ -33,8 +33,8 @@ impl Worker for Enforcement {
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let Some((changes, sessions)) = overdue(context, &self.enforced)? else { return Ok(Next::Idle) };
-        // The request that proposed a grant change normally clears the cache of grants. The cache is cleared here as
-        // well, because that request may have timed out before the change was applied.
+        // The cache of grants is normally cleared by the handler of the request that changed the grant. The cache is
+        // cleared here as well, because that request may have timed out before the change was applied.
         leader.access.forget_grants();
         let mut result = Ok(Next::Idle);
         for session in sessions {

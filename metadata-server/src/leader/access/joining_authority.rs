@@ -1,6 +1,6 @@
-//! The joining CA, with which metadata servers issue certificates to machines that have a token. This module does not
-//! have the key of the cluster's main CA. The main CA can be replaced while the server runs, so this module caches
-//! nothing about the main CA.
+//! The joining CA. Metadata servers use this CA to issue certificates to machines that present a join token. This
+//! module does not have the key of the cluster's main CA. The main CA can be replaced while the server runs, so this
+//! module caches nothing about the main CA.
 
 use cairn_net::identity::{ClusterAuthority, Identity, IdentityError};
 use cairn_proto::protocol::ServiceError;

@@ -1,6 +1,6 @@
 //! Adds keys to the cluster's records. The keys of a machine that joins with a token are recorded when the machine
-//! joins. The key of a manually issued certificate is recorded when the certificate is first used to connect to the
-//! leader, so that the certificate can later be revoked by its key.
+//! joins. A manually issued certificate has its key recorded when the certificate is first used to connect to the
+//! leader. The record makes it possible to revoke the certificate by its key later.
 
 use std::time::Duration;
 
@@ -43,8 +43,8 @@ pub(crate) async fn record(
     }
 }
 
-/// Returns the keys that this server has admitted without a record and that `list` still admits. The result can include
-/// this server's own key.
+/// Returns the keys that are not recorded yet although this server has accepted connections with them. Keys that `list`
+/// no longer admits are left out. The result can include this server's own key.
 pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> {
     let Some(certificates) = context.certificates.get() else { return Vec::new() };
     // After a restore, the leader's own key may be missing from the list. The key is trusted because the administrator

@@ -6,7 +6,7 @@ use cairn_net::identity::AccessList;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The versions of the list that the different roles receive.
+/// The two forms of the access list. A process receives one or the other, depending on its role.
 #[derive(Clone, Default)]
 pub(crate) struct Lists {
     /// The whole list, for servers and administrators.

@@ -35,14 +35,14 @@ impl Worker for BackupExpiry {
         let read = leader.backups.drop_abandoned(now);
         let mut kept = Vec::new();
         for status in all {
-            // An incomplete backup that is not being read from this leader counts as abandoned only after
-            // `IDLE_TIMEOUT`. A more recent backup may have been started under a previous leader, in which case the
-            // program that takes the backup starts over.
+            // An incomplete backup counts as abandoned if it is not being read from this leader and is older than
+            // `IDLE_TIMEOUT`. A younger backup may have been started under a previous leader. In that case, the program
+            // that takes the backup starts over.
             let is_abandoned =
                 !status.is_complete && !read.contains(&status.backup) && status.made.plus(IDLE_TIMEOUT) < time;
-            // The cluster may have been restored from this backup, so that a newer metadata group has replaced this
-            // group and still needs the backup's blocks. An expired backup is therefore kept until the chunk servers
-            // have confirmed that they follow this group.
+            // The cluster may have been restored from this backup. A newer metadata group has then replaced this group,
+            // and still needs the backup's blocks. An expired backup is therefore kept until the chunk servers have
+            // confirmed that they follow this group.
             if (status.until < time && leader.second_group.is_confirmed()) || is_abandoned {
                 tracing::info!(backup = %status.backup, made = %status.made, "stopped retaining blocks for a backup");
                 context.propose(Action::ForgetBackup { backup: status.backup }).await?;

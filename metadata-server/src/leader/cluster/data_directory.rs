@@ -38,7 +38,7 @@ impl DataDirectory {
     /// Returns the capacity and the free space, or None if the file system does not report them.
     pub(crate) async fn disk_space(&self) -> Option<DataRoom> {
         let path = self.0.clone();
-        // The call runs on a separate thread, so that a disk that hangs does not block other tasks.
+        // The call runs on a separate thread, so that a hanging disk does not block other tasks.
         let space = cairn_runtime::blocking::run(move || rustix::fs::statvfs(&path)).await.ok()?.ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         Some(DataRoom { capacity_bytes: bytes(space.f_blocks), free_bytes: bytes(space.f_bavail) })

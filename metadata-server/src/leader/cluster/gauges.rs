@@ -76,7 +76,7 @@ fn set_servers(context: &Context, leader: &Leader, counted: &mut Partitions) {
     let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
     metrics::gauge!(names::SLOW_DISKS).set(leader.chunk_servers.slow_disks(timeout, now).len() as f64);
     let Ok(table) = context.partition_table() else { return };
-    // A server whose first report may still arrive is not counted as down.
+    // A new leader waits for the first reports of the chunk servers before it counts any of them as down.
     if leader.chunk_servers.is_learning(timeout, |disk| table.disks.contains_key(&disk), now) {
         return;
     }

@@ -1,13 +1,13 @@
 //! Detects that the chunk servers' data does not belong to this metadata group. The group then serves no clients and
 //! deletes nothing. There are two cases:
 //!
-//! - A majority of the metadata servers lost their data and were formatted again while the others were down, so the
-//!   formatted servers formed a new, empty group. The leader detects this when a chunk server reports blocks although
-//!   the group has never had a partition table.
-//! - The cluster was restored or recovered, and the former metadata servers have returned. The leader of the former
-//!   servers detects this because the chunk servers' access lists have a newer [lineage](crate::raft::lineage), a
-//!   number that increases with each restore or recovery. A majority of the chunk servers must agree, so that one
-//!   stolen key cannot stop the cluster.
+//! - A majority of the metadata servers lost their data and were formatted again while the other metadata servers were
+//!   down. The formatted servers then formed a new, empty group. The leader detects this when a chunk server reports
+//!   blocks although the group has never had a partition table.
+//! - The cluster was restored or recovered, and the former metadata servers have returned. Each restore or recovery
+//!   increases a number called the [lineage](crate::raft::lineage). The leader of the former servers sees that the
+//!   chunk servers' access lists have a newer lineage than its own. A majority of the chunk servers must report the
+//!   newer lineage, so that one stolen key cannot stop the cluster.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -27,7 +27,7 @@ const SUPERSEDED: &str = "the chunk servers follow a metadata group that was res
      one, so this group serves no requests. Stop these metadata servers. If you have just restored them, restore again \
      with --access-list (see \"After a restore or a recovery\" in docs/operations.md)";
 
-/// The evidence from the chunk servers about this group.
+/// What the chunk servers' reports reveal about whether their data belongs to this metadata group.
 pub(crate) struct SecondGroup {
     /// The reason why the group must not serve requests. It is set once the group is known to be a new, empty group.
     empty: OnceLock<String>,
@@ -86,20 +86,22 @@ impl SecondGroup {
     }
 
     /// Waits until a chunk server has reported its lineage, but only at the start of a leader's term. Without this
-    /// wait, a client that connects before the chunk servers could read a namespace that a restore has replaced.
+    /// wait, a client that connects before the chunk servers could read this group's outdated namespace although the
+    /// cluster has since been restored from a backup.
     pub(crate) async fn wait_for_first_lineage(&self) {
         let mut lineages = self.lineages.subscribe();
         let shown = lineages.wait_for(|lineages| !lineages.is_empty());
         let _ = tokio::time::timeout_at(self.began + FIRST_LINEAGE_WAIT, shown).await;
     }
 
-    /// Returns whether a majority of the chunk servers that have reported their lineage follow this group.
+    /// Returns whether a majority of the chunk servers follow this group. Only servers that have reported their lineage
+    /// are counted.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.support.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns an error if a majority of the chunk servers that have reported their lineage follow a newer metadata
-    /// group.
+    /// Returns an error if a majority of the chunk servers follow a newer metadata group. Only servers that have
+    /// reported their lineage are counted.
     pub(crate) fn check_not_superseded(&self) -> Result<(), ServiceError> {
         match self.support.load(Ordering::Relaxed) {
             0.. => Ok(()),

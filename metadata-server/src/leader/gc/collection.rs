@@ -25,14 +25,14 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Collection {
     pub(crate) batches: Mutex<CondemnedBatches>,
-    /// Signals that blocks were condemned (marked for deletion), which starts a new generation.
+    /// Signals that blocks were condemned (marked for deletion), which increments the generation counter of garbage
+    /// collection.
     pub(crate) condemned: Notify,
     discarded: Mutex<BTreeSet<BlockId>>,
     space: Mutex<BTreeMap<DiskId, DiskSpace>>,
     /// Recent samples of the total number of reclaimed bytes, each with its time.
     returned: Mutex<VecDeque<(Duration, u64)>>,
-    /// The time at which the leader last created a newer partition table because a client was waiting for a newer
-    /// table.
+    /// The time at which the leader last incremented the partition table's epoch for the sake of a waiting client.
     renewed: Mutex<Option<Duration>>,
 }
 
@@ -55,8 +55,8 @@ impl Collection {
         self.batches.lock().deleting()
     }
 
-    /// Returns whether a newer partition table may be created for a waiting client, which is allowed once per
-    /// `interval`.
+    /// Returns whether the leader may increment the partition table's epoch for a client that waits for a newer table.
+    /// The leader may do so once per `interval`.
     pub(crate) fn may_renew_table(&self, now: Duration, interval: Duration) -> bool {
         let mut renewed = self.renewed.lock();
         let is_due = renewed.is_none_or(|last| now >= last + interval);

@@ -1,7 +1,7 @@
 //! Deletes the blocks that no file references. The leader condemns such blocks (marks them for deletion) in the
-//! replicated state, and asks the chunk servers to delete the replicas. When the deletion is confirmed for every disk
-//! that owns the blocks, the leader removes the deletion records. One worker changes the state, and another sends the
-//! requests to the chunk servers.
+//! replicated state, and asks the chunk servers to delete the replicas. Once every disk that owns the blocks has
+//! confirmed the deletion, the leader removes the marks (the deletion records). One worker changes the state, and
+//! another sends the requests to the chunk servers.
 //!
 //! The rules are in [`crate::block_gc`] and `docs/design/chunk-store-and-gc.md`. Nothing is deleted until the cluster's
 //! feature level supports block garbage collection.
@@ -60,8 +60,8 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// finished, which removes the batch's deletion records.
 #[derive(Default)]
 pub(crate) struct Condemner {
-    /// The position of the scan for blocks that have lost a reference: the last such block that was marked for
-    /// deletion.
+    /// The last block that was marked for deletion. The scan for blocks that have lost a reference continues after this
+    /// block.
     cursor: Option<BlockId>,
     /// The earliest time for the next batch.
     next: Duration,
@@ -221,8 +221,9 @@ fn settle(leader: &Leader, servers: &[Server], peers: &BTreeMap<ChunkNodeId, Pee
     for server in servers.iter().filter(|server| is_responsive(server, now)) {
         let run = match peers.get(&server.record.node) {
             Some(peer) if peer.is_old => None,
-            // Until the server has reported its run ID, the placeholder 0 is used. No confirmation carries this ID, so
-            // the server's disks count as not having confirmed any deletion.
+            // A run ID identifies one run of a chunk server process. Until the server has reported its run ID, the
+            // placeholder 0 is used. No confirmation carries the ID 0, so all deletions on the server's disks count as
+            // unconfirmed.
             peer => Some(peer.and_then(|peer| peer.run).unwrap_or(0)),
         };
         for report in server.reports.iter().filter(|report| report.failure.is_none()) {
@@ -283,10 +284,10 @@ impl Peer {
     }
 }
 
-/// Sends one delete request. The request carries the run ID that the chunk server reported before this call, which
-/// changes whenever the chunk server restarts. The leader confirms that it is still the leader, and only then reads the
-/// generation numbers (the watermark) to send. A chunk server therefore never executes a request that was prepared
-/// before the chunk server started.
+/// Sends one delete request. The request carries the run ID that the chunk server reported before this call. The run ID
+/// changes whenever the chunk server restarts, and the server ignores a request with an old ID. The leader confirms
+/// that it is still the leader, and only then reads the generation numbers (the watermark) to send. A chunk server
+/// therefore never executes a request that was prepared before the chunk server started.
 async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Response {
     let failed = |error: ServiceError| TransportError::Refused { address, error };
     context.group.linearize().await.map_err(failed)?;

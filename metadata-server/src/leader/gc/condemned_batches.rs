@@ -17,8 +17,8 @@ const MAX_CONCURRENT_BATCHES: usize = 8;
 const DELETE_DELAY: Duration = Duration::from_secs(1);
 /// The time after which an unconfirmed delete is sent again.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
-/// The time for which a batch stays open, which means that its deletion records are kept. Once a batch is closed,
-/// commits can no longer rely on replicas that were stored before the batch was created. Closing a batch early would
+/// The time for which a batch stays open, which means that its deletion records are kept. After a batch is closed, a
+/// client can no longer commit a block that it uploaded before the batch was created. Closing a batch early would
 /// therefore force clients to repeat in-flight uploads.
 const RETENTION_TIME: Duration = Duration::from_secs(120);
 /// The maximum number of batches that stay open only because of `RETENTION_TIME`.
@@ -43,7 +43,7 @@ pub(crate) enum Reach {
 #[derive(Default)]
 pub(crate) struct CondemnedBatches {
     open: BTreeMap<Generation, Batch>,
-    /// For each batch, the blocks that are stored on disks to which the partition table does not assign them.
+    /// For each batch, the blocks that are also stored on disks other than their owners.
     strays: BTreeMap<Generation, BTreeMap<DiskId, Vec<BlockId>>>,
 }
 
@@ -99,8 +99,8 @@ impl CondemnedBatches {
     ///
     /// After a leader change or a chunk server restart, all open batches are processed again, although the blocks of
     /// most batches are already deleted. The newest batches must not wait behind this repeated work, because their
-    /// blocks still use space. The oldest batches must not wait either, because no batch can be closed before all older
-    /// batches.
+    /// blocks still use space. The oldest batches must not wait either, because batches are closed in order, oldest
+    /// first.
     pub(crate) fn to_load(&self, now: Duration) -> Vec<Generation> {
         let busy = self.open.values().filter(|batch| batch.targets.is_some()).count();
         let is_due = |batch: &Batch| batch.targets.is_none() && !batch.is_done && now >= batch.seen + DELETE_DELAY;

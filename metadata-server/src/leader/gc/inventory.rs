@@ -1,8 +1,8 @@
 //! Compares the blocks on the chunk servers with the blocks that files reference, one disk at a time.
 //!
-//! An unreferenced block is marked for deletion once it is so old that no upload can still need it. Such blocks are
-//! left behind when a chunk server is disconnected during a deletion, or when a client crashes. A block that is missing
-//! from a disk to which it is assigned is added to the repair queue.
+//! Unreferenced blocks are left behind when a chunk server is disconnected during a deletion, or when a client crashes.
+//! Such a block is marked for deletion once it is so old that no upload can still need it. A block that is missing from
+//! a disk to which it is assigned is added to the repair queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -46,8 +46,8 @@ const QUEUE_FULL_DELAY: Duration = Duration::from_secs(60);
 /// The delay before a disk is compared again if its server did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The worker that compares at most one disk in each run, and marks for deletion the unreferenced blocks that earlier
-/// runs have found.
+/// The inventory worker. Each run compares the blocks on at most one disk with the blocks that files reference. The
+/// worker also marks for deletion the unreferenced blocks that earlier runs have found.
 #[derive(Default)]
 pub(crate) struct Inventory {
     /// The time of each disk's next comparison. A disk without an entry is due immediately.
@@ -246,7 +246,7 @@ pub(crate) async fn page(
 /// The unreferenced and the missing blocks of a disk.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Differences {
-    /// The blocks that no file references and that no deletion in progress will remove.
+    /// The unreferenced blocks, except those that a deletion in progress will remove.
     pub(crate) orphans: Vec<BlockId>,
     /// The referenced blocks that are assigned to the disk, but whose replicas on the disk are missing or damaged.
     pub(crate) missing: Vec<BlockId>,
@@ -310,8 +310,8 @@ pub(crate) fn differences(
 
 type Runs = Vec<(Range<u32>, Option<BlockId>)>;
 
-/// Returns the partitions that the disk owns within a range of blocks, grouped into runs of consecutive partitions. For
-/// each run, the result also contains the block ID after which the scan of that run starts.
+/// Returns the partitions that the disk owns within a range of blocks. Consecutive partitions are combined into one
+/// group. Each group comes with the block ID after which a scan of the group must start.
 fn owned_runs(table: &PartitionTable, disk: DiskId, (after, upto): (Option<BlockId>, Option<BlockId>)) -> Runs {
     let count = table.rows.len() as u32;
     if count == 0 {

@@ -55,8 +55,8 @@ fn assess(
         let copies = disk_view.copies(partition, &[]);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
-        // Writes that a per-directory pool cannot accept go to the default pool, so writes fail only if the default
-        // pool is unavailable.
+        // If a directory's own pool cannot accept a write, the write goes to the default pool. Writes therefore fail
+        // only if the default pool is unavailable.
         let waits = partition.pool() == table.pool && !row.is_quorum(|disk| disk_view.present.contains(&disk));
         found.unwritable_partitions += u64::from(waits);
         found.moving_partitions += u64::from(!row.next.is_empty());

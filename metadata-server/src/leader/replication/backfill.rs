@@ -2,10 +2,10 @@
 //! are copied. These blocks are found through the back-references (the index from blocks to extents). That index is
 //! ordered by block, so each partition is one key range.
 //!
-//! Every block of a moving partition is added to the repair queue for each new owner. Commits that are applied during
-//! the move add their blocks as well (see `namespace`). The move finishes when none of these entries remains in the
-//! queue, and every client has had time to learn of the move. The partition's `next` owners then become its `current`
-//! owners.
+//! Every block of a moving partition is added to the repair queue for each new owner. Blocks that clients commit during
+//! the move are added to the queue as well (see `namespace`). The move finishes when none of these entries remains in
+//! the queue, and every client has had time to learn of the move. The partition's `next` owners then become its
+//! `current` owners.
 //!
 //! A block that is missing from all its owners does not delay the move. Such a block stays in the queue, and
 //! [`super::repair`] searches other disks for it. A new leader restarts the backfill, which costs one check for each
@@ -87,7 +87,8 @@ impl Backfill {
         Ok(true)
     }
 
-    /// Returns the moving partitions whose blocks are all either on the new owners or in the repair queue.
+    /// Returns the moving partitions that are fully queued: each of their blocks is either on the new owners already or
+    /// in the repair queue.
     pub(crate) fn queued(&self) -> BTreeSet<PartitionId> {
         self.moves.iter().filter(|(_, m)| m.entries.is_some()).map(|(partition, _)| *partition).collect()
     }
@@ -156,7 +157,7 @@ impl Backfill {
         Ok(())
     }
 
-    /// Returns those of the given partitions whose moves can be finished, because their new owners lack no block.
+    /// Returns the given partitions whose new owners have all blocks. The moves of these partitions can be finished.
     async fn finished(
         &self,
         context: &Arc<Context>,
@@ -227,8 +228,8 @@ pub(crate) fn entries_of(
 /// The state of the disks, which determines whether a move can finish.
 pub(crate) struct Owners {
     /// The disks on which partitions may be placed, which excludes failed disks and the disks of lost servers. A move
-    /// waits only for disks in this set. An excluded disk may have been the last owner of a partition, and the
-    /// partition would stay unwritable if the move waited for that disk.
+    /// waits only for disks in this set. If a move also waited for an excluded disk that was a partition's last owner,
+    /// the partition would stay unwritable.
     eligible: BTreeSet<DiskId>,
     /// The eligible disks that their servers have recently reported as working.
     living: BTreeSet<DiskId>,
@@ -248,10 +249,10 @@ impl Owners {
         Self { eligible: disks.into_iter().map(|disk| disk.disk).collect(), living }
     }
 
-    /// Returns whether finishing the move would drop a live replica while at least one of the destination disks is
-    /// unresponsive. The move then waits until that disk returns, or is considered lost and replaced. The move does not
-    /// wait if the live current owners no longer form a write quorum, because the partition is then unwritable until
-    /// the move finishes.
+    /// Returns whether the move must wait because finishing it now would lose a replica. This is the case if the move
+    /// drops a working owner while a destination disk is unresponsive. The move then waits until that disk returns, or
+    /// is considered lost and replaced. There is one exception: if the working current owners are fewer than a write
+    /// quorum, the move does not wait, because the partition is unwritable until the move finishes.
     pub(crate) fn would_lose_replicas(&self, row: &PartitionRow) -> bool {
         let is_living = |disk: &DiskId| self.living.contains(disk);
         let drops_live_owner = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));

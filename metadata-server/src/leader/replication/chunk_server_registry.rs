@@ -5,8 +5,9 @@
 //! until that server registers again. `service/admission.rs` ensures that two servers with the same name do not run at
 //! once.
 //!
-//! The partition table is a new leader's only evidence of which servers were lost: a server that owns no partitions may
-//! be a lost server. Such a server therefore receives no partitions until it has reported to the current leader.
+//! A new leader does not know which servers the previous leader considered lost. Its only evidence is the partition
+//! table: a server that owns no partitions may be a lost server. Such a server therefore receives no partitions until
+//! it has reported to the current leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -32,8 +33,8 @@ pub(crate) struct ChunkServerRegistry {
 #[derive(Default)]
 struct State {
     servers: BTreeMap<ChunkNodeId, Server>,
-    /// The retired servers. A server is retired if a server with the same name and another data directory has replaced
-    /// it, or if its data directory is being registered from another address.
+    /// The retired servers. A server is retired when it is replaced by a server that has the same name but another data
+    /// directory. A server is also retired while its data directory is being registered from another address.
     retired: BTreeSet<ChunkNodeId>,
     /// The time at which the set of servers or their disks last changed.
     changed: Duration,
@@ -101,7 +102,8 @@ impl State {
         self.retired.extend(others.map(|(other, _)| other));
     }
 
-    /// Returns one server for each name: the server with the most recent message, or otherwise the newest server.
+    /// Returns one server for each name. Among servers with the same name, the server that sent the most recent message
+    /// is chosen. In a tie, the newest server is chosen.
     fn present(&self) -> impl Iterator<Item = &Server> {
         let mut newest: BTreeMap<&str, &Server> = BTreeMap::new();
         for server in self.servers.values() {
@@ -258,8 +260,8 @@ impl ChunkServerRegistry {
         state.servers.values().flat_map(live).collect()
     }
 
-    /// Returns the disks that may still have their data, even if their server is unresponsive. The result excludes only
-    /// the disks that have failed and the disks that no server lists any more.
+    /// Returns the disks that may still have their data, including the disks of unresponsive servers. The result
+    /// excludes only the disks that have failed and the disks that no server lists any more.
     pub(crate) fn working_disks(&self) -> BTreeSet<DiskId> {
         self.state.lock().servers.values().flat_map(|server| server.working().map(|(disk, _)| disk)).collect()
     }

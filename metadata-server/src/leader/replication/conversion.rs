@@ -1,7 +1,7 @@
-//! Moves the blocks of files to the pool that their directory's replication factor requires. The disks that own a block
-//! in the new pool copy the data from the disks in the old pool. When all new owners have the data, a command makes the
-//! extents reference the new block, and the old block is garbage-collected as usual. The queue of files is replicated,
-//! so a new leader continues where the previous leader stopped.
+//! Moves each file's blocks to the pool that has the replication factor of the file's directory. The disks that own a
+//! block in the new pool copy the data from the disks in the old pool. When all new owners have the data, a command
+//! makes the extents reference the new block, and the old block is garbage-collected as usual. The queue of files is
+//! replicated, so a new leader continues where the previous leader stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

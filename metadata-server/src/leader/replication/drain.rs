@@ -19,7 +19,8 @@ use crate::placement::{PlacementDisk, may_drain};
 /// The maximum number of times that a removal asks again for a complete replica count. Each attempt takes up to a
 /// second.
 const MAX_COUNT_ATTEMPTS: usize = 10;
-/// The data that a drain moves to a disk must leave at least 1/`SPARE_PART` of that disk's free space unused.
+/// When a disk receives data from a drained disk, at least 1/`SPARE_PART` of the receiving disk's free space must
+/// remain unused.
 const SPARE_PART: u64 = 10;
 
 /// Sets the weight of servers or disks, which is the percentage of their capacity that placement uses. A weight of 0
@@ -245,8 +246,8 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
     }))
 }
 
-/// Returns an error unless the other servers have every replica of every block. The server or disk that is being
-/// removed might otherwise have the last replica.
+/// Returns an error unless the other servers have every replica of every block. Without this check, the removal of a
+/// server or disk could take away the last replica of a block.
 async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<(), ServiceError> {
     let mut copies = leader.replica_counter.report(context).await;
     for _ in 0..MAX_COUNT_ATTEMPTS {

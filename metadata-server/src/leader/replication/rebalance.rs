@@ -151,9 +151,9 @@ pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTre
 }
 
 /// Returns whether the first partition table can be created from these disks. The servers of a new cluster register one
-/// after another, so the leader waits a short time for the number of servers to reach the replication factor. The
-/// leader waits indefinitely until there are enough disks for a write quorum, because partitions with fewer owners
-/// would accept data that a single failure could lose.
+/// after another, so the leader waits a short time for the number of servers to reach the replication factor. If there
+/// are too few disks for a write quorum, the leader waits without a time limit. With so few owners, a partition would
+/// accept data that a single failure could destroy.
 fn suffice_for_first_table(disks: &[PlacementDisk], replicas: u8, waits_briefly: bool) -> bool {
     let nodes = disks.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
     let quorum = usize::from(replicas) / 2 + 1;

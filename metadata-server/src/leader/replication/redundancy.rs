@@ -1,5 +1,5 @@
-//! Counts the replicas of blocks. A disk that owns a block counts as having a replica if the disk is reported as
-//! working and the repair queue has no entry for that block and disk. If all owners of a partition are working, reading
+//! Counts the replicas of blocks. An owner of a block is assumed to have a replica if the disk is reported as working,
+//! unless the repair queue lists that replica as missing or damaged. If all owners of a partition are working, reading
 //! the repair queue is enough. If an owner is missing, every referenced block of the partition must be visited.
 //!
 //! Each request starts a new count, which runs in the background, page by page. The count first waits for a new report
@@ -35,8 +35,8 @@ const PAGE: usize = 8192;
 /// The latest count, and the inputs for the next one.
 pub(crate) struct ReplicaCounter {
     replicas: u8,
-    /// A table epoch, and the moving partitions in that table whose blocks are all either on the new owners or in the
-    /// repair queue.
+    /// A table epoch, and the moving partitions in that table that are fully queued: each of their blocks is either on
+    /// the new owners already or in the repair queue.
     queued: Mutex<(TableEpoch, BTreeSet<PartitionId>)>,
     /// The time of the last request for a count.
     requested: Mutex<Duration>,
@@ -62,7 +62,8 @@ impl ReplicaCounter {
         }
     }
 
-    /// Records the moving partitions whose blocks are all either on the new owners or in the repair queue.
+    /// Records the moving partitions that are fully queued: each of their blocks is either on the new owners already or
+    /// in the repair queue.
     pub(crate) fn queued(&self, epoch: TableEpoch, partitions: BTreeSet<PartitionId>) {
         *self.queued.lock() = (epoch, partitions);
     }
@@ -88,7 +89,8 @@ impl ReplicaCounter {
         self.latest.send_replace(Some(count));
     }
 
-    /// Waits, for no longer than `timeout`, until a request needs a newer count than the count that started at `begun`.
+    /// Waits for a request that needs a new count, or until `timeout` has passed. `begun` is the time at which the last
+    /// count started.
     pub(super) async fn wait_for_request(&self, begun: Duration, timeout: Duration) {
         // A request that arrived during the count needs a new count immediately.
         if *self.requested.lock() <= begun {
@@ -156,7 +158,7 @@ impl ReplicaCounter {
 /// The state of the disks at one point in time.
 pub(crate) struct Observation {
     begun: Duration,
-    /// Every server that is not considered down has reported.
+    /// Whether all servers have reported, apart from those that are considered down.
     pub(crate) is_complete: bool,
     pub(crate) disk_view: DiskView,
 }
@@ -167,7 +169,8 @@ pub(crate) struct DiskView {
     pub(crate) replicas: u8,
     /// The disks that are reported as working.
     pub(crate) present: BTreeSet<DiskId>,
-    /// The moving partitions whose blocks are all either on the new owners or in the repair queue.
+    /// The moving partitions that are fully queued: each of their blocks is either on the new owners already or in the
+    /// repair queue.
     pub(crate) queued: BTreeSet<PartitionId>,
 }
 
@@ -290,7 +293,7 @@ impl Tally {
             ControlFlow::Continue(())
         })?;
         for (block, copies) in few {
-            // A block without replicas does not count as lost if no file references it.
+            // A block without replicas counts as lost only if a file references it.
             if copies > 0 || !partition_blocks::users_of(view, &block, 1)?.is_empty() {
                 self.add(view, &block, copies)?;
             }

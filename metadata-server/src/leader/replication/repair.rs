@@ -83,9 +83,9 @@ pub(crate) async fn record_damage(
 }
 
 /// Adds each reported replica to the repair queue, if the partition table assigns the block to the reported disk.
-/// Returns the number of newly damaged replicas, which counts only replicas that were not in the queue yet and whose
-/// block a file references. The other reports do not indicate new damage. They also occur in a healthy cluster, when a
-/// block is read just after it was deleted or before its last replica is written.
+/// Returns the number of newly damaged replicas. A replica counts as newly damaged if it was not in the queue yet and a
+/// file references its block. The other reports do not indicate new damage. They also occur in a healthy cluster, when
+/// a block is read just after it was deleted or before its last replica is written.
 pub(crate) async fn record_findings(
     context: &Context,
     request: RequestId,
@@ -114,9 +114,10 @@ pub(crate) async fn record_findings(
     Ok(new)
 }
 
-/// Records the replicas that a chunk server reports as repaired. If block garbage collection is enabled, each entry of
-/// the repair queue specifies a minimum generation, because garbage collection may delete older replicas. A replica
-/// counts as repaired only if it has at least that generation.
+/// Records the replicas that a chunk server reports as repaired. Each replica has a generation, a number that shows
+/// when the replica was stored. If block garbage collection is enabled, each entry of the repair queue specifies a
+/// minimum generation. A replica below that minimum does not count as repaired, because garbage collection may still
+/// delete it.
 pub(crate) async fn record_reported(
     context: &Context,
     leader: &Leader,
@@ -190,8 +191,8 @@ impl Worker for RepairScan {
     }
 }
 
-/// Scans one page of the queue. Creates tasks for the disks of live servers, and drops the entries that the table no
-/// longer requires. Returns whether the scan has reached the end of the queue.
+/// Scans one page of the queue. Creates tasks for the disks of live servers, and drops the entries for disks that no
+/// longer own the block. Returns whether the scan has reached the end of the queue.
 async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceError> {
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let cursor = leader.repair.cursor();

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 const TASKS_PER_HEARTBEAT: usize = 256;
 /// The maximum number of queue entries that are kept in memory for one disk.
 const ENTRIES_PER_DISK: usize = 2048;
-/// The maximum number of queue entries that are kept in memory for one disk, for blocks that are missing from all their
-/// owners.
+/// The maximum number of queue entries for lost blocks that are kept in memory for one disk. A block is lost if it is
+/// missing from all its owners.
 const LOST_BLOCKS_PER_DISK: usize = 256;
 /// The time for which the leader searches for one group of lost blocks, before it continues with the next group.
 const SEARCH_PERIOD: Duration = Duration::from_secs(15);
@@ -175,8 +175,8 @@ impl RepairTasks {
     }
 }
 
-/// Returns the owners that are believed to have a block, which are the working owners that are not in `lacking`. While
-/// the entries of a move are still being queued, the result includes new owners that do not have the block yet.
+/// Returns the owners that are believed to have a block: all working owners except those in `lacking`. While the
+/// entries of a move are still being queued, the result includes new owners that do not have the block yet.
 pub(crate) fn holders<'r>(
     row: &'r PartitionRow,
     lacking: &'r [DiskId],

@@ -10,7 +10,8 @@ use crate::leader::workers::{Failure, Next, Worker};
 
 /// The interval at which blocks are counted without a request, so that lost blocks appear in the log.
 const COUNT_INTERVAL: Duration = Duration::from_secs(30);
-/// The delay after a count is at least this multiple of the count's duration, up to `COUNT_INTERVAL`.
+/// After a count, the worker pauses for this many times as long as the count took. The pause is at most
+/// `COUNT_INTERVAL`.
 const THROTTLE_FACTOR: u32 = 4;
 
 /// The worker that counts replicas on each request, and also periodically.

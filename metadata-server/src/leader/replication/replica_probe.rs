@@ -26,8 +26,8 @@ pub(crate) enum Probe {
 }
 
 /// Asks a chunk server which of the given blocks are stored on `disk`. The partition table must assign these blocks to
-/// `disk`. For each block, the caller passes a minimum generation (the number by which garbage collection tells new
-/// replicas from replicas that it may delete). If a stored replica has a lower generation, the server raises the
+/// `disk`. For each block, the caller passes a minimum generation. Garbage collection uses generations to tell new
+/// replicas from old replicas that it may delete. If a stored replica has a lower generation, the server raises the
 /// replica's generation to that minimum.
 pub(crate) async fn probe(
     context: &Context,

@@ -24,8 +24,8 @@ pub(crate) struct Leases {
 
 struct State {
     table: LeaseTable,
-    /// Wakes a session's waiting polls and keep-alives when the session's recalls or lease renewal have changed, or
-    /// when the session has ended.
+    /// Wakes a session's waiting polls and keep-alives. They are woken when the session's recalls change, when the
+    /// state of its lease renewal changes, and when the session ends.
     sessions: HashMap<SessionId, Arc<Notify>>,
     /// Wakes a waiting mutation when the mutation should check the lease table again.
     mutations: HashMap<MutationId, Arc<Notify>>,

@@ -68,9 +68,9 @@ impl LockWaits {
         files.into_iter().for_each(|inode| self.check(context, inode));
     }
 
-    /// Returns the mutation to propose. A `SetLock` is marked as `behind` if an earlier, conflicting lock request
-    /// currently has priority. A non-blocking request (`ticket` is 0) has no place in the queue, and may bypass the
-    /// waiting requests.
+    /// Returns the mutation to propose. The flag `behind` of a `SetLock` is set if an earlier, conflicting lock request
+    /// currently has priority. The flag makes the mutation fail. A non-blocking request (`ticket` is 0) has no place in
+    /// the queue, and may bypass the waiting requests.
     pub(crate) fn enqueue(&self, context: &Context, session: SessionId, mutation: Mutation) -> Mutation {
         match mutation {
             Mutation::SetLock { lock, ticket, behind: _ } => {
@@ -122,8 +122,8 @@ pub(crate) struct LockPoll<'w> {
 impl LockPoll<'_> {
     /// Returns the current state of the wait.
     pub(crate) fn check(&self, context: &Context, lock: &LockRequest) -> Result<LockWait, ServiceError> {
-        // While this poll checks the queue, another waiter may get its turn to acquire the lock. The queue reports each
-        // new turn only once, so this poll must wake the other waiter, which would otherwise not be notified.
+        // While this poll checks the queue, another waiter may get its turn to acquire the lock. The queue reports this
+        // only once, to whichever caller checks first. This poll must therefore wake the other waiter.
         self.waits.check(context, lock.inode);
         let session = self.ticket.0;
         let mut state = self.waits.state.lock();

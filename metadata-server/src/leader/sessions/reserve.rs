@@ -1,6 +1,6 @@
 //! The leader's write reserve, which is the disk space that is set aside for writes that clients have acknowledged but
-//! not stored yet. This module passes the reports of disks and clients to the ledger, and gives each client its space
-//! reservation.
+//! not stored yet. A ledger keeps account of this space. This module passes the reports of disks and clients to the
+//! ledger, and gives each client its space reservation.
 
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare, ReserveStatus};
@@ -36,9 +36,9 @@ impl WriteReserve {
         self.ledger.lock().retain(is_open);
     }
 
-    /// Handles a client's report on its space reservation. The report must come from a keep-alive that carries a lease
-    /// epoch that this leader issued. Such an epoch proves that the client has received a response from this leader,
-    /// and therefore no longer accepts responses from previous leaders.
+    /// Handles a client's report on its space reservation. The report must arrive in a keep-alive whose lease epoch was
+    /// issued by this leader. Such an epoch proves that the client has received a response from this leader, and
+    /// therefore no longer accepts responses from previous leaders.
     pub(crate) fn report(&self, session: SessionId, report: ReserveReport) -> Option<ReserveShare> {
         self.ledger.lock().report(session, report)
     }

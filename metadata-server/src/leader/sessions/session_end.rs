@@ -1,5 +1,5 @@
-//! Ends the sessions that their clients do not close: sessions that have been idle for too long, and sessions that do
-//! not release a recalled exclusive lease.
+//! Ends sessions by force: sessions that have been idle for too long, and sessions that do not release a recalled
+//! exclusive lease.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::namespace::command::Action;
 /// session. If the old client process is in fact still running, it renews the session within this time. If the process
 /// is gone, this time is long enough for the session's shared leases to expire.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
-/// The sessions in memory are synchronized with the replicated state once in this many checks.
+/// The number of expiry checks between two synchronizations of the in-memory sessions with the replicated state.
 const CHECKS_PER_SYNC: u64 = 5;
 /// If the worker wakes up this much later than scheduled, the leader assumes that its own process was suspended.
 const SUSPENSION_THRESHOLD: Duration = Duration::from_secs(2);

@@ -59,8 +59,8 @@ impl<'t, T: Sync> Runner<'t, T> {
     /// Runs the workers until the returned future is dropped.
     pub(crate) async fn run(mut self) -> Infallible {
         // This loop spawns no task and makes no random choice, so a simulation sees the same order in every replay. The
-        // workers take turns at being polled first, so that a busy worker cannot use up the task's Tokio scheduling
-        // budget every time.
+        // workers take turns at being polled first. Otherwise a busy worker at the front could always use up the task's
+        // Tokio scheduling budget and starve the other workers.
         std::future::poll_fn(|context| {
             for worker in &mut self.loops {
                 let _ = worker.as_mut().poll(context);

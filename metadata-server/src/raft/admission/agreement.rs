@@ -36,7 +36,8 @@ impl Agreement {
             return true;
         }
         let Some(previous) = previous else { return true };
-        // If the Raft instance has stopped, the instance rejects the request later, so no check is needed here.
+        // This call fails if the Raft instance has stopped. No check is needed then, because the stopped instance will
+        // reject the request anyway.
         let Ok(here) = self.raft.where_stands(previous.index).await else { return true };
         match contradiction(&here, leader, previous) {
             None => {
@@ -56,7 +57,8 @@ impl Agreement {
     }
 }
 
-/// Returns the reason why the leader's log cannot be a continuation of this server's log, if there is one.
+/// Compares the leader's log with this server's log at the position `previous`. If the leader's entry contradicts a
+/// committed entry of this server, returns a description of the conflict.
 fn contradiction(here: &Here, leader: VoteRecord, previous: Position) -> Option<String> {
     let committed = here.committed.is_some_and(|committed| committed.index >= previous.index);
     // A mismatch counts only if the sender's term is current, because a deposed leader may have entries that were never

@@ -1,5 +1,5 @@
-//! Asks the other members what they know about this server. The responses lead to one of three results: the server
-//! starts to accept Raft messages and forms a new group if necessary, the server continues to ask, or the server stops
+//! Asks the other members what they know about this server. Depending on the responses, the server does one of three
+//! things. It starts to accept Raft messages, and forms a new group if necessary. Or it continues to ask. Or it stops
 //! participating in the group permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,8 +56,9 @@ pub(in crate::raft) struct Introduction {
 }
 
 impl Introduction {
-    /// Starts the task, which ends with the runtime. The returned gate accepts Raft messages immediately in two cases:
-    /// the server has Raft state, or the server is waiting to be added and knows no peer to ask.
+    /// Starts the task, which ends with the runtime. Returns the gate that decides whether this server accepts Raft
+    /// messages. The gate is open from the start if the server has Raft state. It is also open if the server is waiting
+    /// to be added to a group and knows no peer to ask.
     pub(in crate::raft) fn start(self, past: Past) -> Arc<Gate> {
         let knows_nobody = self.first.is_empty() && self.contacts(&BTreeMap::new()).is_empty();
         let gate = Arc::new(Gate::new(past == Past::Some || knows_nobody));
@@ -73,8 +74,8 @@ impl Introduction {
         gate
     }
 
-    /// Decides whether this server, an initial member without Raft state, may form the group or may join the group that
-    /// the other members have already formed.
+    /// Runs on an initial member that has no Raft state. Decides whether this server may form the group, or may join it
+    /// if the other members have already formed it.
     async fn found(&self, gate: &Gate) {
         let (mut answers, mut logged) = (BTreeMap::new(), Instant::now());
         loop {
@@ -116,8 +117,8 @@ impl Introduction {
         }
     }
 
-    /// Admits a server that is waiting to be added to the group. The server accepts messages only from peers that have
-    /// confirmed that they have no record of this server.
+    /// Admits a server that is waiting to be added to the group. The server accepts messages from a peer only after the
+    /// peer has confirmed that it has no record of this server.
     async fn join(&self, gate: &Gate) {
         let own = MemberIncarnation::of(self.raft.member());
         let mut answers = BTreeMap::new();
@@ -179,7 +180,7 @@ impl Introduction {
         }
     }
 
-    /// Queries the peers again whenever one of them has rejected a message.
+    /// Queries the peers again whenever a peer rejects a message, because a newer group may have replaced this server.
     async fn watch_for_successor(&self, gate: &Gate) {
         while !gate.is_refused() {
             self.network.refused.notified().await;

@@ -1,4 +1,4 @@
-//! Prevents a server from participating in its group before participation is safe. A server whose data was wiped or
+//! Keeps a server out of its Raft group until the server can participate safely. A server whose data was wiped or
 //! replaced by an older copy has forgotten which entries it acknowledged and how it voted. Only the server's peers can
 //! detect this. Every server therefore introduces itself to its peers when it starts ([`introduction`]). A server
 //! without Raft state neither votes nor acknowledges entries until the [`rules`] admit it.
@@ -29,7 +29,8 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Accepts or rejects a request. If the sender may rely on the response, the sender is recorded durably first.
+    /// Accepts or rejects a request. If the sender may rely on the response, this server first records on disk that it
+    /// has been in contact with the sender.
     pub(super) async fn enter(&self, from: MemberIncarnation, request: &RaftRequest) -> Result<(), ServiceError> {
         if matches!(request, RaftRequest::Introduce) {
             return Ok(());
@@ -116,7 +117,8 @@ impl Gate {
         shut
     }
 
-    /// Excludes the server even if it is already participating, for example with an older copy of its data.
+    /// Excludes the server even if it is already participating. For example, the server may turn out to be running with
+    /// an older copy of its data.
     fn refuse_at_once(&self) {
         *self.0.lock() = State::Refused;
     }

@@ -5,11 +5,13 @@
 //! records the peers with which it has exchanged entries and votes, which allows these rules:
 //! - If any peer has a record of this server, the server is rejected.
 //! - If no responding peer has Raft state, a majority of empty servers forms a new group.
-//! - Otherwise the server may join the existing group if no unresponsive peer can have a record of the server.
+//! - Otherwise the server may join the existing group, but only if it is certain that the unresponsive peers have no
+//!   record of the server.
 //!
-//! The last rule admits the server if the unresponsive peers and this server together are fewer than a majority, and no
-//! responding peer has a record of any of them. None of these servers can then have been the leader. A leader among
-//! them would have needed the vote of a peer that is responding now, and that peer would have recorded the leader.
+//! For the last rule, consider this server together with the unresponsive peers. The server is admitted if these
+//! servers are fewer than a majority, and no responding peer has a record of any of them. In that case, none of these
+//! servers has ever been the leader. A leader among them would have needed the vote of a peer that is responding now,
+//! and that peer would have recorded the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -35,7 +35,8 @@ use self::tail::Tail;
 use self::writer::{Done, Operation, Writer};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 
-/// The size of the block cache, in bytes. Old entries are read for followers that lag behind.
+/// The size of the block cache, in bytes. The cache helps when the leader reads old entries for a follower that lags
+/// behind.
 const CACHE_BYTES: usize = 16 << 20;
 
 /// A function that returns the highest index that may be purged. A restart still needs the entries above that index.
@@ -55,7 +56,8 @@ impl RaftLog {
         // The directory is created here because RocksDB, which could also create it, does not sync the parent
         // directory.
         durable_file::create_directory(directory).map_err(io::Error::other)?;
-        // Data that an earlier process wrote may be trusted only if it has reached the disk.
+        // An earlier process may have left data that is only in the page cache. The log may trust only data that has
+        // reached the disk.
         page_cache::settle_folder(directory).map_err(within)?;
         let db = open_database(directory).map_err(within)?;
         let positions = reader::recover(&db).map_err(within)?;

@@ -1,9 +1,9 @@
 //! Repairs the end of RocksDB's write-ahead log after a power loss. Any subset of the sectors of the last,
 //! unacknowledged write may have reached the disk. RocksDB's `TolerateCorruptedTailRecords` accepts a last write that
-//! is truncated, but rejects a last write that contains a hole. This module removes a write with a hole, unless another
-//! write follows the damage. Every write is synced before the next write begins ([`super::writer`]). A following write
-//! therefore proves that the damaged write was once complete on the disk, and that a power loss did not cause the
-//! damage.
+//! is truncated, but rejects a last write that contains a hole. This module removes a write with a hole, but only if it
+//! is the last write in the file. Every write is synced before the next write begins ([`super::writer`]). If another
+//! write follows the damaged write, the damaged write was therefore once complete on the disk, and a power loss cannot
+//! have caused the damage.
 //!
 //! The format is RocksDB's (`db/log_format.h`): blocks of 32 KiB contain little-endian records of the form `{checksum
 //! u32}{length u16}{type u8}{bytes}`. The checksum is a masked CRC-32C of the type and the bytes. A write that crosses

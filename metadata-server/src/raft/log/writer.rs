@@ -20,8 +20,8 @@ use super::tail::{entry_bytes, index_of};
 use crate::raft::metrics;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
-/// How long the thread waits for another operation, so that a new committed position can be stored in the same write.
-/// If no operation arrives within this time, the position is written separately.
+/// How long the thread delays storing a new committed position, in order to combine it with the write of the next
+/// operation. If no operation arrives within this time, the position is written separately.
 const COMMITTED_WAIT: Duration = Duration::from_secs(1);
 /// A batch takes no further operations once it has this many bytes.
 const BATCH_BYTES: usize = 8 << 20;
@@ -91,7 +91,7 @@ struct Batch {
     bytes: usize,
     appended: u64,
     waiting: Vec<Waiting>,
-    /// The index at which the written part of the log ends once the batch is written.
+    /// After this batch is written, the database contains the entries below this index.
     written: Option<u64>,
 }
 

@@ -2,8 +2,8 @@
 //! members. openraft's types are converted to and from these records ([`Recorded`]), so that an upgrade of openraft
 //! changes no byte on disk or on the network.
 //!
-//! The encoding is frozen, which `tests` verifies: a field is never added, removed or moved. A change requires a new
-//! record type alongside the old type, under a different version or key.
+//! The encoding is frozen: a field is never added, removed or moved. The module `tests` verifies this. A change
+//! requires a new record type alongside the old type, under a different version or key.
 
 mod messages;
 mod stored;
@@ -18,7 +18,7 @@ pub use self::messages::{
 };
 pub use self::stored::{AppliedRecord, Content, EntryRecord, Members, MembersAt, Position, SnapshotRecord, VoteRecord};
 
-/// The error for a record that no Cairn server would write.
+/// The error for a record with invalid contents. A Cairn server never writes such a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid raft record: {0}")]
 pub struct InvalidRecord(pub(super) String);

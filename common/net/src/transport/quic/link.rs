@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, TokioRuntime};
+use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::admission::{Admission, shown_by};
+use super::batching::BatchingRuntime;
 use super::negotiated;
 use super::observed::Observed;
 use super::refusal::{Refusal, explain};
@@ -108,8 +109,9 @@ impl LinkMaker {
         let closed_port = Arc::new(Notify::new());
         let socket = TunedSocket::connect(address, &self.tuning, closed_port.clone())
             .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
-        let endpoint = Endpoint::new_with_abstract_socket(self.endpoint.clone(), None, socket, Arc::new(TokioRuntime))
-            .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
+        let endpoint =
+            Endpoint::new_with_abstract_socket(self.endpoint.clone(), None, socket, Arc::new(BatchingRuntime))
+                .map_err(|e| unreachable(format!("cannot open a UDP socket to it: {e}")))?;
         let config = if address.ip().is_loopback() { &self.loopback } else { &self.network };
         let connecting = endpoint
             .connect_with(config.clone(), address, server_name)

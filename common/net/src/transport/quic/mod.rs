@@ -7,6 +7,7 @@
 //! a request is safe to repeat. The transport keeps no persistent state.
 
 mod admission;
+mod batching;
 mod budget;
 mod client;
 mod congestion;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{Connection, Endpoint, RecvStream, SendStream, ServerConfig, TokioRuntime};
+use quinn::{Connection, Endpoint, RecvStream, SendStream, ServerConfig};
 use tokio::sync::watch;
 use tracing::Instrument;
 
 use super::admission::{Admission, shown_by};
+use super::batching::BatchingRuntime;
 use super::budget::{Budgets, Member, Taken};
 use super::refusal::{Refusal, explain};
 use super::reset_key::reset_key;
@@ -120,7 +121,7 @@ impl QuicServer {
             tuning.endpoint(reset_key(secret)),
             Some((*shared.network).clone()),
             socket,
-            Arc::new(TokioRuntime),
+            Arc::new(BatchingRuntime),
         )
         .map_err(opened)?;
         let local_address = endpoint.local_addr().map_err(opened)?;

@@ -17,6 +17,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::sync::Notify;
 
+use super::batching::BatchingSocket;
 use super::tuning::Tuning;
 
 /// A UDP socket for quinn.
@@ -30,7 +31,7 @@ pub(super) struct TunedSocket {
 
 impl TunedSocket {
     /// Creates a server's socket.
-    pub(super) fn bind(address: SocketAddr, tuning: &Tuning) -> io::Result<Arc<Self>> {
+    pub(super) fn bind(address: SocketAddr, tuning: &Tuning) -> io::Result<Arc<BatchingSocket>> {
         let socket = open(address, tuning)?;
         socket.bind(&address.into())?;
         Self::wrap(socket, tuning, Arc::default())
@@ -39,26 +40,30 @@ impl TunedSocket {
     /// Creates a client's socket, which receives packets only from `server`. When the server's machine reports that the
     /// port is closed, the socket notifies `unreachable`. If no task is waiting on `unreachable`, the notification is
     /// kept for the next task that waits.
-    pub(super) fn connect(server: SocketAddr, tuning: &Tuning, unreachable: Arc<Notify>) -> io::Result<Arc<Self>> {
+    pub(super) fn connect(
+        server: SocketAddr,
+        tuning: &Tuning,
+        unreachable: Arc<Notify>,
+    ) -> io::Result<Arc<BatchingSocket>> {
         let socket = open(server, tuning)?;
         socket.bind(&any_address(server).into())?;
         socket.connect(&server.into())?;
         Self::wrap(socket, tuning, unreachable)
     }
 
-    fn wrap(socket: Socket, tuning: &Tuning, unreachable: Arc<Notify>) -> io::Result<Arc<Self>> {
+    fn wrap(socket: Socket, tuning: &Tuning, unreachable: Arc<Notify>) -> io::Result<Arc<BatchingSocket>> {
         let socket: std::net::UdpSocket = socket.into();
         socket.set_nonblocking(true)?;
         let state = UdpSocketState::new((&socket).into())?;
         // quinn uses this value to size its receive buffers.
         let receive_segments = tuning.receive_segments().min(state.gro_segments());
-        Ok(Arc::new(Self {
+        Ok(Arc::new(BatchingSocket(Arc::new(Self {
             io: tokio::net::UdpSocket::from_std(socket)?,
             state,
             max_segments: tuning.max_segments(),
             receive_segments,
             unreachable,
-        }))
+        }))))
     }
 
     fn note(&self, error: &io::Error) {

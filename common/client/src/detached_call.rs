@@ -1,7 +1,7 @@
-//! Lets a call continue after its caller has timed out. No other module does this. The application gets a reply within
-//! the timeout, but the call still runs to completion, because the cluster may have made the change and the client's
-//! state must reflect that change. The lower layers are therefore sequential code that is never cancelled. However, a
-//! call starts no further change once it has timed out ([`check_deadline`]).
+//! Lets a call continue after its caller has timed out. This is the only module that keeps timed-out calls running. The
+//! application gets a reply within the timeout, but the call still runs to completion, because the cluster may have
+//! made the change and the client's state must reflect that change. The lower layers are therefore sequential code that
+//! is never cancelled. However, a call starts no further change once it has timed out ([`check_deadline`]).
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -56,9 +56,9 @@ impl From<Duration> for Bound {
     }
 }
 
-/// Runs a call to completion. `answer` is called with the result, or with `TimedOut` when the timeout expires. If
-/// `answer` cannot deliver a result, it returns that result. A successful result that did not reach the application is
-/// passed to `undo`.
+/// Runs a call to completion. `answer` is called with the result, or with `TimedOut` when the timeout expires. `answer`
+/// hands the result back if it cannot deliver the result to the application. If the call succeeded but its result did
+/// not reach the application, the result is passed to `undo`.
 pub async fn answer_within<T, U: Future<Output = ()>>(
     bound: impl Into<Bound>,
     what: &'static str,

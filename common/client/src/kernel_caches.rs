@@ -5,10 +5,10 @@ use async_trait::async_trait;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 
-/// The caches of the kernel. When an invalidation returns, the kernel no longer uses any reply that the client sent
-/// before the call, including replies that were still in flight. An invalidation may wait for kernel locks, so the
-/// client starts invalidations only from tasks that do not block any request. While the pages of a file are being
-/// invalidated, the client continues to accept writes and serve reads of that file.
+/// The caches of the kernel. Once an invalidation has returned, the kernel no longer uses any reply that the client
+/// sent before the invalidation began, including replies that were still in flight. An invalidation may wait for kernel
+/// locks, so the client starts invalidations only from tasks that no request is waiting for. While the pages of a file
+/// are being invalidated, the client continues to accept writes and serve reads of that file.
 #[async_trait]
 pub trait KernelCaches: Send + Sync + 'static {
     /// Invalidates the attributes and access control lists (ACLs) of an inode.

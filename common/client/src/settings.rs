@@ -49,12 +49,13 @@ pub struct MountSettings {
     pub commit_batch_bytes: u64,
     /// Whether reads update access times.
     pub relatime: Relatime,
-    /// Which reads update access times. Under the strict rule, files bypass the page cache.
+    /// Which reads update access times. Under `strictatime`, files bypass the page cache.
     pub access_rule: AccessRule,
     /// Whether the client buffers namespace operations for up to a second and stores them in batches.
     pub delays_names: bool,
-    /// Whether the client immediately requests exclusive leases on the directory entries next to a changed entry, even
-    /// if other clients use those entries. Tests set this so that leases are acquired and recalled constantly.
+    /// Whether the client immediately requests exclusive leases on the neighboring entries when an application removes
+    /// or renames a directory entry. The client does so even if other clients use those entries. Tests set this so that
+    /// leases are acquired and recalled constantly.
     pub holds_eagerly: bool,
     /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,

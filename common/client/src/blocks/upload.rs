@@ -46,7 +46,7 @@ pub struct Upload {
 #[derive(Debug, Default)]
 struct State {
     stored: Arc<OnceCell<Stored>>,
-    /// The conditions that the next upload must meet because a commit of the block was rejected.
+    /// The extra conditions for the next upload of the block. They are set when a commit of the block is rejected.
     terms: PutTerms,
     /// Whether a commit was rejected, possibly because the block was in a directory's pool instead of the default pool.
     needs_default_pool: bool,

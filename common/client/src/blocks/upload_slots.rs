@@ -16,9 +16,9 @@ const LEAST_BYTES: u64 = 5 << 20;
 /// The minimum size of a block that is used to measure throughput. The upload time of a smaller block depends on disk
 /// syncs, so it says little about the bandwidth.
 const MIN_SAMPLE_BYTES: usize = 1 << 20;
-/// Several blocks of up to this size can be uploaded at once in place of one large block, because latency rather than
-/// bandwidth limits their uploads. With a round-trip time of 20 ms, eight concurrent uploads store only 400 blocks per
-/// second. That rate is too low for a source tree, which has thousands of small blocks.
+/// The maximum size of a small block. Several small blocks share one upload slot, because latency rather than bandwidth
+/// limits their uploads. With a round-trip time of 20 ms, eight concurrent uploads store only 400 blocks per second.
+/// That rate is too low for a source tree, which has thousands of small blocks.
 const SMALL_BYTES: usize = 128 << 10;
 /// The number of small blocks that together count as one upload toward the limit on concurrent uploads.
 const SMALL_IN_PLACE: u32 = 4;
@@ -26,7 +26,7 @@ const SMALL_IN_PLACE: u32 = 4;
 /// Limits the number of concurrent block uploads. Each running upload occupies a slot or a part of a slot.
 #[derive(Debug)]
 pub struct UploadSlots {
-    /// The free upload capacity. This field and `count` are measured in small blocks.
+    /// The free upload capacity. This field and `count` use the same unit: one upload of a small block.
     free: Semaphore,
     count: usize,
     most_bytes: u64,

@@ -28,9 +28,9 @@ use cairn_proto::protocol::chunk::PutOutcome;
 /// has not confirmed it.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
-/// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. In that situation the
-/// other owners are slow or down. The application should not have to wait for those owners, because the full disk is
-/// also a reason for the missing quorum.
+/// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. In that situation,
+/// some other owners of the block are slow or down. The put stops waiting for those owners and reports the lack of
+/// space, because the full disk is one of the reasons why the quorum is missing.
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a put that can fall back to another pool.
@@ -93,7 +93,7 @@ struct Put<'a> {
     row: PartitionRow,
     /// The owners that have the block on stable storage, with the generation of each replica.
     confirmed: BTreeMap<DiskId, Generation>,
-    /// Whether the client asks the owners if they already have the block before it sends the data.
+    /// Whether the client first asks the owners if they already have the block, and sends the data only afterwards.
     ask_first: bool,
     tried: Vec<String>,
     full_disks: usize,
@@ -177,8 +177,8 @@ impl ChunkClient {
                 tokio::time::sleep(back_off.min(left)).await;
                 back_off = (back_off * 2).min(BACK_OFF.1);
             }
-            // After a rejected commit, the client fetches a newer partition table without a delay. Every further
-            // attempt waits first.
+            // After a rejected commit, the client fetches a newer partition table without a delay. Before every further
+            // attempt, the client waits for the back-off delay.
             pause = true;
             if let Some(known) = refresh {
                 let left = time_limit.left();
@@ -280,9 +280,9 @@ impl<'a> Put<'a> {
         answer
     }
 
-    /// Ensures that a block crosses a low-bandwidth link only once. Leaves one owner in `unsent` to receive the bytes,
-    /// or empties `unsent` if an owner already has the block. Returns the remaining owners, which should fetch the
-    /// block from another owner.
+    /// Ensures that a block crosses a low-bandwidth link only once. If an owner already has the block, this function
+    /// empties `unsent`. Otherwise it leaves one owner in `unsent` to receive the bytes. Returns the owners that were
+    /// removed from `unsent`, which should fetch the block from another owner.
     fn split_behind<'t>(&self, unsent: &mut Vec<(DiskId, &'t DiskLocation)>) -> Vec<(DiskId, &'t DiskLocation)> {
         let is_thin = unsent.iter().all(|(_, location)| self.shared.puts.is_thin(location.address));
         if self.bytes.len() < PASSED_ON_BYTES || !is_thin {

@@ -1,6 +1,6 @@
 //! Sends the requests of a session to the current leader, and retries until there is a definite response or the
-//! deadline passes. A leader that delays one request (while it waits for other clients) but responds to other requests
-//! is not treated as failed.
+//! deadline passes. The leader may delay a request while it waits for other clients. The client does not treat such a
+//! leader as failed, as long as the leader responds to other requests.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -115,9 +115,9 @@ impl Channel {
         }
     }
 
-    /// Handles a failed attempt. Switches to another server if that can help, and otherwise returns the error that the
-    /// call should fail with. Returns true if the caller should wait before retrying, because no better server is
-    /// known.
+    /// Handles a failed attempt. Switches to another server if a retry can help. If a retry cannot help, returns the
+    /// error that the call should fail with. Returns true if the caller should wait before retrying, because no better
+    /// server is known.
     fn leave(
         &self,
         address: SocketAddr,

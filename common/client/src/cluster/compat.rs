@@ -60,10 +60,10 @@ pub(super) struct Put {
     pub(super) payload: Vec<Bytes>,
 }
 
-/// Uses `send` to store blocks on a chunk server that does not support garbage collection generations. Such a server
-/// never deletes blocks, so the client treats the server's replicas as having the generation `newest`, which the client
-/// knew before the put. That assumption is wrong if the server was upgraded during the put, so the put fails in that
-/// case.
+/// Uses `send` to store blocks on a chunk server that does not support garbage collection generations. `newest` is the
+/// newest generation that the client knew before the put. The client can treat the new replicas as having that
+/// generation, because such a server never deletes blocks. An upgraded server may delete blocks, so the put fails if
+/// the server was upgraded during the put.
 pub(super) async fn put<F: Future<Output = Result<ChunkReply, TransportError>>>(
     address: SocketAddr,
     Put { table, blocks, at_least, payload }: Put,

@@ -1,6 +1,6 @@
-//! Decides whether the client asks a block's owners if they already have the block before it sends the data. Such a
-//! probe costs a round trip and is worthwhile only for duplicate data. The client therefore normally probes for one
-//! block in sixteen. As long as the probes find duplicates, it probes for every block.
+//! Decides when the client sends a probe before it uploads a block. A probe asks the block's owners whether they
+//! already have the block. A probe costs a round trip and is worthwhile only for duplicate data. The client therefore
+//! normally probes for one block in sixteen. As long as the probes find duplicates, the client probes for every block.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -1,6 +1,7 @@
-//! Asks the owners of a block whether they already have the block, before the client sends the data. This probe avoids
-//! sending duplicate data, and avoids sending a block again when its replicas only need a newer garbage collection
-//! generation. If an owner does not respond quickly, the client sends the block to that owner.
+//! Asks the owners of a block whether they already have the block, before the client sends the data. This request is
+//! called a probe. A probe avoids sending duplicate data. It also avoids a second upload of a block whose replicas only
+//! need a newer garbage collection generation. If an owner does not respond quickly, the client sends the block to that
+//! owner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

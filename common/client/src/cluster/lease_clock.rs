@@ -94,8 +94,8 @@ impl LeaseClock {
     pub(super) fn set_cluster_time(&self, time: Timestamp, sent: Duration) {
         let under_way = self.clock.monotonic().saturating_sub(sent).as_nanos() as i128;
         let ahead = time.as_nanos() + under_way / 2 - self.clock.wall().as_nanos();
-        // The leader's time represents a majority of the servers, so the client counts that time twice. The two votes
-        // then outweigh the one vote of the local clock.
+        // `agree` treats each value as a vote on the correct time, and the local clock has one vote. The leader's time
+        // represents a majority of the servers, so it gets two votes and outweighs the local clock.
         self.time.agree(&[ahead, ahead]);
     }
 
@@ -104,18 +104,18 @@ impl LeaseClock {
         self.confirmed.fetch_max(nanos(sent), Ordering::SeqCst);
     }
 
-    /// Returns whether the session may have expired, which is the case if the leader has not confirmed the session for
-    /// the duration of an exclusive lease. The leader waits at least that long before it ends the session of an
-    /// unresponsive client.
+    /// Returns whether the session may have expired. That is the case if the leader's last confirmation of the session
+    /// is older than the duration of an exclusive lease. The leader waits at least that long before it ends the session
+    /// of an unresponsive client.
     pub fn is_session_uncertain(&self) -> bool {
         let confirmed = self.confirmed.load(Ordering::SeqCst);
         confirmed != 0 && self.now() >= Duration::from_nanos(confirmed) + limits::EXCLUSIVE_LEASE
     }
 
     /// Takes a snapshot of the expiry times, the lease epoch and the current time, in that order. The expiry times are
-    /// read first, so they never belong to a newer epoch than the epoch in the snapshot. They can belong to an older
-    /// epoch only if that epoch was valid when they were read. The current time is read last, so that a process that
-    /// was suspended between the reads sees its leases as expired.
+    /// read first, so they never belong to a newer epoch than the epoch in the snapshot. The expiry times can belong to
+    /// an older epoch, but only to an epoch that was still valid when the times were read. The current time is read
+    /// last, so that a process that was suspended between the reads sees its leases as expired.
     pub fn read(&self) -> LeaseTime {
         let shared_expiry = Duration::from_nanos(self.shared_expiry.load(Ordering::SeqCst));
         let exclusive_expiry = Duration::from_nanos(self.exclusive_expiry.load(Ordering::SeqCst));

@@ -239,8 +239,9 @@ impl MetadataClient {
             match &result {
                 Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
                 // If the mutation was rejected before it was proposed to Raft, the next mutation in this request slot
-                // can reuse the sequence number. The slot is also released if the session has ended. Otherwise the
-                // tasks that wait for a slot would never get one, and would never learn that the session has ended.
+                // can reuse the sequence number. The slot is also released if the session has ended. If the slot stayed
+                // occupied, the tasks that wait for a slot would wait forever, and would never learn that the session
+                // has ended.
                 Err(
                     ClientError::SessionFenced { .. }
                     | ClientError::Refused { .. }

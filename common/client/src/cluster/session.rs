@@ -132,8 +132,8 @@ impl Session {
             };
             match self.call("change", request, &message, self.channel.deadline()).await {
                 Ok(MetadataReply::Mutated { result, effects }) => return Ok(Changed { result, effects }),
-                // The retry identifies the mutation by the same stamp as before, so that the leader can detect a
-                // duplicate. A previous attempt may have been applied although its response was lost.
+                // The retry uses the same `stamp` (session, epoch, slot and sequence number), so that the leader can
+                // detect a duplicate. A previous attempt may have been applied although its response was lost.
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
                 Ok(other) => return Err(unexpected("change", &other)),
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {

@@ -14,7 +14,7 @@ use cairn_proto::protocol::write_reserve::{ReserveReport, ReserveShare};
 
 /// The reservation that an idle client requests so that it can start writing, in bytes.
 const IDLE_BYTES: u64 = 4 << 20;
-/// After a write has needed a larger reservation, the client requests its maximum reservation for this long.
+/// How long the client keeps requesting its maximum reservation after a write has needed a larger reservation.
 const WRITER_WINDOW: Duration = Duration::from_secs(10);
 /// The maximum time that a write waits for the leader to increase a reservation that is too small for the write.
 const GROWTH_TIMEOUT: Duration = Duration::from_millis(100);
@@ -205,8 +205,8 @@ impl SpaceReservation {
         self.needs_more.notified().await;
     }
 
-    /// Builds the reservation report for a keep-alive that is sent at `now`. Only one report may be outstanding. If the
-    /// caller has not yet processed the response to the previous report, the caller must ignore that response.
+    /// Builds the reservation report for a keep-alive that is sent at `now`. Only one report may be outstanding. After
+    /// this call, the caller must ignore any late response to an earlier report.
     pub fn report(&self, now: Duration) -> ReserveReport {
         let mut state = self.state.lock();
         state.number += 1;

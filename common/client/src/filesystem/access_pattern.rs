@@ -66,8 +66,8 @@ impl<T> Burst<T> {
     }
 
     /// Returns whether the client should request exclusive leases after the latest event. A refused request means that
-    /// other clients also use the directory, so the number of events before the next attempt doubles after each
-    /// attempt.
+    /// other clients also use the directory. The client therefore backs off: after each attempt, it waits for twice as
+    /// many events before it tries again.
     pub(super) fn is_attempt_due(&self) -> bool {
         self.events.is_multiple_of(SUSTAINED_EVENTS) && (self.events / SUSTAINED_EVENTS).is_power_of_two()
     }

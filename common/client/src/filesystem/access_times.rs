@@ -1,7 +1,7 @@
-//! Updates access times on reads, following the mount's rule. A new access time is visible on this client immediately,
-//! and is sent to the cluster shortly afterwards in a batch. The client does not see reads that the kernel serves from
-//! its page cache. If the kernel keeps a file's cached pages at a read-only open, the client therefore counts the open
-//! itself as a read.
+//! Updates access times on reads, following the mount's access time rule (`relatime` or `strictatime`). A new access
+//! time is visible on this client immediately, and is sent to the cluster shortly afterwards in a batch. The client
+//! does not see reads that the kernel serves from its page cache. If the kernel keeps a file's cached pages at a
+//! read-only open, the client therefore counts the open itself as a read.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -45,7 +45,7 @@ pub struct AccessTimes {
     /// Held while a batch is being sent, so that an older access time from the batch cannot overwrite an access time
     /// that an application sets explicitly.
     sending: tokio::sync::Mutex<()>,
-    /// Whether the log already says that the cluster does not support the strict rule.
+    /// Whether the client has already logged a warning that the cluster does not support `strictatime`.
     has_warned: AtomicBool,
 }
 
@@ -60,8 +60,8 @@ impl AccessTimes {
         })
     }
 
-    /// Records a read through a handle, and returns whether the read updates the access time. If the read came from a
-    /// READ request, the kernel already expects that update.
+    /// Records a read through a handle, and returns whether the read updates the access time. After a READ request, the
+    /// kernel itself assumes that the access time has changed.
     pub(super) fn handle_accessed(&self, handle: &FileHandle) -> bool {
         let file = handle.file();
         if !self.shared.settings.relatime.is_on() || !handle.counts_accesses {
@@ -77,8 +77,8 @@ impl AccessTimes {
     }
 
     /// Records that an application is about to read a file from the page cache. If the access time changes, this
-    /// function invalidates the kernel's cached attributes. It must be called before the reply to the open, because a
-    /// later invalidation would make the kernel discard the reply to the application's next call.
+    /// function invalidates the kernel's cached attributes. The function must be called before the client replies to
+    /// the open, because a later invalidation would make the kernel discard the reply to the application's next call.
     pub(super) fn opened_to_read(&self, handle: &FileHandle) {
         if self.handle_accessed(handle) {
             let _runtime = self.shared.runtime.enter();
@@ -105,7 +105,8 @@ impl AccessTimes {
         }
         let _sending = self.sending.lock().await;
         self.reset_timer();
-        // Later reads wait for the next round. Under the strict rule, a busy reader could prolong this one forever.
+        // This call sends only the access times that are pending now. If it also sent the times of later reads, a busy
+        // reader could keep the call running forever under `strictatime`.
         let unsent = self.shared.leases.lock().accesses().first(usize::MAX);
         for accesses in unsent.chunks(tunables().leases_per_message) {
             match self.send(accesses).await {
@@ -118,7 +119,8 @@ impl AccessTimes {
         }
     }
 
-    /// Sends one batch. A cluster that does not support the strict rule applies the relative rule until it is upgraded.
+    /// Sends one batch. A cluster that does not support `strictatime` stores access times as with `relatime` until the
+    /// cluster is upgraded.
     async fn send(&self, accesses: &[(InodeId, Timestamp)]) -> Result<(), ClientError> {
         if self.shared.settings.access_rule == AccessRule::Strict {
             let mutation = Mutation::AccessedStrictly { accesses: accesses.to_vec() };

@@ -78,8 +78,9 @@ impl Handles {
         self.add_handle(reference, options, known.attributes).ok()
     }
 
-    /// Creates a file and opens it. Fails with `Stale` if another client created the name concurrently and the caller
-    /// cannot open that file without a permission check. The kernel then looks the name up again.
+    /// Creates a file and opens it. Another client may create the same name concurrently. If the caller is root and the
+    /// name refers to a regular file, this function opens the existing file. Otherwise the open needs a permission
+    /// check, so the function fails with `Stale`, which makes the kernel look up the name again.
     pub async fn create(
         &self,
         caller: Caller,
@@ -120,7 +121,7 @@ impl Handles {
         }
     }
 
-    /// Opens the file that a create request found already existing under the requested name.
+    /// Opens the existing file after a create request has found that the name is already in use.
     async fn open_found(
         &self,
         caller: Caller,
@@ -193,7 +194,7 @@ impl Handles {
             OpenMode::Write => is_alone && file.lock().exclusive_lease.may_buffer(&time),
             OpenMode::Read => is_alone,
         };
-        // Under the strict rule, the client must see every read.
+        // Under `strictatime`, the client must see every read in order to update the access time.
         if !may_cache || self.shared.settings.access_rule == AccessRule::Strict {
             return KernelPages::Bypass;
         }

@@ -70,7 +70,8 @@ use crate::settings::MountSettings;
 
 pub use caller::{Caller, CallerGroups};
 
-/// A mounted file system for the duration of one session. Variables and methods call this structure `core`.
+/// A mounted file system for the duration of one session. Variables and methods that refer to this structure are named
+/// `core`.
 pub struct Filesystem {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,

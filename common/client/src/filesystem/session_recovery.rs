@@ -6,9 +6,9 @@
 //!   such a lock in the meantime without the application's knowledge.
 //! - A directory listing continues from its previous position.
 //!
-//! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until then, the client rejects
-//! the writeback of pages that were modified through memory mappings, because whole pages would overwrite newer writes
-//! by other clients.
+//! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until the pages are dropped,
+//! the client rejects the writeback of pages that were modified through memory mappings. Such a writeback contains
+//! whole pages, so its stale bytes would overwrite newer writes by other clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,9 +45,9 @@ impl Filesystem {
         self.has_lost_its_session() || self.shared.leases.clock().is_session_uncertain()
     }
 
-    /// Takes over the open handles of the `Filesystem` `lost`, whose session has ended, and keeps the handle numbers
-    /// that the kernel knows. Afterwards this `Filesystem` may serve requests, and the caller must [invalidate the
-    /// kernel's remaining cache entries](Self::drop_leftovers).
+    /// Takes over the open handles of `lost`, which is the previous `Filesystem` whose session has ended. The handles
+    /// keep the numbers that the kernel knows. Afterwards this `Filesystem` may serve requests, and the caller must
+    /// [invalidate the kernel's remaining cache entries](Self::drop_leftovers).
     ///
     /// # Errors
     /// Fails if the new session has also ended. `lost` is then unchanged.

@@ -45,8 +45,8 @@ impl Place {
     }
 }
 
-/// A piece of an unbuffered write: its offset and its data. The offset is relative to the file, or to the write in the
-/// case of an append.
+/// A piece of an unbuffered write: its offset and its data. For an append, the offset counts from the start of the
+/// write. For any other write, it counts from the start of the file.
 type Piece = (u64, Arc<Upload>);
 
 /// A guard that prevents a file from buffering changes. The task that holds the guard also holds the file's `ordering`
@@ -142,7 +142,8 @@ impl Writer {
     ) -> Result<u32, ClientError> {
         let request = caller.request;
         if self.shared.backend.is_fenced() {
-            // The session has ended, so buffered data could never be stored. This lookup makes the write fail instead.
+            // The session has ended, so buffered data could never be stored. The following lookup fails in an ended
+            // session, so the write returns that error instead of buffering the data.
             self.lookups.attributes(request, file.inode).await?;
         }
         let waited = file.wait_while_ending().await;

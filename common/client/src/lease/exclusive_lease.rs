@@ -59,7 +59,7 @@ impl ExclusiveLease {
     }
 
     /// Returns whether the dirty data was written under this lease, even if the client may not serve that data at the
-    /// moment. Without the lease, dirty data belongs to writes that have not returned yet.
+    /// moment. Without the lease, any dirty data comes from write calls that have not yet returned to the application.
     pub fn owns_memory(&self) -> bool {
         self.state != State::None
     }

@@ -459,8 +459,9 @@ impl LeaseCache {
         self.inodes.get(&inode)?.attributes
     }
 
-    /// Records that this client has changed a file's data through the kernel's page cache, and that no other client has
-    /// changed the data. `extents` is the file's complete new list of extents, if that list is known.
+    /// Records that this client has changed a file's data through the kernel's page cache. No other client may have
+    /// changed the data between the versions `before` and `after`. `extents` is the file's complete new list of
+    /// extents, if that list is known.
     pub fn wrote(&mut self, inode: InodeId, before: DataVersion, after: DataVersion, extents: Option<AllExtents>) {
         let Some(cached) = self.inodes.get_mut(&inode) else { return };
         if cached.pages_of == Some(before) {
@@ -490,8 +491,8 @@ impl LeaseCache {
 
     // --- Access times, which need no lease.
 
-    /// Records a read by an application. Returns whether it updates the access time, according to the cached
-    /// attributes. Only the strict rule can do without them.
+    /// Records a read by an application. Returns whether the read updates the access time, according to the cached
+    /// attributes. If no attributes are cached, the read updates the access time only under `strictatime`.
     pub fn accessed(&mut self, inode: InodeId, at: Timestamp, rule: AccessRule) -> bool {
         let known = self.inodes.get(&inode).and_then(|cached| cached.attributes);
         let is_due = known.map_or(rule == AccessRule::Strict, |attributes| attributes.access_is_due(at, rule));

@@ -299,8 +299,9 @@ impl LeaseCache {
         self.requests.end(mutation.request);
     }
 
-    /// Drops the cached state of an inode but keeps an empty cache entry. The leader may consider the lease held, and
-    /// the kernel may have cached replies, so the entry stays until the inode is recalled or evicted.
+    /// Drops the cached state of an inode but keeps an empty cache entry. The leader may still record this client as a
+    /// holder of the lease, and the kernel may have cached replies about the inode. The entry therefore stays until the
+    /// inode is recalled or evicted.
     fn mark_stale(&mut self, inode: InodeId) {
         if self.inodes.contains_key(&inode) {
             self.forget(inode);

@@ -1,7 +1,7 @@
 //! Applies delegated mutations, which the client performs locally. The client may perform a mutation locally if it
-//! holds the delegations of the directories and no other client can know about the inodes. The result equals what the
-//! metadata servers' state machine later computes for the mutation, because the client and the state machine both use
-//! [`cairn_proto::name_rules`]. Any mutation that is not certain to succeed is left to the cluster.
+//! holds the delegations of the affected directories and no other client can know about the affected inodes. The result
+//! equals what the metadata servers' state machine later computes for the mutation, because the client and the state
+//! machine both use [`cairn_proto::name_rules`]. Any mutation that is not certain to succeed is left to the cluster.
 
 use std::collections::BTreeMap;
 

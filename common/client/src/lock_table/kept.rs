@@ -27,7 +27,8 @@ pub(super) enum Keeper {
 }
 
 impl Keeper {
-    /// Returns what the caller must do if this client does not manage the locks.
+    /// Returns `None` if this client manages the locks. Otherwise returns whether the caller must send its request to
+    /// the cluster or wait for a report to end.
     fn defers(self) -> Option<Decision> {
         match self {
             Self::Cluster | Self::Asked => Some(Decision::ByCluster),

@@ -25,8 +25,8 @@ pub use self::kept::{Decision, LockReport, ToReport};
 pub struct LockTable {
     files: Mutex<HashMap<InodeId, FileLocks>>,
     tickets: AtomicU64,
-    /// The number of locked ranges in all files, plus the ranges that in-flight changes may add. This number is at
-    /// least as high as the count that the server would have if it knew all locally granted locks.
+    /// The number of locked ranges in all files, plus the ranges that in-flight changes may add. The server's own count
+    /// for this session cannot exceed this number, even after all locally granted locks have been reported.
     spans: AtomicUsize,
     report_ended: Notify,
 }
@@ -65,8 +65,8 @@ pub struct Using {
     locks: Arc<OwnedLocks>,
 }
 
-/// Reserves part of the session's limit on locked ranges for the ranges that one change adds. The reservation is held
-/// until the change has been recorded.
+/// A session may hold only a limited number of locked ranges. This value reserves capacity for the ranges that one
+/// change adds. The reservation is held until the change has been recorded.
 #[derive(Debug)]
 pub struct Reservation<'b> {
     table: &'b LockTable,

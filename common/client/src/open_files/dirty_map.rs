@@ -6,8 +6,9 @@
 //! module uses no I/O, clock or tasks.
 //!
 //! The map orders bytes by offset, but a crash must preserve a prefix of the writes in time order (guarantee P3 in
-//! `docs/guarantees.md`). The map therefore never holds more than one commit can carry ([`DirtyMap::has_room`]), and a
-//! file is committed in parts only if it was written in ascending order ([`DirtyMap::is_ascending`]).
+//! `docs/guarantees.md`). The map therefore never holds more data than fits into a single commit
+//! ([`DirtyMap::has_room`]), and a file is committed in parts only if it was written in ascending order
+//! ([`DirtyMap::is_ascending`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use cairn_proto::tunables::tunables;
 
 use crate::blocks::upload::{Upload, inline_extent};
 
-/// A write of this length at the start of a window is likely to be followed by writes that fill the window, so the
-/// whole buffer is allocated at once.
+/// If a write of at least this length begins at a multiple of the block size, further writes are likely to fill the
+/// block. The map therefore allocates the buffer for the whole block at once.
 const LIKELY_FULL_BYTES: usize = 128 << 10;
 
 /// The number of bytes that each segment is charged in addition to its data. This overhead approximates the size of a
@@ -148,8 +149,8 @@ impl DirtyMap {
         self.segments.last_key_value().map(|(start, segment)| start + segment.len())
     }
 
-    /// Returns whether all dirty data belongs to uploads, except for one segment that begins at the start of the file's
-    /// last dirty block.
+    /// Returns whether the last segment is the only one that does not belong to an upload yet. That segment must also
+    /// begin at a multiple of the block size.
     pub fn is_frozen_but_for_last_window(&self) -> bool {
         let last = self.segments.last_key_value();
         self.open_segments == 1

@@ -40,9 +40,9 @@ pub struct FileState {
     /// such a flush needed the lock, two clients that truncate the same file would deadlock.
     pub ordering: tokio::sync::Mutex<()>,
     /// Held while buffered bytes are committed, until the outcome is definite, so that only one commit runs at a time.
-    /// A recall waits for this lock, so the task that holds the lock must not wait for another client. For the same
-    /// reason, the task must be allowed to use the reserved request slots, because mutations that wait for other
-    /// clients can occupy all other slots.
+    /// A recall waits for this lock, so the task that holds the lock must not wait for another client. The task must
+    /// therefore be allowed to use the session's reserved request slots. All other slots can be occupied by mutations
+    /// that are waiting for other clients.
     pub changing: tokio::sync::Mutex<()>,
     /// Held while a registration or the exclusive lease is being requested or released.
     pub registering: Arc<tokio::sync::Mutex<()>>,
@@ -105,7 +105,8 @@ pub struct FileInner {
     pub last_failure: Option<ClientError>,
     /// Whether the extended attribute `security.capability` is known not to exist. This flag is valid while the
     /// exclusive lease is held, because another client cannot set that attribute without a recall of the lease. The
-    /// kernel asks for `security.capability` before the first write that follows each update of the file's attributes.
+    /// flag is useful because the kernel asks for `security.capability` often: after each update of the file's
+    /// attributes, it asks again before the next write.
     pub no_capability: bool,
     /// The number of times that `no_capability` has been marked stale.
     pub capability_epoch: u64,
@@ -293,8 +294,8 @@ impl FileInner {
     }
 
     /// Returns the dirty bytes that applications see within `[from, to)`. Without the exclusive lease, applications see
-    /// no dirty bytes. Otherwise an application on this client could see an uncommitted write that a later read on
-    /// another client does not see.
+    /// no dirty bytes. If dirty bytes were visible without the lease, an application on this client could see an
+    /// uncommitted write that a later read on another client does not see.
     pub fn shown_bytes(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         if self.exclusive_lease.owns_memory() { self.dirty.snapshot(from, to) } else { Vec::new() }
     }

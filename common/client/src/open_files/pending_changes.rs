@@ -25,8 +25,8 @@ impl PendingChanges {
     ///
     /// Buffered attribute changes are sent last, so even data that is written after such a change reaches the cluster
     /// first. If the client crashes in between, the new data is stored with the old attributes. A buffered change
-    /// therefore must not revoke any user's access, or change the owner or the privileges of a setuid or setgid file. A
-    /// new size is not buffered either, nor is a mode that also changes an access control list.
+    /// therefore must not revoke any user's access, or change the owner or the privileges of a setuid or setgid file.
+    /// The client also never buffers a change of size, or a change of mode on a file that has an access control list.
     pub fn may_wait(changes: &AttributeChanges, known: &Attributes) -> bool {
         let AttributeChanges { mode, uid, gid, size, atime: _, mtime: _, clear_suid_sgid, ctime: _ } = *changes;
         let only_gives = |mode: u32| known.mode & 0o7777 & !mode == 0 && !known.xattrs.access_acl;

@@ -1,4 +1,4 @@
-//! Open files of a [`Client`](super::Client), and the way in which its calls reach the current session.
+//! Open files of a [`Client`](super::Client), and the code that runs the client's calls on the current session.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Provides access to the file system by path, for programs that use a cluster without mounting it.
 //!
-//! A [`Client`] has the same caches, leases and guarantees as a mounted file system. It differs in the tasks that the
-//! kernel performs for a mounted file system:
+//! A [`Client`] has the same caches, leases and guarantees as a mounted file system. However, a `Client` omits two
+//! tasks that the kernel performs for a mounted file system:
 //!
 //! - It does not check permission bits or access control lists. The servers still enforce the certificate's grant.
 //! - It does not follow symbolic links, and it rejects `..`, so a path cannot leave the client's root directory.

@@ -9,9 +9,9 @@ use super::MetadataCache;
 
 impl MetadataCache {
     /// Returns whether a lease is sufficient to open a file for reading, without registering the open with the cluster.
-    /// If the client's grant (access rule) is limited to a directory, another client can move a file out of that
-    /// directory at any time. The server then serves the file only to the sessions that have registered the file as
-    /// open.
+    /// A lease is not sufficient if the client's grant (access rule) is limited to a directory, because another client
+    /// can move the file out of that directory at any time. After such a move, the server serves the file only to the
+    /// sessions that have registered the file as open.
     pub(super) fn may_read_unregistered(&self, file: &Attributes) -> bool {
         let known = &self.shared.settings.grant;
         !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)

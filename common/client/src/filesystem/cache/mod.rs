@@ -209,8 +209,9 @@ impl MetadataCache {
         self.unless_unleased(inode, ttl)
     }
 
-    /// Returns `ttl`, or zero while the kernel has pages of the file that no lease covers. Must be called after the
-    /// state of the leases has been read, so that the file's lease covers all READs that arrive after this call.
+    /// Returns `ttl`, or zero while the kernel has pages of the file that no lease covers. The caller must compute
+    /// `ttl` from the file's lease before this call. In that order, no READ is missed: this check finds the pages of
+    /// earlier READs, and the lease covers the pages of later READs.
     fn unless_unleased(&self, inode: InodeId, ttl: Duration) -> Duration {
         if ttl.is_zero() || self.pages.has_unleased_pages(inode) { Duration::ZERO } else { ttl }
     }
@@ -218,10 +219,10 @@ impl MetadataCache {
     /// Returns the TTL for attributes that were read before this call. The TTL is zero unless the attributes are still
     /// current.
     pub fn attribute_ttl_of(&self, shown: &Attributes) -> Duration {
-        // The TTL is computed first, and only then is `shown` compared with the current attributes. A recall after the
-        // computation invalidates the kernel's copy. A change before the computation causes no further recall, so the
-        // comparison must detect that change. This order also ensures that the lease covers all READs that arrive after
-        // the computation.
+        // The TTL is computed first, and only then is `shown` compared with the current attributes. If the attributes
+        // change after the TTL was computed, a recall invalidates the kernel's copy. If they changed before the TTL was
+        // computed, no further recall arrives, so the comparison must detect the change. This order also ensures that
+        // the lease covers all READs that arrive after the computation.
         let ttl = self.attribute_ttl(shown.inode);
         let current = !ttl.is_zero() && self.try_attributes(shown.inode).as_ref() == Some(shown);
         if current { ttl } else { Duration::ZERO }
@@ -270,8 +271,8 @@ impl MetadataCache {
         self.unlinked.forget(inode);
         if self.shared.leases.lock().unused(inode) {
             // The kernel may have looked up the inode again and cached its access control lists. The client has just
-            // dropped its record of those lists, so no later recall would invalidate them. They are therefore
-            // invalidated here.
+            // dropped its record of those lists, so no later recall would invalidate them. The client therefore
+            // invalidates the lists here.
             let kernel = self.shared.kernel();
             self.shared.runtime.spawn(async move { kernel.invalidate_acls(inode) });
         }
@@ -288,7 +289,8 @@ impl MetadataCache {
             // release the registration afterwards sees the caller's reference and keeps the registration.
             Ok(_guard) => file.lock().registration(reference.mode()).registered,
             // Another task holds the lock and may be releasing the registration, so the open must not be served from
-            // memory. Until the release completes, an unlink would not detect a new reader.
+            // memory. If the file were opened from memory during the release, an unlink would not detect the new
+            // reader.
             Err(_) if file.lock().registration(reference.mode()).registered => return None,
             Err(_) => false,
         };

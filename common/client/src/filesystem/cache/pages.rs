@@ -17,8 +17,8 @@ use crate::filesystem::shared::Shared;
 const RECENT_READ: Duration = Duration::from_secs(60);
 /// The number of tracked files at which expired entries are removed from `read_at`.
 const FILES_READ: usize = 1024;
-/// The maximum time that the client waits for the kernel to drop the pages that a write has made stale by bypassing the
-/// page cache.
+/// A write that bypasses the page cache makes the cached pages stale. This is the maximum time that the client waits
+/// for the kernel to drop those pages.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The client's record of the kernel's cached pages, per file.
@@ -203,8 +203,8 @@ impl PageCache {
         true
     }
 
-    /// Makes the kernel drop the pages that no lease covers at the end of a WRITE. Otherwise applications could read
-    /// those pages through memory mappings, which causes no request to the client.
+    /// At the end of a WRITE, makes the kernel drop the pages that no lease covers. Otherwise applications could read
+    /// those pages through memory mappings, and the client would not notice such reads.
     ///
     /// The invalidation starts before the reply to the WRITE. If the invalidation started later, it could make the
     /// kernel discard the reply to the application's next call. That reply may be the first to contain a file length
@@ -220,8 +220,9 @@ impl PageCache {
         }
     }
 
-    /// Checks whether the kernel has dropped an inode together with its pages. If the kernel still has the inode, the
-    /// unleased pages are dropped the next time that the inode is used.
+    /// Removes the record of a file's unleased pages if the kernel has dropped the inode together with its pages. If
+    /// the kernel still has the inode, the record stays, and the unleased pages are dropped the next time that the
+    /// inode is used.
     pub(crate) fn forgot_pages(self: &Arc<Self>, inode: InodeId) {
         self.recalled.lock().remove(&inode);
         let Some(newest) = self.newest_unleased(inode) else { return };
@@ -256,9 +257,9 @@ impl PageCache {
     }
 
     /// Drops the cached pages in the range of a write that bypassed the page cache. The pages are dropped before the
-    /// write is acknowledged. Linux itself drops those pages before sending the write, and drops them again after a
-    /// write that the application waits for. Without this function, pages that were read during an asynchronous write
-    /// would stay cached.
+    /// write is acknowledged. Linux itself drops those pages before sending the write. Linux drops them again after the
+    /// write only if the application waits for the write. Without this function, pages that were read during an
+    /// asynchronous write would stay cached.
     pub(crate) async fn written_past_pages(&self, inode: InodeId, (offset, length): (u64, u64)) {
         // If the file was not read recently, the kernel has no stale pages. Any read that starts from now on returns
         // the new data.

@@ -24,7 +24,8 @@ const RECENT_SUCCESS: Duration = Duration::from_secs(1);
 const HELD_AT_FIRST: usize = 64;
 /// The number of leases that each removal or rename adds to the budget for requesting leases. The client requests
 /// leases in the order of the directory listing, so an application that visits the entries in another order uses few of
-/// those leases. Without this budget, every call of such an application would wait for a whole batch of leases.
+/// those leases. Without the budget, every call of such an application would request a whole new batch of leases and
+/// wait for the response.
 const HELD_PER_CHANGE: usize = 4;
 /// The number of directory entries that can be listed for about the cost of acquiring one lease.
 const LISTED_PER_HELD: usize = 8;
@@ -62,8 +63,9 @@ struct Level {
 }
 
 impl Level {
-    /// Skips to the matching entry. If the current page has no match, the directory is large and the entry is on a
-    /// later page. In that case, all entries of the directory are skipped.
+    /// Skips to the first entry for which `is_it` returns true. If the current page has no such entry, the directory is
+    /// large and the entry is on a later page. This function does not search later pages, and skips the whole directory
+    /// instead.
     fn skip_to(&mut self, is_it: impl Fn(&ListingEntry) -> bool) {
         match self.entries.as_slice().iter().position(is_it) {
             Some(0) => {}
@@ -91,9 +93,8 @@ impl ChangedNames {
     /// client. Returns the number of leases to request, or `None` if no request should be made.
     fn add(&self, directory: InodeId, is_held: bool) -> Option<usize> {
         let mut changes = self.0.lock();
-        // The budget for lease requests may be overdrawn by a limited amount. The client can then keep requesting
-        // leases in a directory that is small enough to be leased completely, regardless of the order in which the
-        // application visits the entries.
+        // The budget for lease requests may be overdrawn by a limited amount. The overdraft lets the client lease all
+        // entries of a small directory, regardless of the order in which the application visits the entries.
         if changes.debt > 2 * tunables().held_inodes {
             return None;
         }
@@ -268,7 +269,8 @@ impl DelegationPolicy {
     async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         // Files in use are left out of the request, because the code that opens a file manages that file's lease. The
-        // request is registered first, so an open that starts after this check can see that the request is in flight.
+        // request was recorded as in flight before this check, so an open that starts after the check can see the
+        // request.
         wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();

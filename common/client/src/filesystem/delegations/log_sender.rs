@@ -1,6 +1,7 @@
-//! Sends the operation log to the cluster. The log is stored after one second, or earlier if the delay would otherwise
-//! be observable. A request to the cluster, or an fsync of a file, waits for the logged operations that could affect
-//! its result. A recall of an exclusive lease and an fsync of a directory wait for all logged operations.
+//! Sends the operation log to the cluster. The log is stored after one second, or earlier if an application or another
+//! client could notice the delay. A request to the cluster first waits until the logged operations that could affect
+//! the request's result are stored. An fsync of a file waits in the same way. A recall of an exclusive lease and an
+//! fsync of a directory wait for all logged operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,8 +103,9 @@ impl Delegations {
     }
 
     /// Removes from a listing the attributes of inodes that have unsent changes, because those attributes are outdated.
-    /// If the whole response consists of such attributes, the query must be repeated. In that case, returns the number
-    /// of the last logged operation that must be stored first.
+    /// If the response is not a listing but the attributes of one such inode, the caller must repeat the query. In that
+    /// case, this function returns the number of the last logged operation that must be stored before the query is
+    /// repeated.
     pub(crate) fn strip_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
         let log = self.log.lock();
         match answer {

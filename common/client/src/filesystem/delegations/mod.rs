@@ -141,8 +141,9 @@ impl Delegations {
         }
     }
 
-    /// Transfers responsibility for an exclusive lease to the state of a file that an application is opening. This
-    /// applies to a lease that was acquired, or is being requested, in order to remove or rename the file.
+    /// Hands over the exclusive lease on a file that an application is opening. From then on, the file's own state
+    /// tracks the lease. The handover applies to a lease that the client has acquired, or is requesting, in order to
+    /// remove or rename the file.
     pub(super) fn leave_lease_to_file(&self, inode: InodeId) {
         let (mut cache, mut log) = (self.shared.leases.lock(), self.log.lock());
         log.held.open_leased(inode);

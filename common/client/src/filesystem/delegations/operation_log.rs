@@ -88,7 +88,7 @@ pub(super) struct LogState {
     pub(super) numbers: VecDeque<(u64, u64)>,
     /// Whether the cluster's feature level supports the operation log and the features that were introduced with it.
     is_offered: bool,
-    /// Whether a caller has asked for `is_offered`. If so, the client must find out whether the cluster supports the
+    /// Whether any code has called `is_offered`. If so, the client must find out whether the cluster supports the
     /// operation log.
     is_wanted: bool,
     waiting: VecDeque<(Instant, Waiting)>,
@@ -192,8 +192,8 @@ impl OperationLog {
 }
 
 impl LogState {
-    /// Returns whether changes may be made locally. That requires reserved inode numbers, and no logged operation may
-    /// have been lost.
+    /// Returns whether changes may be made locally. Local changes require reserved inode numbers, and are not allowed
+    /// after a logged operation has been lost.
     pub(super) fn is_on(&self) -> bool {
         !self.progress.is_lost && !self.numbers.is_empty()
     }
@@ -225,8 +225,8 @@ impl LogState {
         !self.unsettled.is_empty() && inodes().iter().any(|inode| self.unsettled.contains(inode))
     }
 
-    /// Returns whether operations should be stored although no caller needs them. That is the case if there are many
-    /// operations or if the oldest operation has reached `age`.
+    /// Returns whether operations should be stored even though no caller is waiting for them. That is the case if there
+    /// are many operations or if the oldest operation has reached `age`.
     pub(super) fn is_due(&self, age: Duration) -> bool {
         let is_old = self.waiting.front().is_some_and(|(since, _)| since.elapsed() >= age);
         is_old || self.waiting.len() >= tunables().log_operations_due
@@ -297,8 +297,8 @@ impl LogState {
         self.numbers.iter().map(|(next, end)| end - next).sum()
     }
 
-    /// Appends an operation. Returns the operation's number, and those affected inodes that had no unstored operation
-    /// before.
+    /// Appends an operation. Returns the operation's number, and the inodes for which the new operation is the only one
+    /// that is waiting to be stored.
     pub(super) fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
         self.newest += 1;
         let number = self.newest;
@@ -319,7 +319,7 @@ impl Drop for Settling<'_> {
 }
 
 impl Sending<'_> {
-    /// Returns, for each operation in the batch, whether no later operation affects the same inodes.
+    /// Returns, for each operation in the batch, whether it is the newest operation on all inodes that it affects.
     pub(super) fn newest(&self) -> Vec<bool> {
         let state = self.log.lock();
         let is_newest = |(number, waiting): (u64, &Waiting)| {
@@ -328,7 +328,7 @@ impl Sending<'_> {
         (state.progress.stored + 1..).zip(&self.batch).map(is_newest).collect()
     }
 
-    /// Records that the cluster has stored the batch. Returns the inodes that no longer have unstored operations.
+    /// Records that the cluster has stored the batch. Returns the inodes whose operations are now all stored.
     pub(super) fn stored(&mut self) -> Vec<InodeId> {
         self.is_stored = true;
         let mut state = self.log.lock();

@@ -264,8 +264,9 @@ impl Directories {
         }
     }
 
-    /// Works like [`Self::list`], but includes attributes, and TTLs for the names and attributes. `counting` is called
-    /// with true before TTLs are computed. It is called with false if none of those TTLs was returned.
+    /// Works like [`Self::list`], but includes attributes, and TTLs for the names and attributes. This function calls
+    /// `counting(true)` just before it computes the TTLs for a range of entries. It calls `counting(false)` if it must
+    /// fetch missing attributes before it can return any entry.
     pub async fn list_for_kernel(
         &self,
         caller: Caller,
@@ -379,10 +380,10 @@ impl Directories {
         Ok(())
     }
 
-    /// Returns a directory's entries in the order of their name hashes, to continue a listing from an offset that was
-    /// issued in that order. When the offset was issued, no two names had the same hash. If two entries have the same
-    /// hash now, the entry with the larger server cookie must have been created since then, so the listing may omit
-    /// that entry.
+    /// Returns a directory's entries in the order of their name hashes. The caller needs this order to continue a
+    /// listing from an offset that represents a name hash. When the offset was issued, no two names had the same hash.
+    /// If two entries have the same hash now, the entry with the larger server cookie must have been created since
+    /// then, so the listing may omit that entry.
     async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
         if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
             return Ok(entries);
@@ -398,8 +399,9 @@ impl Directories {
         Ok(Arc::new(all))
     }
 
-    /// Fetches the attributes of the next entry when no lease covers them. `fresh` means that even the page that was
-    /// just fetched lacked these attributes, because another client holds the inode's exclusive lease.
+    /// Fetches the attributes of the next entry when no lease covers them. `fresh` means that the client has just
+    /// fetched the page and the attributes are still missing. That happens when another client holds the inode's
+    /// exclusive lease.
     async fn fetch_attributes(
         &self,
         request: RequestId,

@@ -41,8 +41,8 @@ impl Attempt {
 }
 
 impl Locks {
-    /// Locks a range locally, and returns whether that succeeded. Returns `None` if the request must go to the cluster,
-    /// which then knows all locks on the file.
+    /// Locks a range locally, and returns whether that succeeded. Returns `None` if the request must go to the cluster.
+    /// In that case, all locally granted locks on the file have already been reported to the cluster.
     pub(super) async fn lock_locally(
         &self,
         request: RequestId,
@@ -52,9 +52,9 @@ impl Locks {
         attempt: Attempt,
     ) -> Result<Option<bool>, ClientError> {
         if matches!(attempt, Attempt::InTurn(_)) {
-            // This request must go to the cluster, so the locally granted locks are reported first. The client cannot
-            // resume granting locks locally before the request is sent, because the client starts to do so only while
-            // no other lock owner uses the file.
+            // This request must go to the cluster, so the locally granted locks are reported first. No new local lock
+            // can be granted between the report and the request. Another lock owner could switch the file back to local
+            // locking only if that owner were the file's sole lock owner, and the caller is a lock owner too.
             self.report_locks(request, lock.inode).await?;
             return Ok(None);
         }
@@ -97,8 +97,8 @@ impl Locks {
         }
     }
 
-    /// Returns whether this client may grant locks on a file locally. It may do so only if no other client can lock the
-    /// file without a recall.
+    /// Returns whether this client may grant locks on a file locally. The client may do so only if any lock request by
+    /// another client would first cause a recall.
     fn may_keep_locks(&self, inode: InodeId) -> bool {
         let holds = || {
             let file = self.shared.files.get(inode);

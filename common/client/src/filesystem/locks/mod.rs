@@ -281,7 +281,7 @@ impl Locks {
         }
     }
 
-    /// Releases the locks that belong to an open file that has been released.
+    /// Releases the locks of a file handle after the kernel has released the handle.
     pub(super) fn release_locks(self: &Arc<Self>, inode: InodeId, handle: u64) {
         for owner in self.shared.locks.handle_is_gone(inode, handle) {
             let locks = self.clone();
@@ -295,8 +295,9 @@ impl Locks {
         }
     }
 
-    /// Waits until the locks of open files that were closed before this call have been released. If `wanted` is given,
-    /// the wait covers at least the locks that conflict with it. Otherwise the wait covers all such locks on the file.
+    /// Waits until the client has released the locks of all handles that applications closed before this call. If
+    /// `wanted` is given, the wait covers at least the locks that conflict with `wanted`. Otherwise the wait covers all
+    /// such locks on the file.
     async fn finish_releases(&self, request: RequestId, inode: InodeId, wanted: Option<&LockRequest>) {
         let handles = self.shared.locks.locking_handles(inode, wanted);
         if handles.is_empty() {

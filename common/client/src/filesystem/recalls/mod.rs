@@ -146,8 +146,8 @@ impl Recalls {
         // lease may still be in flight.
         //
         // Taking a reference creates the file's state if necessary, so that the state can record that the lease is
-        // ending. A concurrent open needs that record. Otherwise the open could obtain and use a new lease, which this
-        // release would then end without the client's knowledge.
+        // ending. A concurrent open needs that record. Otherwise the open could obtain and use a new lease, and the
+        // release that is sent here would then end the new lease while the client is still using it.
         let reference = self.shared.files.reference(inode, OpenMode::Read);
         let file = reference.file();
         file.lock().exclusive_lease.recalled();
@@ -201,7 +201,8 @@ impl Recalls {
 
     /// Returns whether applications have the file open. If the recall is for the removal of the last name, a result of
     /// true makes the leader register this client as a reader. The client must then release that registration when the
-    /// file is closed. A file that is open for writing is always registered.
+    /// file is closed. For such a recall, only readers count, because a file that is open for writing is always
+    /// registered already.
     fn is_open(&self, inode: InodeId, last_name: bool) -> bool {
         let Some(file) = self.shared.files.get(inode) else { return false };
         let mut inner = file.lock();

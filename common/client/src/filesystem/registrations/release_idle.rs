@@ -114,9 +114,9 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
     }
 }
 
-/// Returns whether the file is open for reading with neither a registration for reading nor a shared lease. Such an
-/// open is possible under the exclusive lease. In that case, only the registration for writing prevents another client
-/// from deleting the file.
+/// Returns whether an application has the file open for reading, although the client has neither a registration for
+/// reading nor a shared lease. Such an open is possible while the client holds the file's exclusive lease. In that
+/// case, only the registration for writing prevents another client from deleting the file.
 fn has_unknown_reader(registrations: &Registrations, inode: InodeId, inner: &mut FileInner) -> bool {
     let reading = inner.registration(OpenMode::Read);
     reading.references > 0 && !reading.registered && registrations.shared.leases.lock().remembered(inode).is_none()
@@ -128,10 +128,10 @@ async fn release(registrations: &Registrations, mut batch: Vec<Candidate>) {
     let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
     let count = opens.len();
     let mut released = registrations.router.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
-    // The release of a registration for reading is stored immediately instead of waiting in the operation log.
-    // Otherwise an application could reopen the file, and the file could be unlinked, while the cluster still has the
-    // old registration. The unlink would then add no new registration, and the delayed release would end the only
-    // registration that protects the new reader.
+    // The release of a registration for reading is stored immediately instead of waiting in the operation log. A
+    // delayed release would allow the following race. An application reopens the file, and then the file is unlinked.
+    // The cluster still has the old registration, so the unlink adds no new registration. Finally, the delayed release
+    // ends the only registration that protects the new reader.
     if released.is_ok() && batch.iter().any(|(_, mode, _)| *mode == OpenMode::Read) {
         released = registrations.delegations.store_whole_log().await;
     }

@@ -157,8 +157,8 @@ impl Router {
     }
 
     /// Returns whether a file has data or attributes that were buffered under its exclusive lease. Unbuffered writes do
-    /// not count. The file is clean while such writes are in flight, so the lease may be released before they reach the
-    /// leader.
+    /// not count, because they leave no buffered data in the file's state. The client may therefore release the lease
+    /// before an unbuffered write reaches the leader.
     fn has_buffered_changes(&self, inode: InodeId) -> bool {
         self.shared.files.get(inode).is_some_and(|file| {
             let inner = file.lock();

@@ -31,9 +31,9 @@ pub(super) enum Shortcut {
 pub(super) enum Follows {
     /// No logged operation has to be stored first.
     Nothing,
-    /// All logged operations except flushes and releases of files must be stored first. The exception avoids frequent
-    /// waits, because in a directory that other clients also use, the flush or release of a previous file is almost
-    /// always pending.
+    /// All logged operations except flushes and releases of files must be stored first. Without this exception,
+    /// mutations in a directory that other clients also use would wait often, because the flush or release of a
+    /// previous file is almost always pending there.
     LocalChanges,
     /// The logged operations that affect this inode must be stored first.
     Inode(InodeId),

@@ -111,8 +111,8 @@ impl SuspendedEntries {
         self.inner.lock().change.take()
     }
 
-    /// Records that the leader keeps a file for this client. The leader does so if the mutation removed the last name
-    /// of a file that was open.
+    /// Marks a file as registered for reading if the mutation removed the file's last name while an application had the
+    /// file open. The leader keeps such a file for this client instead of deleting it.
     pub(super) async fn register_readers(&self, backend: &dyn Backend, outcome: &Result<Changed, ClientError>) {
         let readers = std::mem::take(&mut self.inner.lock().readers);
         let Ok(Changed { result: Ok(_), effects }) = outcome else { return };

@@ -60,8 +60,8 @@ impl Updates {
     }
 
     /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
-    /// mode and size again. Even the dirty bytes beyond a new, smaller size are committed, because another client may
-    /// read them until the cluster has truncated the file.
+    /// mode and size again. If the change truncates the file, even the dirty bytes beyond the new size are committed,
+    /// because another client may read them until the cluster has applied the truncation.
     pub async fn set_attributes(
         &self,
         caller: Caller,
@@ -130,7 +130,8 @@ impl Updates {
         if let MutationResult::Attributes(fresh) | MutationResult::Ranged { attributes: fresh, .. } = &result {
             let mut inner = file.lock();
             inner.merge(*fresh);
-            // Data that could not be stored for lack of space is committed later, and must not overwrite the new mtime.
+            // Data that could not be stored for lack of space is committed later. That commit must not overwrite the
+            // new mtime.
             inner.local_mtime = inner.local_mtime.filter(|_| !sets_mtime);
         }
         Ok(result)

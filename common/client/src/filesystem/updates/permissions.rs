@@ -112,16 +112,17 @@ impl Updates {
         }
         let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };
         match self.change_attributes(caller.request, inode, Mutation::SetAttributes { inode, changes }).await {
-            // Two errors are ignored. The client's grant (access rule) may allow writing a file but not changing the
-            // file's mode. The setgid bit gives no rights in this case, so the operation continues. The inode may also
-            // have been deleted, in which case there is no bit to clear.
+            // Two errors are ignored. `Refused` means that the client's grant (access rule) allows writing the file but
+            // not changing the file's mode. The setgid bit then stays set, but the bit gives no rights on such a file.
+            // `Stale` means that the inode has been deleted, so there is no bit to clear.
             Ok(_) | Err(ClientError::Refused { .. } | ClientError::Fs(FsError::Stale)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 }
 
-/// Returns whether the setgid bit must be cleared unless the caller's supplementary groups or capabilities preserve it.
+/// Returns whether the caller's change may have to clear the file's setgid bit. This check ignores the caller's
+/// supplementary groups and capabilities, which can still preserve the bit.
 fn is_at_stake(caller: Caller, file: &Attributes) -> bool {
     file.kind != NodeKind::Directory && after_write(file.mode) & SETGID != 0 && file.gid != caller.gid
 }

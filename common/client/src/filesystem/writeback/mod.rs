@@ -109,8 +109,8 @@ impl Writeback {
     }
 
     /// Works like [`Self::flush_locked`], but does not flush a partly filled last block that is younger than `spared`.
-    /// Flushing that block would cut it off at an arbitrary point, so it could not be deduplicated against another copy
-    /// of the file.
+    /// A flush would end that block at an arbitrary point. The block would then differ from the same block in another
+    /// copy of the file, and could not be deduplicated.
     async fn flush_sparing(
         &self,
         request: RequestId,
@@ -169,7 +169,8 @@ impl Writeback {
     }
 
     /// Commits the data that is already stored on chunk servers, starting at the file's first dirty byte, and keeps the
-    /// remaining data buffered. If that would commit later writes before earlier writes, all dirty data is committed.
+    /// remaining data buffered. If the file was not written in ascending order, such a partial commit could store later
+    /// writes before earlier writes. In that case, all dirty data is committed instead.
     async fn commit_stored(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         loop {
             let parts = {
@@ -279,9 +280,9 @@ impl Writeback {
                     inner.dirty_since.get_or_insert_with(Instant::now);
                 } else {
                     inner.pending = None;
-                    // If the pending changes set a mode, the remaining dirty bytes must not clear its setuid and setgid
-                    // bits. Those bytes were written before the mode was set, because a later write would have changed
-                    // `pending`.
+                    // If the pending changes set a mode, the commit of the remaining dirty bytes must not clear the
+                    // setuid and setgid bits in that mode. Those bytes were written before the mode was set, because a
+                    // later write would have changed `pending`.
                     inner.clear_suid_sgid &= !pending.sets_mode();
                     // Bytes that were written after this flush began but before the mtime was set are committed later.
                     // That commit must not overwrite the mtime.

@@ -67,8 +67,8 @@ impl Writeback {
     }
 
     /// Flushes a file before a rename or link, so that the new name is never stored before the data. For a small amount
-    /// of data, it is enough that the data is in the operation log. Data in blocks must be committed first, because the
-    /// blocks may have to be uploaded again.
+    /// of data, this function waits only until the data is in the operation log. For data in blocks, it waits for the
+    /// commit, because the server may reject the commit until the blocks are uploaded again.
     pub(crate) async fn flush_ahead(
         self: &Arc<Self>,
         request: RequestId,

@@ -26,7 +26,8 @@ pub struct DiskSlot {
     pub uuid: DiskUuid,
     capacity_bytes: u64,
     state: RwLock<SlotState>,
-    /// Whether the disk would be reopened promptly after a failure. Such a brief failure is not reported to the leader.
+    /// Whether the disk would be reopened promptly after a failure. If so, the server does not report a failure of the
+    /// disk to the leader.
     returns: AtomicBool,
 }
 

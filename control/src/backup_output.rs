@@ -35,8 +35,9 @@ impl BackupOutput {
         }
     }
 
-    /// Creates a temporary file, or uses standard output if the path is `-`. An interrupted backup therefore leaves no
-    /// file that looks like a backup or blocks the next attempt.
+    /// Creates a temporary file, or uses standard output if the path is `-`. The file gets its final name only when the
+    /// backup is complete. An interrupted backup therefore leaves no file that looks like a backup or blocks the next
+    /// attempt.
     pub(crate) fn open(path: &Path) -> Result<Self, ControlError> {
         if path != Path::new("-") {
             check_absent(path)?;
@@ -97,7 +98,7 @@ impl BackupOutput {
         self.own_partial().map_or(Ok(()), |partial| std::fs::remove_file(&partial).doing("remove", partial))
     }
 
-    /// Returns the path of the temporary file, unless another backup command has since replaced that file.
+    /// Returns the path of this command's temporary file, or `None` if another backup command has replaced that file.
     fn own_partial(&self) -> Option<PathBuf> {
         let partial = partial_name(self.path.as_ref()?);
         (partial.symlink_metadata().ok()?.ino() == self.file.metadata().ok()?.ino()).then_some(partial)

@@ -71,7 +71,8 @@ impl ChunkUnit {
             Ok(ChunkControlReply::WithoutSender { replicas, availability: Some(without) }) => {
                 may_stop::chunk_objections(&without, replicas)
             }
-            // There is no other chunk server, so retrying later would not change the result.
+            // The cluster has no other chunk server. The restart is allowed, because it would be no safer at a later
+            // time.
             Ok(ChunkControlReply::WithoutSender { availability: None, .. }) => {
                 output::line(format!("{name} is the only chunk server, so reads and writes wait until it is back."));
                 Vec::new()

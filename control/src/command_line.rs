@@ -9,8 +9,8 @@ use clap::Parser;
 
 /// The largest number of arguments into which line breaks may have split a token.
 const MAX_PIECES: usize = 8;
-/// The minimum length at which a word counts as a piece of a token, if the token prefix has already appeared on the
-/// command line. The secret in a token has 22 characters.
+/// If the token prefix has appeared earlier on the command line, a word of at least this length can count as a piece of
+/// the token. For comparison, the secret in a token has 22 characters.
 const MIN_PIECE: usize = 16;
 /// A word of at least this length counts as a token even if the token prefix is missing.
 const MIN_WITHOUT_PREFIX: usize = 64;
@@ -57,7 +57,7 @@ impl CommandLine {
         self.token.map(|index| &*self.arguments[index])
     }
 
-    /// Returns the message with every word removed that looks like part of a token on this command line.
+    /// Returns the message without the words that look like part of a token on this command line.
     pub(crate) fn redact(&self, message: &str) -> String {
         self.secrets.iter().fold(message.to_owned(), |message, secret| message.replace(secret, "[token]"))
     }
@@ -80,7 +80,8 @@ fn secrets(arguments: &[String]) -> Vec<String> {
         if JoinToken::has_prefix(word) {
             shortest = MIN_PIECE;
         }
-        // Host names such as cairn1-storage-east have no capital letters.
+        // A shorter word counts as part of a token only if it has a capital letter. This excludes long host names such
+        // as cairn1-storage-east.
         if word.len() >= MIN_WITHOUT_PREFIX || (word.len() >= shortest && word.contains(char::is_uppercase)) {
             secrets.push(word.to_owned());
         }

@@ -37,8 +37,8 @@ pub(crate) async fn check(config: &NodeConfig, directory: &Path) -> Result<(), C
     }
 }
 
-/// Returns the UUID of the disk in a directory. If the directory is unreadable, the UUID comes from the server's record
-/// of the disk that was formatted there. Returns `None` if the server has never used the directory.
+/// Returns the UUID of the disk in a directory. If the directory is unreadable, the UUID comes from the entry for that
+/// path in the server's `identity.toml`. Returns `None` if the server has never used the directory.
 fn uuid_of(data: &Path, directory: &Path) -> Result<Option<DiskUuid>, ControlError> {
     let own = directory.join("disk.toml");
     let disk = match read::<Disk>(&own) {

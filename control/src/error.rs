@@ -1,5 +1,5 @@
-//! The errors of `cairnctl`. Every message names the server or file, the operation that failed, and what to do next. No
-//! variant holds a bare message without its context.
+//! The errors of `cairnctl`. Every message names the server or file, the operation that failed, and what to do next.
+//! Every variant includes this context, not only a message text.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -327,14 +327,14 @@ pub(crate) enum ControlError {
         /// The paths of all such files.
         paths: Vec<PathBuf>,
     },
-    /// This machine has already joined the cluster in all roles that the token provides.
+    /// This machine has already joined the cluster in every role that the token allows.
     #[error(
         "this machine has already joined the cluster as {names}. Nothing was changed, and the token was not used.{advice}"
     )]
     AlreadyJoined {
         /// The names under which this machine's programs have joined.
         names: String,
-        /// Instructions for joining again with each of these programs.
+        /// Instructions on how each of these programs can join the cluster again.
         advice: String,
     },
     /// The leader rejected the token, and this machine has already joined the cluster.

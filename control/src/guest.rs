@@ -35,7 +35,8 @@ impl Guest {
         Ok(Self { transport, metadata: token.metadata.clone() })
     }
 
-    /// Sends a request to the leader. A request that may have been carried out is not repeated.
+    /// Sends a request to the leader. A failed request is retried only if it is certain that no server has carried it
+    /// out.
     pub(crate) async fn request(&self, message: &JoiningRequest) -> Result<JoiningReply, ControlError> {
         let started = Instant::now();
         loop {

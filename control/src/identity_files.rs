@@ -1,6 +1,6 @@
-//! Generates a program's files: its certificate and key, its configuration, and the joining CA. Metadata servers use
-//! the joining CA to issue certificates to new machines. A configuration refers to these files by relative paths, so
-//! that the directory can be copied.
+//! Generates the files that a server, a client or an administrator needs: a certificate, a key and a configuration. It
+//! also generates the joining CA, with which metadata servers issue certificates to new machines. A configuration
+//! refers to these files by relative paths, so that the directory can be copied.
 
 use std::net::SocketAddr;
 

@@ -21,7 +21,7 @@ use crate::system::{copy_owner, run};
 use crate::units::{self, DATA_DIRECTORY};
 use crate::{dev, output};
 
-/// The plan of a command, apart from the content of the files that it writes.
+/// What `cluster create` or `join` will set up. The content of the files to write is stored separately.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) cluster: ClusterId,
@@ -30,13 +30,14 @@ pub(crate) struct Setup {
     pub(crate) metadata: Vec<SocketAddr>,
     /// The new metadata server of this machine.
     pub(crate) member: Option<MetadataMember>,
-    /// The token that was used. If no token was used, the new metadata server is the first member of a new cluster.
+    /// The token with which this machine joined. If it is `None`, the new metadata server is the first member of a new
+    /// cluster.
     pub(crate) token: Option<TokenId>,
     /// The arguments that follow `--config FILE` on the client's command line, if a client is started.
     pub(crate) mount_arguments: Option<String>,
 }
 
-/// An [`OwnProgram`] without its configuration, which is in a file.
+/// An [`OwnProgram`] without its configuration, which is stored in the program's configuration file.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PlannedProgram {
     role: Role,
@@ -69,7 +70,8 @@ impl Setup {
 /// the command has completed these steps.
 pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result<Vec<OwnProgram>, ControlError> {
     let setup = pending.plan();
-    // A metadata server that may have run must never be formatted again with the same node ID.
+    // An earlier run may already have started the metadata server. A server that has run must never be formatted again
+    // with the same node ID.
     if pending.is_installed() {
         return setup.load_programs(machine);
     }

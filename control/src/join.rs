@@ -81,8 +81,8 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
         preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
     };
     let send = async |message: JoiningRequest| match guest.request(&message).await {
-        // The leader does not reveal the roles of a token that has no uses left. This machine may have consumed the
-        // last use itself.
+        // The leader does not reveal the roles of a token that has no uses left. This machine may have used up the
+        // token itself, in an earlier `join`.
         Err(error @ ControlError::Refused { error: ServiceError::Forbidden { .. }, .. }) => {
             Err(match join_plan::joined_names(machine, token, address) {
                 Some(names) => ControlError::RefusedMember { cause: Box::new(error), names },
@@ -119,7 +119,8 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
     Ok((files, setup))
 }
 
-/// The programs for which a token was used, each with its key, and the leader's response.
+/// The result of exchanging a token for certificates: the programs that were certified, each with its key, and the
+/// leader's response.
 struct Certified {
     programs: Vec<OwnProgram>,
     mount: Option<BootMount>,
@@ -152,7 +153,8 @@ async fn obtain_certificates(
             return Err(error);
         }
         // Another machine may have joined as a metadata server in the meantime, so that the token no longer offers that
-        // role. If the error has any other cause, the token may have been used, so the request is not repeated.
+        // role. In that case, the request is repeated with the remaining roles. After any other error, the request may
+        // have consumed a use of the token, so it is not repeated.
         match token_roles().await {
             Ok(fewer) if fewer.len() < roles.len() => roles = fewer,
             _ => return Err(error),
@@ -221,8 +223,9 @@ async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), 
     }
 }
 
-/// Adds this machine's new metadata server to the group, using the server's own certificate. An existing configuration
-/// may list none of the current metadata servers, so the servers in the leader's response are contacted as well.
+/// Adds this machine's new metadata server to the group, using the server's own certificate. The addresses in an
+/// existing configuration may all be outdated, so the function also contacts the metadata servers that the leader
+/// listed in its response.
 async fn join_group(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember) -> Result<(), ControlError> {
     let others = metadata.iter().filter(|server| !config.metadata.contains(server));
     let client = connect(&config.identity, config.metadata.iter().chain(others).copied().collect())?;

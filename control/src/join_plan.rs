@@ -14,7 +14,8 @@ use crate::error::ControlError;
 use crate::identity_files::{identity_config, joining_files};
 use crate::machine::{Machine, OwnProgram};
 
-/// The number of characters of a cluster's identifier that distinguish its files from those of another cluster.
+/// The number of characters of the cluster ID that are used in file names, to keep the files of different clusters
+/// apart.
 const SHORT_ID: usize = 8;
 
 /// Returns the programs for the roles that a token provides. Programs that have already joined the cluster are omitted.
@@ -103,9 +104,9 @@ fn program(machine: &Machine, token: &JoinToken, role: Role, address: IpAddr) ->
     Ok(OwnProgram { instance, ..program })
 }
 
-/// Returns the base name of a program's files. If the usual files of a client or an administrator belong to another
-/// cluster, part of the cluster ID is appended. A server's name gets no such suffix, because a second server would also
-/// need its own ports and data directory.
+/// Returns the base name of a program's files. For a client or an administrator, part of the cluster ID is appended if
+/// files with the usual name already belong to another cluster. A server's name gets no such suffix, because a second
+/// server would also need its own ports and data directory.
 fn instance(machine: &Machine, token: &JoinToken, role: Role, name: &str) -> String {
     let further = format!("{name}-{}", &token.cluster.to_string()[..SHORT_ID]);
     let exists = |instance: &str| ["toml", "pem"].iter().any(|ending| machine.file(instance, ending).exists());

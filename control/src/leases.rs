@@ -69,7 +69,7 @@ pub(crate) enum SessionCommand {
 struct Leases {
     /// The number of shared leases across all sessions.
     leases: u64,
-    /// The number of inodes that are pinned by mutations in progress.
+    /// The number of inodes that cannot get new leases because a mutation is in progress.
     pinned: u64,
     /// The number of recalls that clients have not yet acknowledged.
     recalls: u64,
@@ -273,7 +273,8 @@ pub(crate) async fn run(command: &SessionCommand) -> Result<(), ControlError> {
             let client = target.client()?;
             let report = client.leases(&LeasesOf::Cluster, STATUS_TIMEOUT).await?;
             let mut sessions = Leases::of(report, false).sessions;
-            // A leader of an older version supports neither of the following two requests.
+            // A leader that runs an older version supports neither of the following two requests. If they fail, the
+            // sessions are shown without these details.
             let origins = client.request_from_leader("sessions", &AdminRequest::Sessions).await;
             let grants = client.request_from_leader("grants", &AdminRequest::Grants).await;
             if let (Ok(AdminReply::Sessions(origins)), Ok(AdminReply::Grants(grants))) = (origins, grants) {

@@ -63,7 +63,8 @@ pub(crate) struct Machine {
 pub(crate) struct OwnProgram {
     pub(crate) role: Role,
     /// The base name of the program's files, and the instance name of its systemd unit. This name differs from the
-    /// program's name in the cluster only if this machine already uses the program's name for another cluster.
+    /// program's name in the cluster only if files with the program's name already exist on this machine for another
+    /// cluster.
     pub(crate) instance: String,
     /// The configuration. Its relative paths are resolved against the configuration directory.
     pub(crate) config: NodeConfig,
@@ -131,9 +132,9 @@ impl Machine {
     }
 
     /// Returns the files that must not exist before a program is installed. The list is empty for a metadata server
-    /// with an existing configuration, because its certificate and key are replaced. Replacing them is safe, because
-    /// the server's data directory is empty, and the leader does not let a server join under a name that is still in
-    /// the metadata group.
+    /// that already has a configuration, because the server's old certificate and key may exist and are replaced.
+    /// Replacing them is safe, because the server's data directory is empty, and the leader does not let a server join
+    /// under a name that is still in the metadata group.
     pub(crate) fn new_files(&self, program: &OwnProgram) -> Vec<PathBuf> {
         if program.is_kept && program.role == Role::Metadata {
             return Vec::new();
@@ -162,7 +163,7 @@ impl Machine {
         programs.iter().filter(|program| program.is_kept).try_for_each(|program| self.check_kept(program))
     }
 
-    /// Returns the server options that were given although none of these programs is a server. Such options are
+    /// If none of these programs is a server, returns the given options that apply only to servers. Such options are
     /// accepted, because provisioning scripts pass the same options for every role.
     pub(crate) fn unused_options(&self, programs: &[OwnProgram]) -> Vec<&'static str> {
         let options = [
@@ -234,7 +235,8 @@ impl Machine {
         let mut config = identity_config(&self.name(role)?, metadata);
         config.listen = port.map(|port| SocketAddr::new(address, port));
         config.data = port.map(|_| self.data_dir.join(&config.name));
-        // Several clients may share a configuration, but only one of them can bind the port.
+        // A client's configuration gets no metrics address. Several clients may share the configuration, and only one
+        // of them could bind the port.
         config.metrics = self.metrics_address(role, address).filter(|_| role != Role::Mount);
         config.status_page_hosts = (role == Role::Metadata).then(Vec::new);
         if role == Role::Chunk {

@@ -40,7 +40,7 @@ pub(crate) struct MayStopArguments {
 struct Verdict {
     may_stop: bool,
     servers: Vec<String>,
-    /// Whether the servers include a running chunk server.
+    /// Whether the servers that are to be stopped include a running chunk server.
     #[serde(skip)]
     has_data: bool,
     /// The reasons against stopping the servers. The list is empty if they may be stopped.
@@ -92,8 +92,8 @@ fn check_names(status: &ClusterStatus, names: &[String]) -> Result<(), ControlEr
 /// Returns the reasons against stopping the named metadata servers. An up-to-date majority must remain.
 fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     let is_named = |server: &&MetadataStatus| names.contains(&server.member.name);
-    // A server that has just stopped is still listed as up. It can be recognized because it no longer reports the time
-    // of its clock.
+    // A server that has just stopped is still listed as up. However, the status no longer includes that server's clock
+    // time, so a server counts as up only if its clock time is present.
     let is_up = |server: &&MetadataStatus| server.state == NodeState::Up && server.clock_skew_ms.is_some();
     let voters: Vec<&MetadataStatus> =
         status.metadata.iter().filter(|server| server.state != NodeState::Learner).collect();

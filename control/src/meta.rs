@@ -100,7 +100,7 @@ struct BackupView {
     backup: u64,
     /// When the backup was taken, in seconds since 1970.
     made_s: i64,
-    /// The time until which the data is retained, in seconds since 1970.
+    /// The time until which the cluster keeps the file data that the backup references, in seconds since 1970.
     until_s: i64,
     /// Whether the backup is complete. The value is false while the backup is in progress.
     complete: bool,
@@ -167,8 +167,8 @@ async fn backup(arguments: &BackupArguments) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// Writes the backup. The leader is notified that the backup is complete only after all of it has reached the
-/// destination.
+/// Writes the backup. The leader is notified that the backup is complete only after all of the backup's data has
+/// reached the destination.
 async fn write(client: &AdminClient, destination: &BackupOutput, keep_days: u32) -> Result<Timestamp, ControlError> {
     let (path, unexpected) = (destination.name(), ControlError::UnexpectedResponse { what: BACKUP });
     let mut progress = Progress::new();
@@ -211,7 +211,8 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     }
     let status = command.arg("--").arg(file).status();
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
-    // This step also completes an earlier restore that was interrupted before it had changed the owner.
+    // The owner is changed whenever restored data exists. This also completes an earlier restore that was interrupted
+    // before it had changed the owner.
     if data.join("identity.toml").exists() {
         copy_owner(&data, owner, true)?;
     }

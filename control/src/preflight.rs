@@ -87,7 +87,8 @@ fn check_addresses(machine: &Machine, config: &NodeConfig) -> Result<(), Control
             --address"
         )));
     }
-    // Programs that are not started now may use an address that is assigned to the machine later.
+    // Skip the address checks if this command does not start the programs. The address may be assigned to the machine
+    // later, before the programs are started.
     if !machine.uses_units() {
         return Ok(());
     }

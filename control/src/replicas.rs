@@ -72,8 +72,8 @@ pub(crate) struct DirectoryArguments {
 struct ReplicasView {
     default: u8,
     folders: Vec<DirectoryView>,
-    /// A lower bound on the number of files and directories that the cluster still has to check for data with an
-    /// outdated replication factor.
+    /// The cluster checks files and directories for data that is stored with an outdated replication factor. At least
+    /// this many remain to be checked.
     pending: u64,
     converted_bytes: u64,
     waits_for: Option<String>,
@@ -120,7 +120,8 @@ async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(),
     let (message, started) = (AdminRequest::SetReplicas { folder: path, replicas }, Instant::now());
     loop {
         match client.execute("change the replication factor", &message).await {
-            // A client that has just connected takes a second to report its version.
+            // The leader needs to know the versions of the clients, and a client that has just connected takes a second
+            // to report its version. Retry until it has done so.
             Err(ControlError::Refused { error: ServiceError::Unavailable { .. }, .. })
                 if started.elapsed() < STATUS_TIMEOUT =>
             {

@@ -19,8 +19,8 @@ pub(crate) fn parse(text: &str) -> Result<SocketAddr, String> {
     check(host, address.ip()).map(|()| address)
 }
 
-/// Rejects unusable addresses. A loopback address is accepted only if it was given literally or as `localhost`, because
-/// Debian resolves the machine's own host name to 127.0.1.1.
+/// Rejects unusable addresses. A loopback address is accepted only if it was given literally or as `localhost`. The
+/// reason is that Debian resolves the machine's own host name to 127.0.1.1, which other machines cannot reach.
 fn check(host: &str, address: IpAddr) -> Result<(), String> {
     if address.is_unspecified() || address.is_multicast() {
         return Err(format!("{address} is not the address of a machine: specify an address that `ip address` lists"));

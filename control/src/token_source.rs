@@ -12,7 +12,7 @@ use crate::error::{ControlError, FileContext};
 
 /// The environment variable with the token.
 pub(crate) const VARIABLE: &str = "CAIRN_TOKEN";
-/// Reading stops after this many bytes, which is more than the parser accepts.
+/// The maximum number of bytes that are read. The limit is larger than the longest text that the token parser accepts.
 const MAX_BYTES: u64 = 64 << 10;
 
 /// The options that supply a token.

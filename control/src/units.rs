@@ -24,7 +24,7 @@ const DATA: &str = "data.conf";
 /// This directory exists if the machine was booted with systemd.
 const SYSTEMD: &str = "/run/systemd/system";
 const DROP_INS: &str = "/etc/systemd/system";
-/// The units hide these temporary directories from servers, in spite of `ReadWritePaths=`.
+/// The systemd units hide these temporary directories from servers, even if `ReadWritePaths=` lists them.
 const HIDDEN: [&str; 3] = ["/run/user", "/tmp", "/var/tmp"];
 /// `ProtectHome=yes` hides these directories, unless a drop-in overrides it.
 const HOMES: [&str; 2] = ["/home", "/root"];
@@ -76,8 +76,8 @@ pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     let (Some(above), Ok(home)) = (above, Path::new(DATA_DIRECTORY).metadata()) else { return Ok(()) };
     let mut command = Command::new("setpriv");
     command.args([format!("--reuid={}", home.uid()), format!("--regid={}", home.gid())]);
-    // `test` fails without printing anything. A failure with an error message means that a program or the user account
-    // is missing, which says nothing about the directory.
+    // If the directory is inaccessible, `test` fails without printing anything. A failure with an error message means
+    // that a program or the user account is missing, which says nothing about the directory.
     let tested = command.args(["--init-groups", "test", "-x"]).arg(above).output();
     if tested.is_ok_and(|output| !output.status.success() && output.stderr.is_empty()) {
         let reason = format!(
@@ -122,8 +122,8 @@ fn writable_paths(directories: &[PathBuf], prefix: &str) -> Result<String, Contr
 }
 
 /// Returns the section of a unit file that starts a server only after systemd has tried to mount the server's disks.
-/// Without this section, services do not wait for a file system with `nofail`. File systems with `_netdev` are omitted,
-/// because the servers start before remote file systems are mounted.
+/// Without this section, the server would not wait for a file system that has the `nofail` option in /etc/fstab. File
+/// systems with `_netdev` are omitted, because the servers start before remote file systems are mounted.
 fn start_after_mounts(disks: &[PathBuf], fstab: &str) -> String {
     let mut text = "[Unit]\n".to_owned();
     for line in fstab.lines().filter(|line| !line.trim_start().starts_with('#')) {

@@ -46,9 +46,9 @@ impl Waiting {
         if !is_awaited {
             return Ok(Self(None));
         }
-        // The client asks for SIGTERM when the parent exits, so that the mount cannot appear after the parent has
-        // stopped waiting. The client stays in the parent's process group until the file system is mounted, because the
-        // kernel lets only that process group access a mount point of systemd's automounter.
+        // The client asks the kernel to send it SIGTERM if the parent exits, so that the mount cannot appear after the
+        // parent has stopped waiting. The client stays in the parent's process group until the file system is mounted,
+        // because the kernel lets only that process group access a mount point that systemd's automounter manages.
         set_parent_process_death_signal(Some(Signal::TERM))?;
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let nowhere = File::options().write(true).open("/dev/null")?;

@@ -1,7 +1,7 @@
-//! Lets `umount` wait until the client has stored everything, because the kernel does not wait for that. The client
-//! holds a lock on a small status file for as long as it runs. Before exiting, the client records in the status file
-//! whether all data was stored. If there is no directory in which to create the file, the client still works, but
-//! `umount` does not wait.
+//! Lets `umount` wait until the client has stored everything, because the kernel completes an unmount without waiting
+//! for the client. The client holds a lock on a small status file for as long as it runs. Before exiting, the client
+//! records in the status file whether all data was stored. If there is no directory in which to create the file, the
+//! client still works, but `umount` does not wait.
 
 use std::fs::{DirBuilder, File, Metadata, remove_file, symlink_metadata};
 use std::io::{self, Write};
@@ -52,8 +52,9 @@ impl Lifetime {
             _ => {}
         }
         let path = path(user, device);
-        // The kernel can reuse a device number immediately after an unmount, so a status file with this name may exist.
-        // Such a file belongs to a client that was killed or is about to exit, and can be removed.
+        // The kernel can reuse a device number immediately after an unmount, so the status file of an earlier mount may
+        // still exist under this name. Such a file belongs to a client that was killed or is about to exit, and can be
+        // removed.
         match remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

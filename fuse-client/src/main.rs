@@ -93,7 +93,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns whether the error makes every start fail until an administrator corrects its cause.
+/// Returns whether the error will recur at every start until an administrator corrects its cause.
 fn is_final(error: &anyhow::Error) -> bool {
     error.chain().any(exit_status::is_configuration_error)
         || error.downcast_ref().is_some_and(StartError::is_configuration_error)
@@ -202,7 +202,8 @@ async fn run(
 
 /// Checks that the file system is still mounted, and that calls are not waiting for a new session.
 fn readiness(serving: &Serving, device: Option<&str>) -> Result<(), String> {
-    // After `umount -l`, the client runs until the last file is closed.
+    // After `umount -l`, the client keeps running until the last file is closed. Only the mount table shows that the
+    // file system was unmounted.
     if device.is_some_and(|device| mount_table::has(device).is_ok_and(|is_mounted| !is_mounted)) {
         return Err("the file system was unmounted".to_owned());
     }
@@ -250,8 +251,8 @@ async fn wait_for_the_end(mounted: &Mounted) -> anyhow::Result<End> {
 async fn end_mount(mounted: Mounted, end: End) -> Option<String> {
     match end {
         End::Signal => {
-            // The unmount runs on a separate thread, because it may wait until this client has accepted the kernel's
-            // dirty pages.
+            // The unmount runs on a separate thread, because the call may block until the kernel has written its dirty
+            // pages to this client, which must keep serving those writes.
             let unmount = tokio::task::spawn_blocking(move || mounted.unmount());
             if tokio::time::timeout(UNMOUNT_TIMEOUT, unmount).await.is_err() {
                 tracing::warn!("the kernel has not completed the unmount yet");

@@ -37,8 +37,8 @@ pub fn prepare(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Protects a mount point if /etc/fstab lists it as a Cairn mount that root mounts at boot. This function never uses a
-/// bind mount, because systemd would mistake the bind mount for the Cairn mount.
+/// Protects a mount point against writes if, according to /etc/fstab, root mounts Cairn there at boot. This function
+/// never uses a bind mount, because systemd would mistake the bind mount for the Cairn mount.
 pub(crate) fn protect_if_in_fstab(path: &Path) -> io::Result<()> {
     let path = real_path(path)?;
     let fstab = fs::read("/etc/fstab").unwrap_or_default();
@@ -70,9 +70,9 @@ fn has_dead_mount(path: &Path) -> io::Result<bool> {
     let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
         return Ok(false);
     };
-    // A mount also counts as dead if its client is stuck while exiting, which shows as an empty command line. A killed
-    // client cannot finish exiting while one of its threads waits for a request that the client itself should have
-    // answered. The mount then hangs until a forced unmount.
+    // A mount also counts as dead if its client is stuck while exiting. Such a process has an empty command line. A
+    // killed client cannot finish exiting while one of its threads waits for a request that the client itself should
+    // have answered. The mount then hangs until a forced unmount.
     let command_line = Server::find(mount.user, &mount.device).and_then(|client| client.command_line());
     let is_exiting = command_line.is_some_and(|line| line.is_empty());
     Ok(is_exiting || matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED)))

@@ -8,7 +8,7 @@ pub struct Replica {
     /// The highest garbage collection generation with which the block was stored. A delete request removes only
     /// replicas whose generation is lower than the generation in the request.
     pub generation: Generation,
-    /// Whether the data is corrupt. Such a replica counts as missing, but keeps its generation.
+    /// Whether the data is corrupt. A corrupt replica counts as missing, but keeps its generation.
     pub is_quarantined: bool,
 }
 
@@ -39,14 +39,14 @@ impl Replica {
 
     /// Returns the step for a repair that copies the block from a replica of generation `source`. The new replica gets
     /// the generation of its source. With a newer generation, the replica would survive a pending delete request, so
-    /// repair would revive a block that is marked for deletion. An intact local replica is also raised to `source`,
-    /// because a delayed delete request could otherwise still remove the replica.
+    /// repair would revive a block that is marked for deletion. If the disk already has an intact replica, its
+    /// generation is raised to `source`, because a delayed delete request could otherwise still remove the replica.
     pub fn copy(here: Option<Self>, source: Generation) -> Step {
         Self::put(here, source)
     }
 
-    /// Returns the step for a delete from the leader, which removes replicas whose generation is lower than
-    /// `condemned`, the generation in which the block was marked for deletion.
+    /// Returns the step for a delete request from the leader. The request removes a replica whose generation is lower
+    /// than `condemned`. That is the generation in which the block was marked for deletion.
     pub fn delete(here: Option<Self>, condemned: Generation) -> Step {
         match here {
             Some(here) if here.generation < condemned => Step::Delete,
@@ -54,16 +54,17 @@ impl Replica {
         }
     }
 
-    /// Returns the replica's generation if a client may count the replica as stored without sending the data. The
-    /// client includes this generation in its commit, so that the commit cannot rely on a replica that is about to be
-    /// deleted.
+    /// Returns the replica's generation if the replica is intact, in which case a client need not send the block's data
+    /// again. The client includes this generation in its commit, so that the commit cannot rely on a replica that is
+    /// about to be deleted.
     pub fn has(here: Option<Self>) -> Option<Generation> {
         here.filter(|here| !here.is_quarantined).map(|here| here.generation)
     }
 
     /// Returns whether a repair is complete. The replica must be intact, and its generation must be at least `wanted`.
-    /// The repair was queued by a commit, and `wanted` is the generation with which that commit's client stored the
-    /// block. That generation protects the replica from any delete request that was sent before the commit.
+    /// The repair was queued when a client committed the block to a file, and `wanted` is the generation with which
+    /// that client stored the block. That generation protects the replica from any delete request that was sent before
+    /// the commit.
     pub fn is_repaired(here: Option<Self>, wanted: Generation) -> bool {
         Self::has(here).is_some_and(|generation| generation >= wanted)
     }

@@ -34,8 +34,8 @@ use crate::block_gc::{Replica, Step};
 
 /// The number of bytes to preallocate at a time, so that segments are contiguous on the disk.
 const RESERVE_STEP_BYTES: u64 = 32 << 20;
-/// No space is preallocated unless more than this many bytes are free. On a nearly full disk, preallocation would make
-/// the write reserve appear to be in use.
+/// No space is preallocated unless more than this many bytes are free. On a nearly full disk, preallocated space would
+/// count as used, so the write reserve would appear smaller than it is.
 const MIN_FREE_TO_PREALLOCATE_BYTES: u64 = 8 * RESERVE_STEP_BYTES;
 /// The number of zero bytes that the committer appends after a small batch. The zeros leave space for about 60 blocks
 /// of 4 KiB.
@@ -110,7 +110,7 @@ struct Write<'a> {
 enum BlockState {
     /// The disk has an intact replica.
     Replica(Place),
-    /// The disk has a damaged replica, whose generation the new replica inherits.
+    /// The disk has a damaged replica. The new replica inherits the generation of the damaged replica.
     Damaged(Generation),
     Nothing,
 }
@@ -174,8 +174,8 @@ impl Committer {
     }
 
     /// Makes the file system update its free space figure if the next write might reach into the write reserve. The
-    /// figure may not include recent writes, so the recently written bytes and the `incoming` bytes count as used.
-    /// Returns whether an update was requested.
+    /// current figure may not include recent writes, so this check subtracts the recently written bytes and the
+    /// `incoming` bytes from it. Returns whether an update was requested.
     fn update_space(&mut self, free_space: FreeSpace, incoming: u64) -> bool {
         let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > free_space.for_puts(false);
         if is_due {
@@ -218,9 +218,9 @@ impl Committer {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
         free_space.take(bytes);
-        // A later put of the same block in this batch shares the write that is listed in `first`. A copy for a segment
-        // rewrite is not listed, because the index may discard the copy, and the put would then be acknowledged without
-        // a replica.
+        // `first` lists the write of each block, so that a later put of the same block in this batch can share that
+        // write. A copy that moves a record out of an old segment is not listed. The index may discard such a copy, and
+        // a put that shared it would then be acknowledged without a replica.
         if block.origin().is_none() {
             first.insert(name, writes.len());
         }
@@ -235,7 +235,8 @@ impl Committer {
         let entry = index.entry(&name)?;
         if let Some(origin) = block.origin() {
             let is_copied = entry.is_some_and(|entry| entry.same_record(&origin) && !entry.damaged);
-            // If the block was deleted or stored again since the rewrite read it, the copy is not needed.
+            // This write is a copy that moves a record out of an old segment. The copy is not needed if the block was
+            // deleted or stored again after the record was read.
             return Ok(if is_copied {
                 BlockState::Nothing
             } else {
@@ -362,8 +363,8 @@ impl Committer {
             self.folder_is_dirty = true;
             self.active = Some(Active { segment, file, end: 0, reserved: 0, written: 0 });
         }
-        // Preallocate only on file systems where holes free space. Preallocated space forms one large extent, and other
-        // file systems may be unable to free a part of an extent.
+        // Preallocate only on file systems on which punching a hole is known to free space. Preallocated space forms
+        // one large extent, and other file systems may be unable to free a part of an extent.
         let may_reserve = self.is_plentiful && self.shared.segments.disk().holes_free_space();
         let wants = |active: &&mut Active| may_reserve && active.end + bytes > active.reserved;
         if let Some(active) = self.active.as_mut().filter(wants) {

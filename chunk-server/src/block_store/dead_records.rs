@@ -50,7 +50,7 @@ impl DeadRecords {
     }
 
     /// Marks the first `count` waiting records as reclaimable after an index flush. `count` is the number of records
-    /// that were waiting when the flush began. No other flush may have finished in the meantime.
+    /// that were waiting when the flush began. The caller must ensure that no other flush has finished since then.
     pub(super) fn flushed(&mut self, count: usize) {
         self.durable.extend(self.waiting.drain(..count));
     }

@@ -33,8 +33,8 @@ pub struct Space {
     pub total_bytes: u64,
     /// The number of bytes that can still be written.
     pub free_bytes: u64,
-    /// The identifier of the file system, or 0 if it is unknown. Two directories have the same identifier exactly if
-    /// they are on the same file system.
+    /// The identifier of the file system, or 0 if it is unknown. Two directories have the same identifier if and only
+    /// if they are on the same file system.
     pub file_system: u64,
 }
 
@@ -93,8 +93,8 @@ pub trait SegmentFile: Send + Sync + 'static {
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
     /// Makes everything written so far durable (fdatasync).
     fn sync_data(&self) -> io::Result<()>;
-    /// Writes back the dirty pages that a previous server process left, and drops the file from the page cache. From
-    /// then until the next write, reads return only data that is really on the disk.
+    /// Writes back the dirty pages that were left by a previous server process, and drops the file from the page cache.
+    /// From then until the next write, reads return only data that is really on the disk.
     fn settle(&self) -> io::Result<()>;
     /// Hints that a range will be read soon.
     fn will_read(&self, offset: u64, length: u64);

@@ -30,9 +30,9 @@ const KEY_STATE: [u8; 2] = [Table::Single as u8, 1];
 pub(super) const KEY_SCRUB: [u8; 2] = [Table::Single as u8, 2];
 /// The key of the base generation, which is the lowest generation of any replica on this disk.
 const KEY_BASE: [u8; 2] = [Table::Single as u8, 3];
-/// The key under which the index stores a copy of its state whenever it updates the segment usage. Version 0.1.0
-/// updates the state, but neither the usage nor this copy. If the copy differs from the state, the stored usage is
-/// therefore outdated and is recounted.
+/// The key of a copy of the index's state record. The copy is written whenever the segment usage is updated. Version
+/// 0.1.0 updates the state record, but neither the usage nor the copy. A copy that differs from the state record
+/// therefore shows that the stored usage is outdated and must be recounted.
 const KEY_COUNTED: [u8; 2] = [Table::Single as u8, 4];
 const FORMAT_VERSION: u8 = 1;
 
@@ -92,7 +92,8 @@ impl Index {
         }
     }
 
-    /// Applies changes atomically and in order. `position`, if given, records that all records before it are indexed.
+    /// Applies changes atomically and in order. If `position` is given, the index also stores it, to show that all
+    /// records before that position are indexed.
     pub fn apply(&self, changes: &[Change], position: Option<Position>) -> Result<(), IndexError> {
         self.edit(position, |edit| changes.iter().try_for_each(|change| edit.change(change)))
     }
@@ -109,10 +110,10 @@ impl Index {
         })
     }
 
-    /// Raises each replica to at least the wanted generation, and returns the resulting generations, with `None` for a
-    /// block without an intact replica. Also returns whether a flush is needed to make these generations durable. A
-    /// flush can be needed even if this call changed nothing, because another caller may have raised the same replicas
-    /// and not flushed the index yet.
+    /// Raises the generation of each replica to at least the wanted value. Returns the resulting generations, with
+    /// `None` for a block that has no intact replica. Also returns whether a flush is needed to make these generations
+    /// durable. A flush can be needed even if this call changed nothing, because another caller may have raised the
+    /// same replicas and not flushed the index yet.
     pub fn raise(&self, wanted: &[(BlockId, Generation)]) -> Result<(Vec<Option<Generation>>, bool), IndexError> {
         self.edit(None, |edit| {
             let generations: Result<_, _> =
@@ -207,7 +208,8 @@ impl Index {
         self.state.lock().usage.values().map(|usage| usage.bytes).sum()
     }
 
-    /// Returns those of the given segments that the index does not reference and never will again, even after a crash.
+    /// Returns those of the given segments that are permanently unreferenced: no index entry points to them, and a
+    /// crash cannot restore such an entry.
     pub(super) fn abandoned(&self, segments: impl Iterator<Item = SegmentId>) -> Vec<SegmentId> {
         let state = self.state.lock();
         let may_return = state.dead.may_return();

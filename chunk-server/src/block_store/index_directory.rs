@@ -69,8 +69,8 @@ impl IndexDirectory {
     fn set_aside(&self, error: &IndexError) -> Result<(), IndexError> {
         tracing::error!(%error, folder = %self.path.display(), "rebuilding the index from the segments");
         if self.damaged.exists() {
-            // A damaged index has already been moved aside, so the index that failed now is its unfinished replacement.
-            // Delete the replacement, and keep the index that was moved aside.
+            // A damaged index has already been moved aside, so the index that has just failed is the unfinished
+            // replacement of that index. Delete the replacement, and keep the index that was moved aside.
             return self.remove(&self.path);
         }
         durable_file::rename(&self.path, &self.damaged).map_err(|error| IndexError::Database(error.to_string()))

@@ -69,7 +69,8 @@ impl IndexEntry {
         }
     }
 
-    /// Returns the replica state of this entry on a disk with the given base generation.
+    /// Returns the state of the replica that this entry describes. `base` is the disk's base generation, the minimum
+    /// for all of its replicas.
     pub(super) fn replica(&self, base: u64) -> Replica {
         Replica { generation: Generation(self.generation.max(base)), is_quarantined: self.damaged }
     }

@@ -32,8 +32,8 @@ pub struct Counters {
 /// One change of the index.
 #[derive(Clone, Copy, Debug)]
 pub enum Change {
-    /// A new record has become durable. The record replaces the block's existing entry, unless that entry is intact and
-    /// the new record is damaged.
+    /// A new record has become durable. The block's index entry is changed to point to the new record, except that a
+    /// damaged record never replaces an intact record.
     Stored(BlockId, IndexEntry),
     /// The record of this entry was found to be damaged. The change has no effect if the block now has a different
     /// record.
@@ -60,7 +60,7 @@ pub(super) struct State {
     pub(super) base: u64,
     pub(super) usage: UsageBySegment,
     pub(super) dead: DeadRecords,
-    /// The position of the last flush.
+    /// The position up to which the segments were indexed at the time of the last flush.
     pub(super) durable: Position,
     /// The number of flushes that have started.
     pub(super) flushes: u64,

@@ -1,6 +1,6 @@
 //! Finds dead records that a previous server process did not reclaim. That process may have exited too early, or may
-//! have run a version that never reclaimed space. After the server starts, it looks for segments that occupy much more
-//! space than their live records need, and scans the record headers of each such segment once.
+//! have run a version that never reclaimed space. After it starts, the server looks for segments that occupy much more
+//! space than their live records need. It scans the record headers of each such segment once.
 
 use super::dead_records::DeadRecord;
 use super::disk::SegmentId;
@@ -9,7 +9,7 @@ use super::scan::{Scan, ScanError};
 use super::shared::Shared;
 
 /// A segment may occupy this many bytes of overhead without being scanned. The allowance covers partial pages between
-/// holes, and the zeros after small batches.
+/// holes, and the zeros that the writer appends after a small batch of records.
 const USUAL_BYTES: u64 = 1 << 20;
 
 /// The segments that still have to be scanned.
@@ -19,8 +19,8 @@ pub(super) struct Leftovers {
 }
 
 impl Leftovers {
-    /// Returns the dead records of the next segment, or `None` if all segments have been scanned. The removal of the
-    /// returned records from the index is durable, so their space can be reclaimed.
+    /// Returns the dead records of the next segment, or `None` if all segments have been scanned. The returned records
+    /// have been durably removed from the index, so their space can be reclaimed.
     pub(super) fn next(&mut self, shared: &Shared) -> Option<Vec<DeadRecord>> {
         let segment = self.segments.get_or_insert_with(|| suspects(shared)).pop()?;
         let found = walk(shared, segment).unwrap_or_else(|error| {

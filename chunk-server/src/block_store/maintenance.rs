@@ -100,8 +100,9 @@ fn run(shared: &Shared, reclaimer: &Mutex<Reclaimer>, writer: &WriteHandle, stop
         let elapsed = ticked.elapsed().min(Duration::from_secs(1));
         ticked = Instant::now();
         pace.served(shared.served_bytes.swap(0, Ordering::Relaxed), elapsed, ticked);
-        // Reclaim nothing until the cluster starts collecting garbage, which sets the base generation. Until then, the
-        // server may still be downgraded to version 0.1.0, and that version expects every segment to exist.
+        // Reclaim nothing until the disk has a base generation, which it gets when the cluster starts collecting
+        // garbage. Until then, the server may still be downgraded to version 0.1.0, and that version expects every
+        // segment to exist.
         if shared.index.base() != Generation(0) {
             reclaim(shared, &mut reclaimer.lock(), writer, &mut pace, elapsed);
         }
@@ -136,7 +137,8 @@ fn reclaim(
             reclaimer.portion(shared, PORTION_BYTES);
         } else if amount == Amount::OneStep {
             reclaimer.step(shared);
-            // Rewrite only when no holes remain to be punched, because punching may make the rewrite unnecessary.
+            // Copy live records out of old segments only when no holes remain to be punched, because the holes may free
+            // enough space to make the copying unnecessary.
             if deferred == 0 {
                 reclaimer.rewriter.run(shared, writer, 1);
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The number of segments that should fit into the write reserve. This value applies only on file systems where holes
-/// do not free space, so that a segment must be rewritten and removed.
+/// do not free space. There, the store frees space by copying a segment's live records and removing the segment.
 const SEGMENTS_IN_RESERVE: u64 = 8;
 /// The minimum segment size, in bytes, when segments are made smaller to fit into the write reserve. Very small
 /// segments would be inefficient, because each new segment costs a directory sync.
@@ -64,9 +64,9 @@ impl StoreOptions {
         self.reserve_bytes.unwrap_or_else(|| usual.min(capacity_bytes / 4))
     }
 
-    /// Returns the options for a file system of `total_bytes` on which holes do not reliably free space, so that
-    /// segments must be removed instead. Segments must then be small enough that a full disk can rewrite a segment
-    /// within its write reserve.
+    /// Returns the options for a file system of `total_bytes` on which holes do not reliably free space. There, the
+    /// store frees space by copying a segment's live records and removing the segment. Segments must be small enough
+    /// that the copies fit into the write reserve of a full disk.
     pub(super) fn with_small_segments(self, total_bytes: u64) -> Self {
         let fitting = self.reserve(self.capacity(total_bytes)) / SEGMENTS_IN_RESERVE;
         Self { segment_bytes: self.segment_bytes.min(fitting.max(LEAST_SEGMENT_BYTES)), ..self }

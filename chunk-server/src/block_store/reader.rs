@@ -52,7 +52,8 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
                 return ReadOutcome::Failed;
             }
         };
-        // Try to read even a block that is marked as damaged, because the requested groups may be intact.
+        // Try to read even a block that is marked as damaged, because the parts of the block that were requested may be
+        // intact.
         let error = match read_record(shared, block, &entry, offset, length) {
             Ok(Some(found)) => return found,
             Ok(None) => None,

@@ -2,9 +2,9 @@
 //! longer references.
 //!
 //! A crash at any point is safe, because a record is reclaimed only after its removal from the index is durable. A hole
-//! reads as zeros, and on a file system without holes the dead record's header is overwritten with zeros. A rebuild of
-//! the index therefore does not find the record again. A hole may be extended to a page boundary, but only if the
-//! additional bytes are already zeros, so live records are never affected.
+//! reads as zeros. If the file system does not support holes, the dead record's header is overwritten with zeros
+//! instead. A rebuild of the index therefore does not find the record again. A hole may be extended to a page boundary,
+//! but only if the additional bytes are already zeros, so live records are never affected.
 //!
 //! Holes are punched on every file system that supports them. A hole counts as free space only if the file system is
 //! known to free the pages that the hole covers.
@@ -21,7 +21,7 @@ use super::record::HEADER_BYTES;
 use super::rewrite::Rewriter;
 use super::shared::Shared;
 
-/// The approximate length, in bytes, of the part of a segment in which one call of `Reclaimer::step` punches holes.
+/// One call of `Reclaimer::step` punches holes in a range of a segment that is about this many bytes long.
 const STEP_BYTES: u64 = 8 << 20;
 /// The maximum number of steps in one call of `Reclaimer::portion`. Each step costs a sync, so the limit matters when
 /// small records are far apart.
@@ -190,8 +190,8 @@ impl Reclaimer {
 }
 
 /// Returns whether the index references a record that was listed as dead. This can happen when an interrupted recovery
-/// resumes: it indexes some records a second time in their original order, so a record can be replaced and then become
-/// current again.
+/// resumes and indexes some records a second time, in their original order. An older record of a block then replaces
+/// the newer record, which is listed as dead until recovery reaches it again.
 fn is_live(shared: &Shared, record: &DeadRecord) -> bool {
     match shared.index.entry(&record.block) {
         Ok(entry) => entry.is_some_and(|entry| (entry.segment, entry.offset) == (record.segment, record.offset)),

@@ -15,8 +15,8 @@ const LINGER: Duration = Duration::from_secs(1);
 const FREE_FOR_DEAD: u64 = 8;
 /// On a busy disk, the interval between two reclamation steps is the duration of a step multiplied by this factor.
 const BUSY_INTERVAL_FACTOR: u32 = 60;
-/// The minimum interval between two steps. An interval that is derived from a step's duration alone would be too short,
-/// because the file system discards the freed space only after the step has ended.
+/// The minimum interval between two steps. A step's duration understates its cost, because the file system discards the
+/// freed space only after the step has ended.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Decides how fast one disk reclaims space.
@@ -24,8 +24,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct ReclaimPace {
     busy_until: Option<Instant>,
     rests_until: Option<Instant>,
-    /// The total size of the live and dead records, in bytes. The value is updated only while dead records make up less
-    /// than a third of the total, and serves as the baseline for detecting growth.
+    /// An earlier total size of the live and dead records, in bytes. The current total is compared with this value to
+    /// detect growth. The value is updated only while dead records make up less than a third of the total.
     taken_bytes: u64,
 }
 

@@ -55,7 +55,7 @@ pub enum RecoveryError {
         /// Why it failed.
         error: io::Error,
     },
-    /// The segment that contains the index's position is missing.
+    /// The segment in which the index's last indexed position lies is missing.
     #[error(
         "segment {0} is missing, although it is the last segment in the index: files were deleted from this disk. \
          Restore them, or configure a new directory in place of this disk"
@@ -78,7 +78,8 @@ pub struct Recovered {
     /// The number of torn writes, which were never acknowledged. The count includes damaged records in the last batch,
     /// and stray bytes after the last record.
     pub torn: u64,
-    /// Whether new records must go to a new segment, because the last segment is shorter than the index expects.
+    /// Whether new records must go to a new segment, because the last segment ends before the position that the index
+    /// has stored.
     pub needs_new_segment: bool,
 }
 
@@ -116,8 +117,8 @@ pub fn recover(
 struct Recovery<'a> {
     index: &'a Index,
     changes: Vec<Change>,
-    /// The damaged records of the newest batch that has been read. If another batch follows, these records must once
-    /// have been durable.
+    /// The damaged records of the newest batch that has been read. A batch is written only after the previous batch is
+    /// durable. If another batch follows, these records were therefore damaged after they became durable.
     suspects: Vec<RecordHeader>,
     /// The result so far. Its position is the end of the durable records that have been read.
     result: Recovered,
@@ -221,8 +222,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Writes the collected changes to the index. The index's position is advanced as well, unless a damaged record
-    /// before the new position might still turn out to be a torn write.
+    /// Writes the collected changes to the index. The index's position is advanced as well, but never past a damaged
+    /// record that might still turn out to be a torn write.
     fn keep(&mut self) -> Result<(), RecoveryError> {
         let position = self.suspects.is_empty().then_some(self.result.position);
         self.index.apply(&std::mem::take(&mut self.changes), position)?;
@@ -327,7 +328,8 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     Ok(lost.len() as u64)
 }
 
-/// Returns whether a range contains only zeros, such as those that small batches append.
+/// Returns whether a range contains only zeros, such as the zeros that the writer appends after a small batch of
+/// records.
 fn is_blank(file: &dyn SegmentFile, from: u64, to: u64) -> io::Result<bool> {
     let mut at = from;
     while at < to {

@@ -25,8 +25,8 @@ const PORTION_BYTES: u64 = 8 << 20;
 /// A segment is worth rewriting if it occupies at least 1/`LEAST_PART` of the maximum segment size, and live records
 /// fill less than half of the occupied space.
 const LEAST_PART: u64 = 8;
-/// If the disk has more dead bytes than free bytes and cannot rely on holes, a segment is rewritten as soon as
-/// 1/`LEAST_DEAD_PART` of it is dead.
+/// A segment is rewritten as soon as 1/`LEAST_DEAD_PART` of it is dead, if space is needed urgently. That is the case
+/// if holes are not known to free space, and the disk has more dead bytes than free bytes.
 const LEAST_DEAD_PART: u64 = 8;
 
 /// Rewrites one segment at a time, and remembers its position in that segment.
@@ -76,8 +76,8 @@ impl Rewriter {
         let all_dead = shared.occupancy.total().saturating_sub(shared.index.live_bytes());
         let is_urgent = !shared.segments.disk().holes_free_space() && all_dead > free_space.for_puts(false);
         // The copied records need space before the old segment is removed. Only one rewrite at a time may borrow that
-        // space from the write reserve, so the reserve is not used while a segment that was already rewritten is still
-        // waiting to be removed.
+        // space from the write reserve. If an earlier rewrite's old segment has not been removed yet, this rewrite
+        // therefore cannot use the reserve.
         let awaits_removal = segments.iter().any(|(segment, _)| *segment < active && !usage.contains_key(segment));
         let free_space = free_space.for_puts(!awaits_removal) / 4;
         let dead_bytes = |(segment, taken): (SegmentId, u64)| {

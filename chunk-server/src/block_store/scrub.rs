@@ -14,7 +14,8 @@ use cairn_runtime::telemetry::metric_names;
 pub(super) struct Scrub {
     segment: SegmentId,
     offset: u64,
-    /// The number of bytes by which the previous call of `run` exceeded its budget. They count against the next budget.
+    /// The number of bytes by which the previous call of `run` exceeded its budget. These bytes are subtracted from the
+    /// budget of the next call.
     debt: u64,
     /// The number of records found in this segment, or `None` if the scrub resumed in the middle of the segment.
     records: Option<u64>,
@@ -101,7 +102,7 @@ impl Scrub {
             }
             // A gap is either a hole or a record with a corrupt header, and the two cannot be distinguished here. At
             // the end of the segment, the scrub detects corrupt headers by comparing the number of records that it
-            // found with the index.
+            // found with the number that the index lists.
             Found::Gap { .. } => {}
         }
         Ok(Some(found.end() - start))
@@ -116,8 +117,8 @@ impl Scrub {
     }
 
     /// Marks indexed records of the current segment as damaged if their headers are invalid. This method is called at
-    /// the end of a segment. It has to scan the whole index, but does so only in the rare case that the scrub found
-    /// fewer records than the index lists.
+    /// the end of a segment. It scans the whole index, but only in the rare case that the scrub found fewer records
+    /// than the index lists.
     fn find_lost_records(&self, shared: &Shared) -> Result<(), ScanError> {
         let known = shared.index.usage_of(self.segment).records;
         if self.records.is_none_or(|found| found >= known) {

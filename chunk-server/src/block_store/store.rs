@@ -246,8 +246,8 @@ impl DiskStore {
         self.failure().is_none() && matches!(self.shared.index.entry(block), Ok(Some(entry)) if !entry.damaged)
     }
 
-    /// Durably raises each intact replica to at least the wanted generation. Returns the resulting generations, with
-    /// `None` for a block without an intact replica. The call blocks on I/O.
+    /// Durably raises the generation of each intact replica to at least the wanted value. Returns the resulting
+    /// generations, with `None` for a block without an intact replica. The call blocks on I/O.
     pub fn held(&self, wanted: &[(BlockId, Generation)]) -> Vec<Option<Generation>> {
         let nothing = vec![None; wanted.len()];
         if self.failure().is_some() {
@@ -401,7 +401,8 @@ impl DiskStore {
         &self.shared.health_reports
     }
 
-    /// Queues reports for all known damaged blocks again, for a leader that has no record of this server.
+    /// Queues a new report for every block that is known to be damaged. This is needed when the leader has no record of
+    /// this server.
     pub fn report_all_damage(&self) {
         if let Err(error) = self.queue_known_damage() {
             self.shared.health.fail(error.to_string());

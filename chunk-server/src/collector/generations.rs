@@ -1,15 +1,15 @@
 //! Tracks the cluster's garbage collection generations, as far as this server knows them. The server learns them only
-//! from the leader, with each `Collect` request and with requests that need a newer replica. The values are kept only
-//! in memory, so a server that has just started assigns the lowest generation to new replicas. Too low a generation can
-//! force a client to repeat a put, but cannot cause the loss of a block.
+//! from the leader. They arrive in each `Collect` request, and in the leader's requests for a replica with a newer
+//! generation. The values are kept only in memory, so a server that has just started assigns the lowest generation to
+//! new replicas. A generation that is too low can force a client to repeat a put, but cannot cause the loss of a block.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairn_proto::ids::Generation;
 use tokio::sync::watch;
 
-/// The two generations that this server knows: the newest generation, and the floor, which is the generation for
-/// replicas that repair creates.
+/// The two generations that this server knows. One is the cluster's newest generation. The other, called the floor, is
+/// given to the replicas that repair creates.
 #[derive(Debug)]
 pub struct Generations {
     run: u64,
@@ -69,8 +69,8 @@ impl Generations {
         *self.newest.borrow()
     }
 
-    /// Returns the generation for replicas that repair creates. An older generation would not do, because the metadata
-    /// servers assume that a replica with an older generation may have been deleted.
+    /// Returns the generation for replicas that repair creates. Repair must not use an older generation, because the
+    /// metadata servers would then assume that the replica may have been deleted.
     pub fn floor(&self) -> Generation {
         Generation(self.floor.load(Ordering::Relaxed))
     }

@@ -2,10 +2,10 @@
 //! replicas, because the leader orders the deletion of unreferenced blocks only, and the moved blocks are still in use.
 //!
 //! A replica is deleted only if its partition is no longer moving and the local disk is not an owner of the partition.
-//! In addition, a majority of the owners must confirm that they have an intact, durable replica, and no owner may
-//! report that it lacks the block. The partition table is locked during the final ownership check and the index change
-//! ([`TableKeeper::while_newest`]). The lock is necessary because a partition can move back at any time, and the
-//! cluster then relies on the local replicas again.
+//! In addition, a majority of the owners must confirm that they have an intact, durable replica, and the replica is
+//! kept if any owner reports that it lacks the block. The partition table is locked during the final ownership check
+//! and the index change ([`TableKeeper::while_newest`]). The lock is necessary because a partition can move back at any
+//! time, and the cluster then relies on the local replicas again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ use crate::disk_set::DiskSet;
 use crate::re_replication::Traffic;
 use crate::report::TableKeeper;
 
-/// The number of blocks that are examined, and confirmed with their owners, at a time.
+/// The number of blocks in one page of the scan. The server examines these blocks together, and asks their owners about
+/// them together.
 const PAGE: usize = 1024;
 /// The delay between two pages, which keeps the scan slow.
 const PAGE_DELAY: Duration = Duration::from_millis(20);

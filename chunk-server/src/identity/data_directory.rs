@@ -42,9 +42,9 @@ pub enum DiskState {
 }
 
 impl DataDirectory {
-    /// Fails if [`Self::open`] would mistake locked encrypted storage for an empty directory. A formatted disk that is
-    /// not mounted is accepted, because it may have failed permanently and the other disks must still serve. Such a
-    /// disk is never formatted again.
+    /// Fails if a directory is on encrypted storage that is still locked, because [`Self::open`] would mistake the
+    /// directory for an empty one. A formatted disk that is not mounted is accepted, because it may have failed
+    /// permanently and the other disks must still serve. Such a disk is never formatted again.
     pub fn check_unlocked(data: &Path, disks: &[PathBuf]) -> Result<(), Locked> {
         locked_storage::check(data)?;
         // If the file cannot be read, `open` will report the error.
@@ -92,8 +92,8 @@ impl DataDirectory {
         for (path, disk) in disks.iter().zip(&known) {
             let has_moved = |line: &DiskLine| line.uuid == disk.uuid && !disks.contains(&line.path);
             if let Some(index) = identity.disks.iter().position(has_moved) {
-                // The entry of a former disk may have the same path. A lookup by path returns the first match, so put
-                // the moved disk's entry first.
+                // The identity file may still list a former disk at the same path. A lookup by path returns the first
+                // match, so put the moved disk's entry first.
                 let moved = DiskLine { path: path.clone(), ..identity.disks.remove(index) };
                 identity.disks.insert(0, moved);
                 changed = true;
@@ -135,8 +135,8 @@ impl DataDirectory {
     }
 
     /// Finds or formats the disk in a configured directory. `is_new` means that the data directory is being formatted.
-    /// In that case, a disk directory without blocks may be left over from an interrupted format, and is formatted
-    /// again.
+    /// In that case, a disk directory without blocks is formatted again, because it may be left over from an
+    /// interrupted format.
     fn disk(
         identity: &mut IdentityFile,
         path: &Path,

@@ -36,7 +36,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The first failure of a task is remembered for this long. The leader repeats an unfinished task every few seconds, so
-/// a task that keeps failing fails again within this time.
+/// a persistent problem causes a second failure within this time.
 const FIRST_FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Runs repair tasks.

@@ -61,7 +61,8 @@ impl Replicator {
             match self.fetch(task.block, task.block.pool, *source).await {
                 Ok(prepared) => {
                     let prepared = prepared.stamped(self.generations.floor(), Generation(0));
-                    // The response does not specify an encoding, because only one encoding exists.
+                    // The source's response does not say how the data is encoded. That is not needed, because only one
+                    // encoding exists.
                     return match store.put(vec![prepared]).await.first() {
                         Some(PutOutcome::Durable) => {
                             store.health_reports().add(task.block, BlockHealth::Repaired);

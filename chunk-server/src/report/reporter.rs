@@ -29,8 +29,8 @@ const REPORTS_PER_HEARTBEAT: usize = 32_768;
 const REPORT_BOUND: Duration = Duration::from_secs(5);
 
 /// How long a disk that is being opened is omitted from heartbeats. During that time, the disk keeps its partitions and
-/// gets no new partitions. Afterwards the disk counts as failed, and its replicas are recreated elsewhere, as happens
-/// for an unresponsive server.
+/// gets no new partitions. Afterwards the disk counts as failed, and its replicas are recreated elsewhere, like the
+/// replicas of an unresponsive server.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(600);
 /// The delay before a rejected registration is retried. If the cause was a conflict with another server, that server
 /// may have stopped by then.
@@ -181,8 +181,8 @@ impl Reporter {
     }
 
     /// Returns whether the partition table lists this server's disks at another address. That happens if a clone of
-    /// this server registered while the leader could not reach the original. The check is needed because leaders of
-    /// older versions do not report this situation.
+    /// this server registered while the leader could not reach the original. The check is needed because a leader that
+    /// runs an older version does not tell the original server about the clone.
     fn is_elsewhere(&self) -> bool {
         let table = self.tables.current();
         let is_away = |disk: &DiskId| table.disks.get(disk).is_some_and(|at| at.address != self.introduction.address);

@@ -78,8 +78,9 @@ pub(super) async fn check(
         let reason = format!("{name} has the role {:?}, which is not allowed to make this request", peer.role);
         return Err(ServiceError::Forbidden { reason });
     };
-    // The access check (`Gate`) waits for a newer access list before it rejects a request. Limit that wait, so that the
-    // rejection reaches the peer before the peer's timeout expires.
+    // The access check (`Gate`) does not reject a request immediately, but first waits for a newer access list that
+    // might permit the request. Limit that wait, so that the rejection reaches the peer before the peer's timeout
+    // expires.
     if tokio::time::timeout(timeout / 2, gate.permits(|list| need.is_met(list, name))).await == Ok(true) {
         return Ok(());
     }
@@ -101,8 +102,8 @@ pub(super) fn local_attachment(
     certificate: Arc<ShownCertificate>,
     connection: &LocalConnection,
 ) -> Option<Attachment> {
-    // Access to segment files requires a grant without restrictions. A segment contains the blocks of all users, and
-    // root can reopen the segment's file descriptor for writing through /proc.
+    // Access to segment files requires a grant without restrictions. A segment contains the blocks of all users, and a
+    // client that runs as root could use /proc to reopen the segment's file descriptor for writing.
     let need = if connection.for_files { Need::FullGrant } else { Need::SpaceReservation };
     let is_permitted =
         move |list: &AccessList| list.admit(&certificate).is_ok() && need.is_met(list, &certificate.key.name);

@@ -24,8 +24,9 @@ pub(super) struct Collection {
 }
 
 impl ChunkService {
-    /// Raises the generations of the given replicas, and returns the resulting generations. A block is reported only if
-    /// the disk owns its partition, because a replica whose partition has moved away may be deleted at any time.
+    /// Raises the generations of the given replicas, and returns the resulting generations. The result includes a
+    /// block's generation only if the disk owns the block's partition, because a replica whose partition has moved away
+    /// may be deleted at any time.
     pub(super) async fn held(
         &self,
         epoch: TableEpoch,

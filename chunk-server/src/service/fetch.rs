@@ -1,7 +1,7 @@
-//! Handles fetch requests, which store a block by copying it from another disk that owns the block's partition. A
-//! client with low bandwidth sends the data to only one owner, and asks the other owners to fetch the data from that
-//! owner. The metadata leader uses the same mechanism to copy blocks from another pool. A successful fetch gives the
-//! same guarantees as a put.
+//! Handles fetch requests, which store a block by copying it from another disk that owns the block's partition (an
+//! owner). A client with low bandwidth sends the data to only one owner, and asks the other owners to fetch the data
+//! from that owner. The metadata leader uses the same mechanism to copy blocks from another pool. A successful fetch
+//! gives the same guarantees as a put.
 
 use std::sync::Arc;
 

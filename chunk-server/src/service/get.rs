@@ -62,8 +62,9 @@ fn read(
             }
             ReadOutcome::Missing => {
                 // Peers request only blocks that a file references, so a disk that owns the partition should have the
-                // block. The server therefore reports the missing block as damaged. If the block has arrived by the
-                // time the leader orders a repair, the server reports the block as repaired.
+                // block. The server therefore reports the missing block to the leader as damaged, so that the block
+                // gets repaired. If the block has arrived by the time the leader orders a repair, the server reports
+                // the block as repaired.
                 if matches!(role, Role::Mount | Role::Chunk) && owns(table, range) {
                     store.health_reports().add(range.block, BlockHealth::Damaged);
                 }

@@ -10,7 +10,8 @@ use cairn_proto::protocol::chunk::ChunkReply;
 use super::{ChunkService, ending};
 
 impl ChunkService {
-    /// Reports which of the blocks a disk has. An unknown or unavailable disk is treated as having no blocks.
+    /// Reports which of the given blocks are stored on a disk. An unknown or unavailable disk is treated as having no
+    /// blocks.
     pub(super) async fn has(&self, disk: DiskId, blocks: Vec<BlockId>) -> Result<Answer, ServiceError> {
         let held = match self.disks.store(disk) {
             None => vec![false; blocks.len()],

@@ -75,8 +75,8 @@ impl ChunkService {
         Self { gate, ..self }
     }
 
-    /// Returns the local socket connections that are waiting for their clients to authenticate them through this
-    /// service.
+    /// Returns the local socket connections that are not authenticated yet. A client authenticates such a connection by
+    /// sending a request to this service.
     pub fn local_connections(&self) -> Arc<PendingConnections> {
         self.local_connections.clone()
     }
@@ -170,8 +170,8 @@ impl RequestHandler for ChunkService {
     }
 
     fn answer_bytes(&self, incoming: &Incoming) -> usize {
-        // Only the response to a get has a payload. A request that itself has a payload is a put, so it need not be
-        // decoded here.
+        // Only the response to a get request has a payload. A request that arrives with a payload is a put and not a
+        // get, so there is no need to decode it here.
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
         let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
         let groups = |range: &GetRange| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES;

@@ -22,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until the cluster has a leader and a partition table, and the leader sees every running server. `lost` lists
 /// the servers that were not started, with the reasons. If the cluster works although some servers have failed, the
-/// function returns those failures. If the cluster does not work, the function returns an error.
+/// function succeeds and returns the failures of those servers. If the cluster does not work, the function returns an
+/// error.
 pub(crate) async fn cluster(
     layout: &Layout,
     settings: &Settings,

@@ -52,8 +52,8 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
         };
         report.nodes.push(entry);
     }
-    // The remaining entries are former incarnations of servers, which the metadata group still lists. These
-    // incarnations will never run again.
+    // The remaining entries describe servers as they were before their data directories were replaced (former
+    // incarnations). The metadata group still lists them, but they will never run again.
     for (_, old) in seen.into_iter().enumerate().filter(|(index, _)| !used.contains(index)) {
         let name = format!("{} (node {})", old.name, old.node.unwrap_or_default());
         report.nodes.push(NodeReport { name, state: "lost", ..old });

@@ -171,7 +171,8 @@ async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
         if is_mounted(&entry.path) {
             return ready::mount(layout, entry).await;
         }
-        // The file system was unmounted manually, so the client is already exiting or must be stopped.
+        // The client is running, but someone has unmounted its file system. Stop the client, if it is not already
+        // exiting, before a new client is started.
         process::stop(layout, std::slice::from_ref(&entry.name), process::STOP_TIMEOUT).map_err(failed)?;
     }
     mount_point::prepare(&entry.path).map_err(failed)?;

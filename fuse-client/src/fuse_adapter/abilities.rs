@@ -23,11 +23,12 @@ const RELEASES: [(&str, u32); 7] =
 const OLDEST: (&str, u32) = RELEASES[1];
 
 /// The FUSE capabilities that are required for correct permission checks. With these capabilities, the kernel enforces
-/// ACLs. The kernel also leaves applying the umask to the client, so that a directory's default ACL can take
-/// precedence.
+/// ACLs. The kernel also does not apply the umask. The client applies it instead, so that a directory's default ACL can
+/// take precedence.
 const NEEDED: InitFlags = InitFlags::FUSE_POSIX_ACL.union(InitFlags::FUSE_DONT_MASK);
-/// The optional FUSE capabilities, which every supported kernel has. The list deliberately omits the writeback cache,
-/// any other caching that a lease cannot limit, and features that the fuser library does not implement.
+/// The optional FUSE capabilities, which every supported kernel has. The list deliberately omits the writeback cache
+/// and any other cache whose lifetime cannot be tied to a lease. It also omits features that the fuser library does not
+/// implement.
 const WANTED: [InitFlags; 9] = [
     InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_POSIX_LOCKS,
@@ -50,8 +51,8 @@ pub(super) struct Abilities {
     /// A notification can make the kernel look up a directory entry again without detaching a file system that is
     /// mounted on that entry (Linux 6.2). Without this feature, the kernel must not cache directory entries.
     pub(super) expires_names: bool,
-    /// A file whose reads and writes bypass the page cache can have shared mappings (Linux 6.6). Without this feature,
-    /// files that may be mapped must use the page cache.
+    /// Applications can create shared memory mappings of a file even if its reads and writes bypass the page cache
+    /// (Linux 6.6). Without this feature, files that may be mapped must use the page cache.
     maps_past_pages: bool,
     /// The kernel can request a file's birth time (Linux 6.6).
     pub(super) requests_birth: bool,
@@ -63,7 +64,8 @@ impl Abilities {
         let pretended = std::env::var(PRETEND).ok();
         let minor = config.kernel_abi().1.min(minor_of(pretended.as_deref())?);
         check(minor)?;
-        // The error contains the nearest supported value, which is acceptable.
+        // If this size is not supported, the error contains the nearest supported size. The client uses that size
+        // instead.
         if let Err(possible) = config.set_max_write(MAX_WRITE_BYTES) {
             let _ = config.set_max_write(possible);
         }
@@ -91,13 +93,14 @@ impl Abilities {
     /// Returns whether reads and writes through this handle bypass the page cache.
     pub(super) fn goes_past_pages(self, handle: &FileHandle) -> bool {
         // On a kernel older than Linux 6.6, a file that bypasses the page cache cannot have shared mappings. A handle
-        // that appends bypasses the page cache anyway, because writing at the correct end of the file is more
-        // important.
+        // that appends bypasses the page cache anyway, because writing at the correct end of the file is more important
+        // than supporting shared mappings.
         handle.pages == KernelPages::Bypass && (self.maps_past_pages || handle.opened_to_append())
     }
 
-    /// Returns the flags that tell the kernel how to treat an open file. FOPEN_NOFLUSH is never set, because closing
-    /// any descriptor releases the process's POSIX locks, and FLUSH is the only request that reports such a close.
+    /// Returns the flags that tell the kernel how to treat an open file. FOPEN_NOFLUSH is never set, because the client
+    /// needs the FLUSH requests. Closing any descriptor of a file must release the process's POSIX locks on the file,
+    /// and only FLUSH reports such a close.
     pub(super) fn fopen_flags(self, handle: &FileHandle) -> FopenFlags {
         match handle.pages {
             KernelPages::Keep => FopenFlags::FOPEN_KEEP_CACHE,

@@ -31,10 +31,11 @@ pub(super) struct ChangeTracker {
 struct Slot {
     changes_in_progress: u32,
     last_change_ended: Option<Instant>,
-    /// The TTL that was most recently issued for an inode in this table slot. It is `None` if the attributes with that
-    /// TTL have been invalidated.
+    /// The TTL that was most recently issued for an inode in this table slot. The field is `None` if the client has
+    /// since invalidated the cached attributes of that inode.
     newest: Option<IssuedTtl>,
-    /// The latest expiry time of the TTLs that `newest` held before another inode's TTL replaced them.
+    /// When a TTL for another inode replaces the TTL in `newest`, the replaced TTL may still be running. This is the
+    /// time by which all replaced TTLs have expired.
     displaced_until: Option<Instant>,
 }
 
@@ -91,8 +92,8 @@ impl ChangeTracker {
     }
 
     /// Records that a notification sent after `begun` has invalidated the attributes, so that the next change needs no
-    /// notification. An unnecessary notification is harmful, because it can make the kernel discard a response that
-    /// contains another client's changes.
+    /// notification. An unnecessary notification is harmful, because a notification can make the kernel discard a
+    /// response that contains another client's changes.
     pub(super) fn invalidated(&self, inode: InodeId, begun: Instant) {
         self.slot(inode).lock().newest.take_if(|grant| grant.inode == inode && grant.granted < begun);
     }

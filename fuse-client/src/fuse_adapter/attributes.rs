@@ -1,5 +1,6 @@
 //! Handles the requests for attributes, which are GETATTR and STATX. STATX also returns the birth time. This module
-//! also resolves file handles whose inodes the kernel has forgotten, for `open_by_handle_at` and NFS servers.
+//! also supports `open_by_handle_at` and NFS servers, which can present a file handle for an inode that is no longer in
+//! the kernel's cache.
 
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -53,9 +54,9 @@ impl AttributesReply for ReplyStatx {
 /// The maximum amount by which `as_if_modified` shifts a modification time, in nanoseconds.
 const MOVED_AT_MOST: u32 = 1_000_000;
 
-/// Returns the attributes with a slightly shifted modification time that the kernel has not seen. The kernel drops the
-/// file's cached pages when it applies such attributes (FUSE_AUTO_INVAL_DATA). Applications do not see the shifted
-/// time, because the kernel requests the attributes again before returning them to an application.
+/// Returns the attributes with a slightly shifted modification time, so that the kernel considers the file modified.
+/// The kernel drops the file's cached pages when it applies such attributes (FUSE_AUTO_INVAL_DATA). Applications do not
+/// see the shifted time, because the kernel requests the attributes again before returning them to an application.
 fn as_if_modified(attributes: Attributes) -> Attributes {
     static MOVED: AtomicU32 = AtomicU32::new(0);
     let moved = MOVED.fetch_add(1, Ordering::Relaxed) % MOVED_AT_MOST + 1;
@@ -85,8 +86,9 @@ impl FuseAdapter {
             let attributes = async { serving.ready().await.attributes(caller.request, inode(ino)).await };
             let Some(guard) = guard else { return attributes.await };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
-            // Normally the STATFS from `umount` makes the client store its pending changes. If this request fails,
-            // `umount` does not send STATFS, so the changes must be stored now.
+            // `umount` normally sends a STATFS after this request, and the client stores its pending changes when that
+            // STATFS arrives. If this request fails, `umount` sends no STATFS, so the client must store the changes
+            // now.
             if answer.is_err() && guard.applies(&serving.core(), pid) {
                 Box::pin(guard.store(&serving.core(), pid)).await?;
             }
@@ -110,8 +112,9 @@ impl FuseAdapter {
             let filesystem = serving.ready().await;
             let found = if goes_up { filesystem.parent(caller.request, inode(ino)).await? } else { inode(ino) };
             let attributes = filesystem.attributes(caller.request, found).await?;
-            // An unlinked file is reported as stale. No application on this client can have the file open, because the
-            // kernel had forgotten the inode and never forgets an open file.
+            // An unlinked file is reported as stale. No application on this client can have the file open. The kernel
+            // sends this lookup only for an inode that it has dropped from its cache, and it never drops the inode of
+            // an open file.
             if attributes.links == 0 { Err(FsError::Stale.into()) } else { Ok(attributes) }
         };
         self.run("lookup", caller.request, work, move |result| match result {

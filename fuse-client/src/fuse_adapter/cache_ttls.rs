@@ -1,6 +1,6 @@
 //! Decides how long the kernel may cache a response (its TTL). The kernel may cache only what a lease covers, and never
-//! for longer than the lease. A response also gets a TTL only if the kernel correctly handles a race between that
-//! response and a recall. This allows caching in the following cases:
+//! for longer than the lease. In addition, a response gets a TTL only if the kernel cannot keep stale data when the
+//! lease is recalled while the response is in flight. Under these two rules, the kernel may cache the following:
 //!
 //! - Attributes in responses to GETATTR, LOOKUP and READDIRPLUS. The kernel caches the response to a mutation (SETATTR,
 //!   CREATE, LINK…) even if the inode was invalidated in the meantime, so those attributes have a TTL of zero.
@@ -58,8 +58,8 @@ impl CacheTtls {
 
     /// Ensures that the kernel does not cache an ACL that no lease covers. Must be called before an ACL is sent to the
     /// kernel. Pass `None` before responding that there is no ACL. The kernel caches an ACL until the client
-    /// invalidates it. If no future recall would invalidate the ACL, this function sends an invalidation now, so that
-    /// the kernel does not cache the response.
+    /// invalidates it. Normally the client does that when the lease is recalled. If no lease covers the ACL, no recall
+    /// will come, so this function sends an invalidation now. The kernel then does not cache the response.
     pub(super) fn acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) {
         if !self.core().let_kernel_cache_acl(inode, name, value) {
             self.kernel.invalidate_acls(inode);

@@ -3,8 +3,8 @@
 //! until the response arrives.
 //!
 //! The inspection works around two limitations of the fuser library. The kernel reports whether a lock request comes
-//! from `flock`, but fuser drops that flag. The kernel can also report that a caller was interrupted, but fuser
-//! declines those requests.
+//! from `flock`, but fuser drops that flag. The kernel can also send an INTERRUPT request when a caller receives a
+//! signal, but fuser rejects such requests.
 //!
 //! The client cannot inspect a caller that is in an unrelated PID namespace, or whose /proc files the client is not
 //! allowed to read.
@@ -17,10 +17,11 @@ use cairn_runtime::blocking;
 /// The initial and the maximum pause between checks of a task that is still running on a CPU.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_micros(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// A task that is not seen sleeping within this time is assumed not to be waiting for the client.
+/// If the client does not see a task sleeping within this time, it assumes that the task is not waiting for a response.
 const SLEEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The intervals between checks for signals. One interval applies to the first `FIRST_CHECKS` checks, and the other
-/// applies afterwards. The second interval is longer because many callers may wait for a long time.
+/// The intervals between checks for signals. `SIGNAL_INTERVAL` applies to the first `FIRST_CHECKS` checks, and
+/// `LATER_SIGNAL_INTERVAL` applies afterwards. The second interval is longer because many callers may wait for a long
+/// time.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const LATER_SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_CHECKS: u32 = 100;
@@ -41,8 +42,8 @@ pub(super) enum LockCall {
     Unseen,
 }
 
-/// Whether /proc belongs to the same PID namespace as the thread IDs in the kernel's requests. In another namespace,
-/// the same IDs would refer to different threads.
+/// Whether /proc belongs to the PID namespace in which the thread IDs of the kernel's requests are valid. If /proc
+/// belongs to another namespace, it shows different threads under the same IDs.
 static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     let own = std::fs::read_link("/proc/self");
     let is_ours = own.is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str());
@@ -74,8 +75,8 @@ impl CallerTask {
         if self.0 == 0 {
             return LockCall::Unseen;
         }
-        // The thread is usually asleep already, so the client first reads the file once without waiting. This fast path
-        // matters because a database makes six lock calls per transaction.
+        // The thread is usually asleep already, so the client first reads the thread's `syscall` file in /proc once
+        // without waiting. This fast path matters because a database makes six lock calls per transaction.
         let line = std::fs::read_to_string(format!("/proc/{}/syscall", self.0));
         if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
             return call;
@@ -133,9 +134,9 @@ impl CallerTask {
 
     /// Returns whether a pending signal interrupts the thread's call. A signal that is directed at the thread
     /// interrupts the call, and fatal signals are directed at every thread. A signal for the whole process goes to the
-    /// main thread unless the main thread blocks that signal. Any other thread counts as interrupted by such a signal
-    /// only if all other threads block the signal. The reason is that the kernel delivers the signal to one thread
-    /// only, and the remaining threads must continue to wait.
+    /// main thread unless the main thread blocks that signal. A thread that is not the main thread counts as
+    /// interrupted by such a signal only if every other thread blocks the signal. The reason is that the kernel
+    /// delivers the signal to one thread only, and the remaining threads must continue to wait.
     fn has_signal(self) -> bool {
         let Some(signals) = self.signals() else { return false };
         let taken = !signals.blocked;

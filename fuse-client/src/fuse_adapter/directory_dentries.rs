@@ -21,7 +21,8 @@ pub(super) struct DirectoryDentries {
 #[derive(Debug, Default)]
 struct Answers {
     count: u64,
-    /// For each name, the directory and the sequence number of the most recent response.
+    /// For each name, the directory that the name refers to, and the sequence number of the most recent response about
+    /// the name.
     directories: HashMap<(InodeId, Name), (InodeId, u64)>,
     in_order: VecDeque<(u64, (InodeId, Name))>,
 }
@@ -53,8 +54,9 @@ impl DirectoryDentries {
         self.newest.lock().directories.remove(&(parent, name.clone()));
     }
 
-    /// Records a rename. In the kernel's cache, the new name now refers to the directory that had the old name. The old
-    /// name refers to nothing or, after an exchange, to the directory that had the new name.
+    /// Records a rename. In the kernel's cache, the new name now refers to the directory that had the old name. After a
+    /// normal rename, the old name refers to nothing. After an exchange, the old name refers to the directory that had
+    /// the new name.
     pub(super) fn renamed(&self, old: (InodeId, &Name), new: (InodeId, &Name), exchanged: bool) {
         let (moved, replaced) = (self.get(old.0, old.1), self.get(new.0, new.1));
         for ((parent, name), directory) in [(old, replaced.filter(|_| exchanged)), (new, moved)] {

@@ -26,8 +26,8 @@ impl FuseAdapter {
         self.run_or_undo(operation, request, work, reply, keep);
     }
 
-    /// Works like `run`, for work that must be undone if the kernel does not receive the result. If the response was
-    /// ETIMEDOUT, the late result is passed to `undo`.
+    /// Works like `run`, for work that must be undone if the kernel does not receive the result. If the work finishes
+    /// after the kernel has already received ETIMEDOUT, the result is passed to `undo`.
     pub(super) fn run_or_undo<T: Send + 'static, U: Future<Output = ()> + Send + 'static>(
         &self,
         operation: &'static str,
@@ -91,7 +91,8 @@ pub(super) fn finish<T>(
     meters::count(operation, result.is_ok(), begun.elapsed());
     result.map_err(|error| {
         match &error {
-            // File system errors are normal. Any other error is of interest to an operator.
+            // File system errors are normal results and are logged only for debugging. An operator should see any other
+            // error.
             ClientError::Fs(error) => tracing::debug!(operation, %request, %error, "responded with an error"),
             error => tracing::warn!(operation, %request, %error, "request failed"),
         }

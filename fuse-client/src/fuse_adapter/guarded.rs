@@ -45,9 +45,9 @@ impl Guarded {
     }
 }
 
-/// Generates a guarded handler for each kind of request. No handler is generated for a request that fuser's trait
-/// implements in terms of other requests. For example, fuser splits a batch of FORGETs into single calls, each of which
-/// is guarded separately.
+/// Generates a guarded handler for each kind of request. Some requests need no handler, because fuser implements them
+/// by calling other handlers. For example, fuser splits a batch of FORGETs into single calls, each of which is guarded
+/// separately.
 macro_rules! guarded {
     ($($request:ident($($argument:ident: $kind:ty),*);)*) => {
         $(fn $request(&self, request: &Request, $($argument: $kind),*) {

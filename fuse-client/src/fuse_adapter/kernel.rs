@@ -25,8 +25,8 @@ use cairn_client::kernel_caches::KernelCaches;
 pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
 /// The delays after which a notification is repeated if the inode is not in the kernel's cache. The repetition is
 /// needed because a response that is still in flight may add the inode to the cache. The kernel has normally processed
-/// such a response after these delays. If a response was sent very recently, the last delay is repeated for as long as
-/// that response may take to have an effect ([`RecentReplies`]).
+/// such a response after these delays. If the client sent a response about the inode very recently, it keeps repeating
+/// the notification after the last delay, until that response is assumed to have taken effect ([`RecentReplies`]).
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
 /// The maximum time between reading the state of the leases and recording a response in `recent_replies`. This time
 /// must be less than the sum of `RETRY_DELAYS`.
@@ -70,9 +70,10 @@ impl Kernel {
             return Duration::ZERO;
         }
         self.recent_replies.note(inode);
-        // A recall may have arrived since the leases were checked. The invalidation for that recall consults
-        // `recent_replies` after its last retry delay, and must find this response there. If more than `NOTED_WITHIN`
-        // has passed, the response may have been recorded too late, so it gets no TTL.
+        // A recall may have arrived since the leases were checked. The task that handles the recall retries its
+        // invalidation a few times, and then checks `recent_replies` for responses that may still be in flight. It must
+        // find this response there. If more than `NOTED_WITHIN` has passed, the response may have been recorded too
+        // late, so it gets no TTL.
         if since.elapsed() > NOTED_WITHIN {
             return Duration::ZERO;
         }
@@ -95,8 +96,8 @@ impl Kernel {
         self.names.get().map(|names| names.answering())
     }
 
-    /// Returns the number of recalls so far (a `Moment`). Call this before checking whether the leases allow a
-    /// directory entry to be cached.
+    /// Returns the number of lease recalls so far (a `Moment`). Call this before checking whether the leases allow a
+    /// directory entry to be cached, so that a recall during the check can be detected.
     pub(super) fn moment(&self) -> Moment {
         self.names.get().map(|names| names.moment()).unwrap_or_default()
     }

@@ -26,7 +26,7 @@ pub(super) struct Listing {
     handle: u64,
 }
 
-/// The point in time at which the client checked the leases to compute the TTLs.
+/// When the client checked the leases to compute the TTLs, as a clock time and as the number of lease recalls so far.
 type LeasesRead = (Instant, Moment);
 
 impl FuseAdapter {

@@ -2,9 +2,10 @@
 //!
 //! Applications hold those kernel locks until the client responds to their requests. If the client is killed, the
 //! kernel aborts the requests only when the descriptors from which the requests were read are closed. Those descriptors
-//! are closed when the last thread that shares them has exited. A blocked thread cannot exit, so if it shared those
-//! descriptors, the thread and the applications would wait for each other forever. Each notification thread therefore
-//! has its own descriptor table. That table contains only one FUSE device, and no request is read from that device.
+//! are closed when the last thread that shares them has exited. A notification thread cannot exit while it waits for a
+//! kernel lock. If it shared those descriptors, the thread and the applications would wait for each other forever. Each
+//! notification thread therefore has its own descriptor table. That table contains only one FUSE device, and no request
+//! is read from that device.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -16,7 +17,8 @@ use parking_lot::Mutex;
 
 /// FUSE_DEV_IOC_CLONE, which attaches a newly opened device to an existing session.
 const CLONE: libc::c_ulong = 0x8004_e500;
-/// The highest descriptor number that stays open in a notification thread, so that the thread can report a panic.
+/// The highest descriptor number among the standard streams. These streams stay open in a notification thread, so that
+/// the thread can report a panic.
 const STDERR: RawFd = 2;
 
 /// A job for one of the notification threads. The job may block.
@@ -83,7 +85,7 @@ impl LockWaiters {
 
     /// Queues a job for the pool.
     pub(super) fn run(&self, job: impl FnOnce(&File, &Answers) + Send + 'static) {
-        // If the threads have exited, the job is dropped, and the task that waits for the job detects that.
+        // If the threads have exited, the job is dropped, and the task that waits for the job's result gets an error.
         let _ = self.jobs.send(Box::new(job));
     }
 }
@@ -108,8 +110,8 @@ fn separate(device: RawFd) -> io::Result<()> {
     let entries = fs::read_dir("/proc/thread-self/fd")?.flatten();
     let open: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for descriptor in open.into_iter().filter(|descriptor| *descriptor > STDERR && *descriptor != device) {
-        // SAFETY: Nothing owns the descriptor in this thread's table, and it stays open in the table of the other
-        // threads.
+        // SAFETY: This closes only the copy of the descriptor in this thread's own table, and no object owns that copy.
+        // The descriptor stays open for the other threads.
         unsafe { libc::close(descriptor) };
     }
     Ok(())

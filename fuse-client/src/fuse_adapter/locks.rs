@@ -30,8 +30,8 @@ pub(super) struct KernelLockRequest {
 
 impl KernelLockRequest {
     /// Returns the owner of the lock. An open file is identified by its handle number, which is never reused. The
-    /// kernel's owner ID is unsuitable for open files, because the kernel reuses the ID immediately after a close but
-    /// reports the close later.
+    /// kernel's owner ID is unsuitable for open files, because the kernel may give the ID of a closed file to another
+    /// file before it has reported the close to the client.
     fn owner(&self, call: LockCall) -> LockOwner {
         let of_handle = |kind| LockOwner { kind, id: self.handle };
         match call {
@@ -71,8 +71,8 @@ impl FuseAdapter {
         };
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let (begun, bound) = (Instant::now(), self.core().settings().call_timeout);
-        // There is no overall timeout here. The `Filesystem` applies a timeout to each attempt, and releases a lock
-        // that is granted after that timeout. A signal ends the wait.
+        // There is no overall timeout here. The `Filesystem` applies a timeout to each attempt, and releases the lock
+        // if it is granted after that timeout. A signal to the calling application ends the wait.
         self.begin("setlk", async move {
             let filesystem = serving.ready().await;
             let lock = asked.lock(asked.task.lock_call().await, write);
@@ -81,8 +81,8 @@ impl FuseAdapter {
             } else if asked.task.is_visible() {
                 filesystem.lock_waiting(request, asked.handle, lock, asked.task.interrupted()).await
             } else {
-                // The client cannot see this caller's signals, so the usual timeout applies. Otherwise the caller could
-                // never be killed.
+                // The client cannot see this caller's signals, so the wait ends after the usual request timeout.
+                // Without a timeout, not even a fatal signal could end the caller's wait.
                 let waiting = filesystem.lock_waiting(request, asked.handle, lock, tokio::time::sleep(bound));
                 let tried = "the process that requested the lock is not visible to the client".to_owned();
                 match waiting.await {

@@ -36,8 +36,8 @@ const OPERATIONS: [&str; 25] = [
     "lseek",
 ];
 
-/// The metrics are created at the first request. If the process has a metrics recorder, the recorder has been installed
-/// by then.
+/// The metrics are created at the first request. If the process has a metrics recorder, the recorder is installed
+/// before that request arrives.
 static METERS: LazyLock<Vec<(&str, Meter)>> =
     LazyLock::new(|| OPERATIONS.iter().map(|operation| (*operation, Meter::of(operation))).collect());
 

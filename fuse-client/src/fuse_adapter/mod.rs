@@ -98,8 +98,8 @@ const NOBODY: u32 = 65534;
 fn caller(request: &Request) -> Caller {
     // The kernel always sends the IDs, because the client does not enable idmapped mounts.
     let (uid, gid) = (request.uid().unwrap_or(NOBODY), request.gid().unwrap_or(NOBODY));
-    // Only write requests show whether the caller has CAP_FSETID. For other requests, only root is assumed to have that
-    // capability.
+    // The kernel says whether the caller has CAP_FSETID only in write requests. For other requests, the client assumes
+    // that root has that capability and that other users do not.
     Caller { request: RequestId::random(), uid, gid, umask: 0, keeps_suid_sgid: uid == 0 }
 }
 

@@ -68,7 +68,7 @@ impl Mounted {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// Returns the reason why the mount ended, when the client did not end it. `Ok` means that another process
+    /// Returns the reason why the mount ended without the client unmounting it. `Ok` means that another process
     /// unmounted the file system. After an error, the mount stays in place and every call on it fails. If the mount
     /// were removed, applications would write into the underlying directory.
     pub fn exit_reason(mut self) -> Result<(), String> {
@@ -95,8 +95,9 @@ impl Mounted {
         top.is_some_and(|entry| Some(entry.device) == self.device)
     }
 
-    /// Returns a function that makes all later requests fail. Without that function, applications with open files could
-    /// write to a detached mount after the last flush, and those writes would appear to succeed.
+    /// Returns a function that makes all later requests fail. Applications can keep using their open files after a
+    /// mount is detached. Unless their requests fail, writes after the client's last flush would appear to succeed but
+    /// would never be stored.
     pub fn request_stopper(&self) -> impl FnOnce() + Send + use<> {
         let readers = self.readers.clone();
         move || readers.dismiss()

@@ -3,8 +3,8 @@
 //! executables and overlays that use the entries continue to work.
 //!
 //! The notification that expires an entry waits for the directory's lock in the kernel. A create or rename in that
-//! directory holds the lock until the client responds, and that response may in turn wait for a recall from another
-//! client. To avoid a deadlock, a recall never waits for this notification.
+//! directory holds the lock until the client responds, and that response may in turn have to wait until another client
+//! releases a recalled lease. To avoid a deadlock, a recall never waits for this notification.
 //!
 //! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel then sends a GETATTR
 //! before resolving the next path through the directory, and the client delays that GETATTR until the entries have been
@@ -24,8 +24,8 @@ use tokio::sync::Notify;
 use super::caller_task::sees_callers;
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
-/// If a GETATTR times out while waiting for a directory's entries to be invalidated, the entries of that directory get
-/// no TTL for this long.
+/// A GETATTR can time out while it waits for a directory's entries to be invalidated. For this long afterwards, the
+/// client does not let the kernel cache entries of that directory.
 const DISTRUST: Duration = Duration::from_secs(60);
 /// The minimum size at which a map of entries or directories is swept for expired items.
 const PRUNE_AT: usize = 1024;
@@ -76,7 +76,8 @@ pub(super) struct NameTtls {
     /// The number of invalidations in progress.
     at_work: AtomicUsize,
     ended: Notify,
-    /// This lock is held while a response is decided and written.
+    /// A thread holds this lock from the time it decides what to respond until it has written the response to the
+    /// kernel.
     answering: RwLock<()>,
 }
 
@@ -95,18 +96,19 @@ struct Directory {
 }
 
 impl NameTtls {
-    /// Returns the number of recalls so far (a `Moment`). Call this before checking the leases.
+    /// Returns the number of lease recalls so far (a `Moment`). Call this before checking the leases, so that a recall
+    /// during the check can be detected.
     pub(super) fn moment(&self) -> Moment {
         Moment(self.recalls.load(Ordering::SeqCst))
     }
 
     /// Returns a guard that the caller must acquire before deciding a response, and must hold until the response has
-    /// been written. The guard is required if a thread may process the response without the directory's lock.
+    /// been written. The guard is required if the kernel may process the response without holding the directory's lock.
     pub(super) fn answering(&self) -> RwLockReadGuard<'_, ()> {
         self.answering.read()
     }
 
-    /// Waits until all responses that have been decided are written.
+    /// Waits until every holder of an `answering` guard has written its response to the kernel.
     pub(super) fn until_written(&self) {
         drop(self.answering.write());
     }
@@ -222,8 +224,9 @@ impl NameTtls {
     pub(super) fn take(&self, (directory, name): (InodeId, &Name)) -> Option<NameTtl> {
         let mut directories = self.directories.lock();
         let directory = directories.get_mut(&directory)?;
-        // The entries that are being invalidated (`forgetting`) are searched too. Their invalidation may be waiting for
-        // this rename, and would then miss the entry, which no longer has its old name.
+        // The entries that are being invalidated (`forgetting`) are searched too. The invalidation of such an entry may
+        // be blocked until this rename ends. By then the entry has a new name, so the invalidation of the old name
+        // would miss it.
         let cached = directory.names.remove(name).or_else(|| directory.forgetting.remove(name))?;
         (cached.until > Instant::now()).then_some(cached)
     }

@@ -1,10 +1,10 @@
 //! Invalidates the kernel's caches by writing notifications to a duplicate of fuser's descriptor. The client does not
 //! use fuser for this, because fuser does not report whether the inode was in the kernel's cache.
 //!
-//! Attributes are invalidated on the calling thread, because that invalidation needs no lock that a request to this
-//! mount can hold. The invalidation of pages and directory entries can block, for example on a page that is being read
-//! or written back, or on a listing or a create. Dedicated threads therefore write those notifications, and the caller
-//! awaits the result.
+//! Attributes are invalidated on the calling thread, because that invalidation never waits for a kernel lock that a
+//! request to this mount holds. The invalidation of pages and directory entries can block, for example on a page that
+//! is being read or written back, or on a listing or a create. Dedicated threads therefore write those notifications,
+//! and the caller awaits the result.
 //!
 //! Linux 6.18 treats a response that is in flight during a notification as follows:
 //!
@@ -51,8 +51,8 @@ const EXPIRE_ONLY: u32 = 1;
 const NO_PAGES: i64 = -1;
 /// The number of threads that invalidate pages. This many busy files can be invalidated without delaying each other.
 const PAGE_THREADS: usize = 4;
-/// The number of threads that invalidate the pages of a WRITE request before the response is sent. These threads form a
-/// separate pool, because the responses to WRITE requests wait for them.
+/// The number of threads that start to invalidate a file's pages before the client responds to a WRITE request. These
+/// threads form a separate pool, because the responses to WRITE requests wait for them.
 const WRITE_THREADS: usize = 4;
 /// The number of threads that invalidate directory entries. These threads form a separate pool, because they can block
 /// on a directory's lock, which a create holds until the servers respond.
@@ -60,9 +60,11 @@ const DIRECTORY_THREADS: usize = 8;
 /// The interval between checks of another thread's state.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
-/// A special value in place of the notifying thread's ID. It means that the notification has not started.
+/// A special value for the variable that otherwise holds the ID of the thread that sends a notification. It means that
+/// the notification has not started.
 const NOBODY: u32 = 0;
-/// A special value in place of the notifying thread's ID. It means that the notification is complete.
+/// A special value for the variable that otherwise holds the ID of the thread that sends a notification. It means that
+/// the notification is complete.
 const DONE: u32 = u32::MAX;
 
 /// The result of a notification about an inode.
@@ -81,7 +83,7 @@ pub struct Notifier {
     device: File,
     pages: LockWaiters,
     written: LockWaiters,
-    /// One permit for each idle thread in `written`.
+    /// One permit for each idle thread in the thread pool `written`.
     free: Arc<Semaphore>,
     directories: LockWaiters,
 }
@@ -121,8 +123,8 @@ impl Notifier {
     /// # Errors
     /// Fails if the notification cannot be written.
     pub async fn look_for(&self, inode: InodeId) -> io::Result<InvalidateResult> {
-        // The check is a notification that stores zero bytes at offset 0. It is sent from a thread that may block,
-        // because the kernel may be evicting the inode.
+        // The check is a notification that stores zero bytes at offset 0. The notification can block while the kernel
+        // evicts the inode, so a thread from the pool sends it.
         wait(&self.pages, move |device| send(device, STORE, &inval_inode(inode, 0, 0))).await
     }
 
@@ -177,8 +179,8 @@ impl Notifier {
             match writer.load(Ordering::Acquire) {
                 DONE => return,
                 NOBODY => {}
-                // If the notifying thread is sleeping, it can only be waiting for pages, so it has already invalidated
-                // the attributes.
+                // The kernel invalidates the attributes first and the pages afterwards. The notifying thread sleeps
+                // only to wait for pages, so a sleeping thread has already invalidated the attributes.
                 thread if thread_waits(thread) => return,
                 _ => {}
             }
@@ -228,8 +230,9 @@ fn expire(directory: InodeId, name: &Name) -> Vec<u8> {
     body
 }
 
-/// Waits until a thread has processed its response, which happens as soon as the thread runs. This function waits only
-/// while the thread is runnable but has not been scheduled, and only for a limited time.
+/// Waits until the kernel has processed the response to an application thread's request. The kernel does so as soon as
+/// that thread runs. This function waits only while the thread is runnable but has not been scheduled, and only for a
+/// limited time.
 fn wait_until_read(thread: u32) {
     let Some(stuck) = Pid::from_raw(thread.cast_signed()).and_then(Stuck::observe) else { return };
     let begun = Instant::now();

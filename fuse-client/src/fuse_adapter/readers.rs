@@ -45,8 +45,8 @@ impl Reader {
         self.steps.load(Ordering::Acquire)
     }
 
-    /// Returns whether the thread is sleeping or its state is unknown. A thread that has read a request stays runnable
-    /// until it starts to handle the request.
+    /// Returns whether the thread is sleeping or its state is unknown. A thread does not sleep between reading a
+    /// request and starting to handle it, so a sleeping thread has no request that it has yet to start.
     fn sleeps(&self) -> bool {
         let mut line = [0; 64];
         let Some(Ok(length)) = self.stat.as_ref().map(|stat| stat.read_at(&mut line, 0)) else { return true };
@@ -96,7 +96,7 @@ impl Readers {
         self.threads.lock().iter().map(|thread| thread.steps() / 2).sum()
     }
 
-    /// Waits until every request that a thread has read by now has been dispatched.
+    /// Waits until the threads have dispatched all requests that they have already read from the kernel's queue.
     pub(super) async fn dispatched(&self, pause: Duration) {
         for (thread, then) in self.snapshot() {
             // A thread that is between two requests may already have read the next request. Such a thread therefore
@@ -117,8 +117,8 @@ impl Readers {
         }
     }
 
-    /// Returns whether one thread exited so long ago that, in a normal unmount, the other threads would also have
-    /// exited by now.
+    /// Returns whether a thread has failed. In a normal unmount, all threads exit at about the same time, so a thread
+    /// counts as failed if it exited more than `TOGETHER` ago.
     pub(super) fn has_lost_thread(&self) -> bool {
         self.ended.lock().is_some_and(|since| since.elapsed() >= TOGETHER)
     }

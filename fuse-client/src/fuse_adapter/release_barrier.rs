@@ -1,7 +1,7 @@
 //! Waits for RELEASE requests that are in flight. `close` does not wait for its RELEASE. When `close` returns, the
 //! request has been read by a thread, is in the kernel's queue, or is delayed by read-ahead. Read-ahead can delay a
-//! RELEASE because the kernel keeps a file open during read-ahead, and holds back background requests while too many
-//! are in flight.
+//! RELEASE in two ways. The kernel keeps a file open during read-ahead. It also holds back background requests,
+//! including RELEASE, while too many of them are in flight.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -19,8 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// The assumed maximum length of the kernel's queue. A busy queue may never become empty, so the client also stops
-/// waiting after this many requests. That is sufficient because the queue is served in order, and each application
-/// thread has at most one request in the queue.
+/// waiting after this many requests. The queue is served in order, so by then every request that was queued at the
+/// start has been read. The queue is assumed to be no longer than this, because each application thread has at most one
+/// request in it.
 const LONGEST_QUEUE: u64 = 4096;
 
 /// The barrier of one mount.
@@ -66,7 +67,8 @@ impl ReleaseBarrier {
         PendingRead { barrier: self.clone(), number }
     }
 
-    /// Waits until RELEASE has been handled for each of these open files that was closed before the call.
+    /// Waits until the client has handled the RELEASE requests for those of the given handles that applications have
+    /// already closed.
     pub(super) async fn pass(&self, handles: &[u64]) {
         let Some((device, readers)) = self.queue.get() else { return };
         let passing = async {

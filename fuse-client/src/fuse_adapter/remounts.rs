@@ -1,5 +1,6 @@
-//! Detects `mount -o remount`, which the kernel does not report to a FUSE file system. The kernel enforces the options
-//! itself, except for access times, which the client maintains.
+//! Detects `mount -o remount`, which the kernel does not report to a FUSE file system. The kernel enforces most mount
+//! options itself. The client needs to know only the options for access times, because the client maintains those
+//! times.
 
 use std::fs::File;
 use std::io;

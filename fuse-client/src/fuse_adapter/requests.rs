@@ -161,8 +161,8 @@ impl fuser::Filesystem for FuseAdapter {
             clear_suid_sgid: kill_suid_gid,
             ctime: None,
         };
-        // The kernel sends a SETATTR without any changes when the setuid and setgid bits must be cleared for fallocate,
-        // for copy_file_range, or for a chown that keeps the same IDs.
+        // The kernel sends a SETATTR without any changes to request that the setuid and setgid bits be cleared. It does
+        // so for fallocate, for copy_file_range, and for a chown that keeps the same IDs.
         let changes = AttributeChanges { clear_suid_sgid: kill_suid_gid || changes == Default::default(), ..changes };
         // If the request sets a new size, `kill_suid_gid` means that the caller lacks CAP_FSETID. If the request sets a
         // new owner, the kernel always sets that flag, so the flag says nothing about the caller.
@@ -412,8 +412,9 @@ impl fuser::Filesystem for FuseAdapter {
             direct: flags.0 & libc::O_DIRECT != 0,
             synchronous: flags.0 & libc::O_DSYNC != 0,
         };
-        // The client does not invalidate the kernel's attributes for the writeback of a memory mapping. An invalidation
-        // must be sent before the application's call returns, and such a writeback does not belong to any call.
+        // The client does not invalidate the kernel's attributes when the kernel writes back the pages of a memory
+        // mapping. An invalidation must be sent before the system call that caused it returns, but such a writeback
+        // does not belong to any system call.
         let change = (!write.stores_mapping).then(|| self.kernel.begin_change(write.inode));
         // If the write fits into the buffer, it is handled here without a handoff to the runtime.
         let core = self.core();
@@ -600,7 +601,8 @@ impl fuser::Filesystem for FuseAdapter {
             match (acl, &result) {
                 (Some(name), Ok(value)) => ttls.acl(inode(ino), &name, Some(value)),
                 (Some(name), Err(errno)) if *errno == Errno::ENODATA => ttls.acl(inode(ino), &name, None),
-                // Other errors need no invalidation, because the kernel does not cache them.
+                // After any other error, the client need not invalidate the ACL, because the kernel does not cache such
+                // errors.
                 (Some(_), Err(_)) | (None, _) => {}
             }
             reply_xattr(reply, size, result);
@@ -763,9 +765,9 @@ impl FuseAdapter {
     }
 
     /// Returns the caller of a write. The kernel flags writes by callers that lack CAP_FSETID. Before Linux 5.11, the
-    /// kernel flags only direct writes. For other writes, those kernels clear the setuid and setgid bits themselves,
-    /// but only if the bits are in their cached attributes. On those kernels, the client therefore preserves the bits
-    /// only for writes by root.
+    /// kernel flags only direct writes. For other writes, such a kernel clears the setuid and setgid bits itself, but
+    /// only if its cached attributes show that the bits are set. On those kernels, the client therefore preserves the
+    /// bits only for writes by root.
     fn writer(&self, request: &Request, flags: WriteFlags) -> Caller {
         let caller = caller(request);
         let may_keep = self.abilities.reports_privileges || caller.keeps_suid_sgid;

@@ -7,7 +7,7 @@ use fuser::ReplyStatfs;
 use parking_lot::Mutex;
 
 /// The time for which the total and free space are cached. Caching is acceptable because disks report their free space
-/// only periodically. It is useful because applications that walk directory trees send STATFS first.
+/// only periodically. Caching is useful because an application that walks a directory tree starts with a STATFS.
 const LIFETIME: Duration = Duration::from_millis(500);
 const BLOCK_BYTES: u32 = 4096;
 /// The number of free inodes to report. The value is arbitrary, because the file system has no fixed limit on inodes.

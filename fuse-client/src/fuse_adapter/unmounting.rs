@@ -56,7 +56,8 @@ impl UnmountGuard {
         !self.holds.lock().is_empty()
     }
 
-    /// Stores all changes. Until the changes are stored, the mount is kept busy for as long as the process `pid` runs.
+    /// Stores all changes. The client keeps the mount busy, so that it cannot be unmounted, until the changes are
+    /// stored or the process `pid` exits.
     pub(super) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
         if core.has_unstored() {
             // One unmount sends several requests, and only the first request gets the long timeout.
@@ -121,7 +122,8 @@ fn unmounts(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| PROGRAMS.contains(&name.trim_end()))
 }
 
-/// Returns whether the process was told to unmount regardless of the mount's state.
+/// Returns whether the process has a command-line option that makes it unmount even if the file system is busy or
+/// unresponsive.
 fn is_forced(pid: u32) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&arguments).split('\0').any(is_forcing_option)
@@ -130,7 +132,8 @@ fn is_forced(pid: u32) -> bool {
 fn is_forcing_option(argument: &str) -> bool {
     match argument.strip_prefix("--") {
         Some(long) => matches!(long, "force" | "lazy"),
-        // The letters after -t, -O and -N are the option's value.
+        // Several short options can share one argument. Any letters after -t, -O or -N are that option's value, not
+        // further options.
         None => argument.strip_prefix('-').is_some_and(|letters| {
             letters.chars().take_while(|letter| !"tON".contains(*letter)).any(|letter| "flz".contains(letter))
         }),

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-/// Options that the helper ignores. Each of these options is meant for mount(8) or systemd, is copied from the kernel's
-/// mount table, or requests behavior that is the default anyway.
+/// Options that the helper ignores. Some are meant for mount(8) or systemd, some are copied from the kernel's mount
+/// table, and the rest request behavior that is the default anyway.
 const OF_OTHERS: [&str; 23] = [
     "_netdev",
     "auto",
@@ -41,7 +41,8 @@ pub(super) struct Options {
     pub(super) remounts: bool,
     pub(super) read_only: bool,
     pub(super) noatime: bool,
-    /// `None` if no rule for access times was given, or if `noatime` has replaced it.
+    /// Whether reads always update the access time (`strictatime`). The value is `None` if no such option was given, or
+    /// if a later `noatime` has overridden it.
     pub(super) strictatime: Option<bool>,
     /// Whether namespace operations are buffered, or `None` if neither `delay_names` nor `dirsync` was given.
     pub(super) delay_names: Option<bool>,
@@ -132,8 +133,8 @@ impl Options {
         self.values.iter().cloned().chain(self.log.iter().map(|file| format!("--log={}", file.display())))
     }
 
-    /// Returns the options that a remount cannot apply, because they differ from the running client's command line and
-    /// need a restart of the client.
+    /// Returns the options that a remount cannot apply. These options differ from the running client's command line,
+    /// and take effect only when the client is restarted.
     pub(super) fn unchangeable(&self, command_line: &[String]) -> Vec<String> {
         let has = |flag: &str| command_line.iter().any(|argument| argument == flag);
         let dirsync = self.delay_names.map(|delays| !delays);

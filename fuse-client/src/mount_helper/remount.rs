@@ -28,8 +28,8 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let stored = |result: io::Result<()>| {
         result.map_err(|error| Failure::Mount(format!("{shown}: cannot store the pending changes: {error}")))
     };
-    // Store the pending changes once before the remount, so that a failure leaves the mount unchanged and little
-    // remains to be stored after the remount.
+    // Store the pending changes before the remount as well as after it. If storing fails now, the mount is still
+    // unchanged. If it succeeds, little remains to be stored after the remount.
     stored(store())?;
     let flags = [
         (options.read_only, MountFlags::RDONLY),
@@ -65,7 +65,8 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
 /// also passes on the options from /etc/fstab.
 fn check_changes(mounted: &TableEntry, command_line: Option<&[String]>, options: &Options) -> Result<(), String> {
     let mut changed = options.unchangeable(command_line.unwrap_or_default());
-    // The mount table shows `relatime` for an ordinary user's mount with `strictatime`, and mount(8) passes that on.
+    // If an ordinary user mounts with `strictatime`, the mount table still shows `relatime`. mount(8) copies `relatime`
+    // from the table, so that option does not mean that the user wants a change.
     changed.retain(|option| option != "relatime" || !mounted.has_option("relatime"));
     if command_line.is_none() && !changed.is_empty() {
         let unknown = std::mem::take(&mut changed).join(", ");

@@ -1,7 +1,7 @@
-//! Pins the FUSE threads to the CPU of an application that sends many small requests that are served from memory. The
-//! code calls this "following" the application's thread. The application waits for each response, so sharing the
-//! application's CPU costs nothing. A response from another CPU requires two cross-CPU wake-ups, which take longer than
-//! most requests.
+//! Pins the FUSE threads to an application's CPU while the application sends many small requests that the client can
+//! serve from memory. The code calls this "following" the application's thread. The application waits for each
+//! response, so sharing the application's CPU costs nothing. A response from another CPU requires two cross-CPU
+//! wake-ups, which take longer than most requests.
 //!
 //! The scheduler prefers to wake a thread on an idle CPU, and the kernel's FUSE driver gives the scheduler no other
 //! hint. The scheduler would therefore move the application away from a CPU on which a FUSE thread is running. To
@@ -35,7 +35,7 @@ const INTERVAL: Duration = Duration::from_millis(4);
 const IDLE: Duration = Duration::from_secs(1);
 /// A yielding thread counts as starved if it is runnable but gets no CPU time for this long.
 const STARVED: Duration = Duration::from_millis(1);
-/// How long the FUSE threads stay unpinned after several application threads have sent requests.
+/// How long the FUSE threads stay unpinned after requests have arrived from more than one application thread.
 const REST: Duration = Duration::from_millis(32);
 /// The FUSE threads are pinned to an application thread's CPU once that thread has sent more than this many consecutive
 /// requests, not counting the first request.
@@ -44,11 +44,11 @@ const STREAK: u32 = 4;
 const FEW: u32 = 8;
 /// If at least this many requests are served in one interval, the FUSE threads are evidently getting CPU time.
 const MANY: u32 = 32;
-/// The pinning continues as long as at most one request in every `OTHERS` requests has to wait or comes from another
-/// application thread.
+/// The pinning continues only while few requests come from another application thread or have to wait. At most one in
+/// every `OTHERS` requests may be of these two kinds.
 const OTHERS: u32 = 8;
-/// The number of requests that may come from another thread or have to wait, in addition to the share that `OTHERS`
-/// allows. Such requests occur when one process exits and the next process needs data that is not cached yet.
+/// A fixed allowance per interval, on top of the share that `OTHERS` allows, for requests that come from another thread
+/// or have to wait. Such requests occur when one process exits and the next process needs data that is not cached yet.
 const OTHERS_AT_FIRST: u32 = 2;
 
 /// Tracks the incoming requests and the FUSE threads that serve them.
@@ -63,7 +63,8 @@ pub(super) struct CpuAffinity {
     /// The number of requests since the last check that came from a different thread than the previous request, or that
     /// had to wait.
     others: AtomicU32,
-    /// The background thread that does the pinning. It sleeps until there is a thread to follow.
+    /// The background thread that does the pinning. It sleeps until a single application thread sends enough
+    /// consecutive requests.
     follower: OnceLock<Thread>,
     answering: Mutex<Vec<Pid>>,
 }
@@ -102,7 +103,7 @@ impl CpuAffinity {
                 .name("cpu-affinity".to_owned())
                 .spawn(move || wait_and_follow(&weak, placement));
             match spawned {
-                // This is the only place that sets `follower`, so it cannot fail.
+                // This is the only place that sets `follower`, so setting it cannot fail.
                 Ok(thread) => drop(cpu_affinity.follower.set(thread.thread().clone())),
                 Err(error) => tracing::warn!(
                     %error,
@@ -214,8 +215,8 @@ impl CpuAffinity {
         }
     }
 
-    /// Checks whether `thread` is waiting for a response because the yielding FUSE threads get no CPU time. If so, the
-    /// FUSE threads stop yielding for a while.
+    /// Checks whether `thread` is waiting for a response because the FUSE threads get no CPU time under `SCHED_IDLE`.
+    /// If so, the FUSE threads stop using that policy for a while.
     fn check_starvation(&self, thread: u32, yielding: &mut Yielding) {
         let waits = || ThreadState::of(thread).is_some_and(|state| state.waits);
         let answering = self.answering.lock().clone();

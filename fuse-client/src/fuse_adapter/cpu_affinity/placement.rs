@@ -14,8 +14,8 @@ pub struct Placement {
 impl Placement {
     /// Returns the placement of the calling thread.
     pub fn of_this_thread() -> Self {
-        // Leaving `SCHED_IDLE` requires CAP_SYS_NICE or a suitable resource limit, so the client tries the switch on a
-        // temporary thread first.
+        // Leaving `SCHED_IDLE` requires CAP_SYS_NICE or a suitable resource limit, so the client first tests on a
+        // temporary thread whether it can enter and leave that policy.
         let trial = std::thread::Builder::new().spawn(|| {
             is_ordinary()
                 && set_policy(None, libc::SCHED_IDLE).and_then(|()| set_policy(None, libc::SCHED_OTHER)).is_ok()
@@ -35,8 +35,8 @@ impl Placement {
     }
 
     /// Lets a thread run on any of the available CPUs with the normal scheduling policy. None means the calling thread.
-    /// A new thread inherits its affinity and its policy, so this must also be called for threads that a pinned thread
-    /// has started.
+    /// A new thread inherits its affinity and its policy, so this method must also be called for every thread that a
+    /// pinned thread starts.
     pub fn roam(&self, thread: Option<Pid>) {
         if self.can_yield {
             hint(set_policy(thread, libc::SCHED_OTHER));

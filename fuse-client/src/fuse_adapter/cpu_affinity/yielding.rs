@@ -41,8 +41,8 @@ impl Yielding {
         }
     }
 
-    /// Suspends yielding after an interval in which, for an unknown reason, only a few requests were served. This does
-    /// not increase the backoff.
+    /// Stops the threads from yielding until `until`. It is called when only a few requests were served in an interval
+    /// and the reason is unknown. This does not increase the backoff.
     pub(super) fn rest(&mut self, until: Instant) {
         (self.due, self.well) = (Some(until), 0);
     }

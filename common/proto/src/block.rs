@@ -1,5 +1,5 @@
-//! Block IDs. A block is identified by its pool and by the BLAKE3 hash of its bytes as they are sent and stored, so
-//! identical data in one pool has the same ID.
+//! Block IDs. A block is identified by its pool and by the BLAKE3 hash of its bytes. The hash covers the bytes in the
+//! form in which they are sent and stored. Identical data in one pool therefore has the same ID.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ impl BlockHash {
         Self(*blake3::hash(bytes).as_bytes())
     }
 
-    /// Divides the hash space into `parts` equal ranges and returns the index of the range that contains this hash. The
+    /// Divides the hash space into `parts` equal ranges. Returns the index of the range that contains this hash. The
     /// leading bits of the hash determine the index. `parts` must be a power of two.
     pub fn part(&self, parts: u32) -> u32 {
         debug_assert!(parts.is_power_of_two());

@@ -9,9 +9,10 @@
 //! The proof contains the chaining values of the largest subtrees that do not overlap the data, from left to right. The
 //! proof is empty if the data is the whole block, which is always the case for a block of one group.
 //!
-//! Verification proves that the data equals the bytes of the block at `data_offset`. It proves the *length* of the
-//! block only if the data reaches the end of the block, so a reader takes the length from its own metadata and never
-//! from the server. This module performs no I/O, and no allocation size depends on a number received from a peer.
+//! Verification proves that the data equals the bytes of the block at `data_offset`. Verification proves the *length*
+//! of the block only if the data reaches the end of the block. A reader must therefore take the length from the file's
+//! metadata, and never from the chunk server. This module performs no I/O, and no allocation size depends on a number
+//! received from a peer.
 
 use std::ops::Range;
 
@@ -183,8 +184,8 @@ struct Source<'a> {
 impl Source<'_> {
     fn chaining_value(&mut self, offset: u64, length: u64) -> ChainingValue {
         match position(offset, length, &self.range) {
-            // The length of the proof was already checked. If a chaining value were missing anyway, the default value
-            // of all zeros would fail verification.
+            // The proof cannot run out of chaining values here, because its length was already checked. Even if it did,
+            // the default value (all zeros) would make the verification fail.
             Position::Outside => self.proof.next().copied().unwrap_or_default(),
             Position::Inside => {
                 let start = (offset - u64::from(self.range.start)) as usize;

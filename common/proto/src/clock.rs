@@ -103,18 +103,20 @@ impl Clock for SystemClock {
 
 /// Clocks that differ by at most this much are considered to agree.
 const TOLERANCE_NANOS: i128 = 1_000_000_000;
-/// If the hybrid clock is ahead of the members' agreed time by at most this much, the clock waits for the agreed time
-/// to catch up instead of stepping back. The clocks of successive leaders may legitimately differ by this amount.
+/// How far the hybrid clock may be ahead of the time that the metadata servers agree on. Within this limit, the clock
+/// does not step back, but waits for the agreed time to catch up. The clocks of successive leaders may legitimately
+/// differ by this amount.
 const LED_AHEAD_NANOS: i128 = 10 * TOLERANCE_NANOS;
 
 /// The clock of the metadata servers. Its time never repeats and, with the exception below, never moves backward. The
-/// time follows the machine's wall clock, unless the wall clock differs too much from the clocks of most members
-/// ([`Self::agree`]). Between two comparisons of the members' clocks, the time advances with the monotonic clock, so a
-/// jump of the wall clock has no effect.
+/// metadata servers (members) compare their wall clocks ([`Self::agree`]). The time follows this machine's wall clock,
+/// unless that clock differs too much from the clocks of most members. Between two comparisons of the members' clocks,
+/// the time advances with the monotonic clock, so a jump of the wall clock has no effect.
 ///
-/// A majority of wrong clocks can still push this time far into the future. After the clocks have been corrected, the
-/// hybrid clock stands still until the time that the members agree on catches up. If the order of mutations does not
-/// depend on timestamps, the hybrid clock may instead step back immediately ([`Self::let_return`]).
+/// If most members have wrong clocks, the hybrid clock can still move far into the future. After the clocks have been
+/// corrected, the hybrid clock stands still until the time that the members agree on catches up. The exception is that
+/// the hybrid clock can be allowed to step back immediately, provided that the order of mutations does not depend on
+/// timestamps ([`Self::let_return`]).
 pub struct HybridClock {
     clock: Arc<dyn Clock>,
     state: Mutex<HybridState>,
@@ -148,7 +150,8 @@ impl Agreed {
 }
 
 impl HybridState {
-    /// Returns `near`, or the epoch if `near` is itself far ahead of the agreed time `right`.
+    /// Returns the field `near`. If that timestamp is far ahead of the agreed time `right`, returns the Unix epoch
+    /// instead.
     fn near(&self, right: Timestamp) -> Timestamp {
         if is_led_ahead(self.near, right) { Timestamp::default() } else { self.near }
     }
@@ -212,9 +215,10 @@ impl HybridClock {
     /// the wall clock is ahead of the agreed time.
     ///
     /// If the number of clocks is even, the time that was previously agreed with other members breaks the tie. If there
-    /// is no such time, the earlier of the two middle clocks is chosen, because ctimes still increase when the clock is
-    /// behind. As an exception, the later clock is chosen if only the earlier clock is behind a timestamp that was
-    /// already seen. The exception exists because a machine may boot with its clock set to 1970.
+    /// is no such time, the method normally chooses the earlier of the two middle clocks. A clock that is behind is the
+    /// safer choice, because timestamps still increase. However, a machine may boot with its clock set to 1970. The
+    /// method therefore chooses the later clock if the earlier clock is behind the newest known timestamp and the later
+    /// clock is not.
     pub fn agree(&self, others: &[i128]) -> i128 {
         let mut state = self.state.lock();
         let (wall, at) = (self.clock.wall().as_nanos(), self.clock.monotonic());
@@ -236,8 +240,9 @@ impl HybridClock {
         -correction
     }
 
-    /// Keeps the previously agreed time running when no other member could be reached. Otherwise a wrong local clock
-    /// would take effect as soon as its machine is disconnected. The return value is the same as for [`Self::agree`].
+    /// Keeps the previously agreed time running when no other member could be reached. Without this method, a
+    /// disconnected server would immediately fall back to its own wall clock, which may be wrong. The return value is
+    /// the same as for [`Self::agree`].
     pub fn keep(&self) -> i128 {
         let mut state = self.state.lock();
         let agreed = state.agreed.filter(|_| state.shared);

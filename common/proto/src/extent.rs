@@ -66,14 +66,14 @@ pub struct BlockReference {
     pub block_length: u32,
 }
 
-/// An extent that a client commits, together with the disks that should store the extent's block but still lack it and
-/// therefore need repair.
+/// An extent that a client commits. It also lists the disks that should store the extent's block but do not have it
+/// yet, so that the cluster can repair those replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewExtent {
     /// The extent. For an append, its offset is relative to the end of the file.
     pub extent: Extent,
-    /// The disks that own the block's partition but did not confirm that the block is durable. The other owners form a
-    /// write quorum.
+    /// The disks that own the block's partition but did not confirm that the block is durable. The disks that did
+    /// confirm form a write quorum.
     pub missed: Vec<DiskId>,
     /// If the extent references a block, the epoch of the partition table under which the block reached its write
     /// quorum. The commit is rejected with `FsError::PutAgain` if the block's partition has gained owners since that

@@ -1,6 +1,6 @@
-//! The rules for what a grant, the access rule of a client's certificate, allows on one inode. The metadata servers
-//! enforce these rules. A client also applies the rules before it serves a call from its cache, so that the client
-//! never acknowledges an operation that the servers would later reject or alter.
+//! The rules that decide what a grant allows on one inode. A grant is the access rule of a client's certificate. The
+//! metadata servers enforce these rules. A client also applies the rules before it serves a call from its cache.
+//! Otherwise the client could acknowledge an operation that the servers would later reject or alter.
 //!
 //! A client may act as any user or group that its grant covers, so the client has the combined permissions of all these
 //! users and groups.
@@ -43,7 +43,7 @@ pub enum Need {
 pub struct InodeFacts {
     /// The inode's attributes.
     pub attributes: Attributes,
-    /// The inode's ACL. If the inode has an ACL that is not provided here, that ACL is treated as allowing nothing.
+    /// The inode's ACL. If this field is `None` although the inode has an ACL, the ACL is assumed to allow nothing.
     pub acl: Option<PosixAcl>,
     /// Whether the session has registered the inode as open for reading.
     pub is_open_to_read: bool,
@@ -123,8 +123,8 @@ fn owns(grant: &Grant, inode: &Attributes) -> bool {
     grant.has_root() || grant.speaks_for(inode.uid)
 }
 
-/// Returns whether the directory's sticky bit restricts a client with this grant to removing the files that the grant's
-/// users own.
+/// Returns whether the directory has a sticky bit that applies to a client with this grant. If so, the client may
+/// remove only files whose owner is one of the grant's users.
 pub fn protects_entries(grant: &Grant, directory: &Attributes) -> bool {
     directory.mode & STICKY != 0 && !owns(grant, directory)
 }
@@ -158,8 +158,9 @@ pub fn need_to_remove_xattr(name: &[u8]) -> Need {
 }
 
 /// Returns the access that is needed to change attributes. Write access is enough to change the size or to set the
-/// times to the current time. A client that has buffered such a change sends explicit timestamps instead of the current
-/// time, so write access is enough for those timestamps too.
+/// times to the current time. Setting explicit times normally requires ownership. However, a client that has buffered a
+/// change sends it later, with the explicit time at which the change was made. Write access is enough for such buffered
+/// times too.
 pub fn need_to_change(changes: &AttributeChanges) -> Need {
     let AttributeChanges { mode, uid, gid, size: _, atime, mtime, clear_suid_sgid: _, ctime: _ } = *changes;
     let chooses_time = [atime, mtime].into_iter().flatten().any(|time| time != TimeChange::Now);

@@ -129,9 +129,9 @@ numeric_id!(
     SlotId(u16)
 );
 numeric_id!(
-    /// A garbage collection generation. The cluster increments its generation each time it marks blocks for deletion.
-    /// The generation of a put request is the cluster's generation as the sender knew it when the request began. The
-    /// generation of a replica is the highest generation of the put requests that stored the replica.
+    /// A garbage collection generation. The cluster increments its generation each time it marks blocks for deletion. A
+    /// put request carries the cluster generation that its sender knew when the request began. The generation of a
+    /// replica is the highest generation of the put requests that stored the replica.
     Generation(u64)
 );
 numeric_id!(

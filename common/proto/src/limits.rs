@@ -56,8 +56,8 @@ pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a client renews its session and its leases.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long shared leases remain valid, counted from the time at which the client sent the keep-alive that renewed
-/// them. Kernel caches expire together with the leases. A new leader waits this long before its first mutation, unless
-/// every client has already confirmed that it has dropped its old leases.
+/// them. Kernel caches expire together with the leases. A new leader waits this long before its first mutation, so that
+/// the old leader's leases expire. The wait ends early if all clients confirm that they have dropped those leases.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
 /// How long a client may use its exclusive leases after it sent its last renewal. A client may be evicted only after it
 /// has been unresponsive for at least this long.
@@ -75,7 +75,8 @@ pub const MAX_LOCKS_PER_SESSION: u64 = 65_536;
 pub const MAX_LOCKS_PER_FILE: usize = 16_384;
 /// The maximum number of locks that one session may wait for at once. Further requests fail with ENOLCK.
 pub const MAX_LOCK_WAITS_PER_SESSION: usize = 1024;
-/// The maximum number of locks, and of waiting lock requests, in one report to an administrator.
+/// The maximum number of locks in one report to an administrator. The same limit applies to the waiting lock requests
+/// in the report.
 pub const MAX_LOCKS_PER_REPORT: usize = 4096;
 /// The number of slots of a session, which is the maximum number of mutations that one client has in flight.
 pub const SESSION_SLOTS: u16 = 128;

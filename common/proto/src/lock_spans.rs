@@ -15,8 +15,9 @@ pub struct LockSpan {
     pub pid: u32,
 }
 
-/// Returns the locks of an owner after `range` is locked as `set` specifies, or unlocked if `set` is `None`. The result
-/// is sorted, and no two locks of the same kind are adjacent.
+/// Returns the locks that an owner holds after a change to `range`. If `set` is `None`, the range is unlocked.
+/// Otherwise the range is locked, and `set` contains the new lock's `write` and `pid`. The result is sorted, and no two
+/// locks of the same kind are adjacent.
 pub fn replace(spans: &[LockSpan], range: LockRange, set: Option<(bool, u32)>) -> Vec<LockSpan> {
     let mut left: Vec<LockSpan> = Vec::with_capacity(spans.len() + 2);
     for span in spans {

@@ -13,8 +13,8 @@ use crate::mode::SETGID;
 use crate::protocol::FsError;
 use crate::protocol::metadata::{Attributes, NewNode, NodeKind};
 
-/// The minimum amount by which a new ctime exceeds the inode's previous ctime. Clients use the ctime to order responses
-/// that have the same data version.
+/// The minimum amount by which a new ctime exceeds the inode's previous ctime. If two responses have the same data
+/// version, a client uses the ctime to decide which response is newer.
 pub const TICK: Duration = Duration::from_nanos(1);
 
 /// Permission bits, without suid, sgid and sticky.

@@ -10,8 +10,9 @@ use crate::block::BlockId;
 use crate::ids::{ChunkNodeId, DiskId, PartitionId, PoolId, TableEpoch};
 use crate::limits::MAX_HEADER_BYTES;
 
-/// The sizes of three parts of the table, as the decoder counts them against its limit: a row without its owners, one
-/// owner, and the location of one disk. The decoder counts the full width of each integer, not the encoded length.
+/// The next three constants are the sizes of a row without its owners, of one owner, and of the location of one disk.
+/// Each size is the amount that the part uses of the decoder's size limit. The decoder counts the full width of each
+/// integer, not the encoded length.
 const ROW_BYTES: usize = 16;
 const OWNER_BYTES: usize = 4;
 const LOCATION_BYTES: usize = 128;
@@ -20,7 +21,7 @@ const LOCATION_BYTES: usize = 128;
 /// eighth of that message is reserved for moving partitions and disk locations.
 pub fn most_partitions(replicas: u8) -> u32 {
     let rows = MAX_HEADER_BYTES / 8 * 7 / (ROW_BYTES + OWNER_BYTES * usize::from(replicas));
-    // The result fits into a `u32`, because there are fewer rows than bytes in a message.
+    // The result fits into a `u32`, because `rows` is less than the maximum size of a message in bytes.
     1 << rows.ilog2()
 }
 

@@ -1,6 +1,7 @@
 //! The numbering of pools and their partitions. In addition to the default pool, there is one *directory pool*
-//! (`FOLDER_POOLS`) for each other replication factor that is set on a directory. Partitions are numbered in the order
-//! of their block IDs across all pools, so a range of partitions corresponds to a range of keys.
+//! (`FOLDER_POOLS`) for each other replication factor that is set on a directory. Across all pools, partition numbers
+//! increase in the same order as the IDs of the partitions' blocks. A range of partitions therefore corresponds to a
+//! contiguous range of block IDs.
 
 use std::ops::Range;
 

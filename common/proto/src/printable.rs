@@ -55,7 +55,7 @@ impl Display for ShellPath<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let bytes = self.0.as_os_str().as_encoded_bytes();
         if bytes.starts_with(b"-") {
-            // Without this prefix, the command would mistake the path for an option.
+            // Without this prefix, the command would mistake a path that starts with `-` for an option.
             f.write_str("./")?;
         }
         let printable = self.0.to_str().filter(|text| !text.contains(needs_escape));

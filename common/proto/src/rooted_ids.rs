@@ -1,7 +1,8 @@
-//! Translates inode numbers for a client that sees a subdirectory of the cluster as its root, inode 1. The translation
-//! happens when messages are encoded and decoded, so no other code needs to know about it. If the client's grant
-//! confines the client to the subdirectory, the servers do the translation, and the client cannot refer to the real
-//! root. If the client chose the subdirectory itself, the client does the translation.
+//! Translates inode numbers for a client whose root is a subdirectory of the file system. Such a client sees that
+//! subdirectory as inode 1. The translation happens when messages are encoded and decoded, so no other code needs to
+//! know about it. If the client's grant confines the client to the subdirectory, the servers do the translation, and
+//! the client cannot refer to the real root. If the client chose the subdirectory itself, the client does the
+//! translation.
 
 use std::cell::Cell;
 
@@ -24,7 +25,8 @@ thread_local! {
     static EXCHANGE: Cell<Exchange> = const { Cell::new(Exchange::Nothing) };
 }
 
-/// Runs `work`, which encodes or decodes the messages of a client that is confined to the given directory by its grant.
+/// Runs `work` on a server, to encode or decode the messages of one client. The client's grant confines that client to
+/// the given directory.
 pub fn with_root<T>(folder: InodeId, work: impl FnOnce() -> T) -> T {
     with(if folder == InodeId::ROOT { Exchange::Nothing } else { Exchange::Granted(folder.0) }, work)
 }

@@ -1,5 +1,6 @@
-//! The limits that determine which code path runs: windows, page and batch sizes, slots, cache capacities, inline sizes
-//! and removal bounds. [`Tunables::check`] asserts the relations between these limits.
+//! The limits that determine which code path runs. Examples are window, page and batch sizes, the number of slots,
+//! cache capacities, and the maximum size of inline data. [`Tunables::check`] asserts the relations between these
+//! limits.
 //!
 //! The binaries always run with [`Tunables::PRODUCTION`], and no flag or configuration key changes that. An ordinary
 //! test never reaches the production limits. The simulation and the in-process tests therefore derive small values from
@@ -12,8 +13,8 @@ use std::ops::RangeInclusive;
 
 use crate::limits;
 
-/// An upper bound on the size of an encoded extent without its inline data, in bytes. The bound allows for eight
-/// replicas that are listed as missing.
+/// An upper bound on the size of an encoded extent without its inline data, in bytes. The bound includes space for a
+/// list of eight disks that did not store the extent's block.
 pub const EXTENT_OVERHEAD_BYTES: usize = 128;
 
 /// Declares the fields of [`Tunables`], each with its production value and the range of its small values.
@@ -86,8 +87,8 @@ tunables! {
     blocks_per_command: usize = 1000, small 6..=16;
     /// The maximum number of referenced blocks that the inventory reads at once.
     referenced_blocks_page: usize = 4096, small 2..=8;
-    /// The maximum number of consecutive deletion markers (tombstones) that a database scan skips before checking
-    /// whether it has entered a key range that is known to be empty.
+    /// The maximum number of consecutive deletion markers (tombstones) that a database scan skips. After that many
+    /// markers, the scan checks whether it is in a key range that is known to be empty.
     skipped_tombstones: usize = 32, small 1..=3;
     /// The maximum number of empty key ranges that a database or a transaction remembers, at about 200 bytes each.
     empty_ranges: usize = 16_384, small 1..=8;
@@ -125,7 +126,8 @@ tunables! {
     cached_xattrs: usize = 32, small 0..=2;
     /// The maximum number of entries in a cached directory listing.
     cached_listing_entries: usize = 1 << 16, small 1..=8;
-    /// The maximum number of entries in a listing whose positions the client assigns itself.
+    /// The maximum size, in entries, of a directory listing for which the client assigns the positions (cookies)
+    /// itself.
     numbered_listing_entries: usize = 8192, small 1..=8;
     /// The number of entries in the first page of a listing.
     first_page_entries: u32 = 512, small 1..=3;
@@ -141,7 +143,7 @@ tunables! {
     held_directory_entries: u64 = 8192, small 1..=8;
     /// The maximum number of directories and files that the client keeps leased for local namespace operations.
     held_inodes: usize = 4096, small 2..=8;
-    /// The maximum number of inodes that the client remembers as not yet seen by any other client.
+    /// The client tracks the inodes that no other client has seen yet. This is the maximum number of tracked inodes.
     unseen_inodes: usize = 1 << 17, small 2..=8;
     /// The maximum number of recalled inodes whose last attributes are remembered.
     recalled_inodes: usize = 4096, small 1..=4;
@@ -174,8 +176,8 @@ pub fn tunables() -> &'static Tunables {
 }
 
 impl Tunables {
-    /// Derives values for a test from a seed. Each value is small for three out of four seeds, and has its production
-    /// value otherwise.
+    /// Derives values for a test from a seed. Each limit gets a small value for three out of four seeds, and keeps its
+    /// production value for the other seeds.
     pub fn small(seed: u64) -> Self {
         let mut drawn = Self::drawn(seed);
         drawn.operations_per_batch = drawn.operations_per_batch.min(drawn.leases_per_message);

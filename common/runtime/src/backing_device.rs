@@ -30,7 +30,7 @@ impl BackingDevice {
         Ok(mounted.unwrap_or(Self { number, source: None }))
     }
 
-    /// Returns the device number of the file system. Within the running kernel, two paths have the same number exactly
+    /// Returns the device number of the file system. Until the next reboot, two paths have the same number if and only
     /// if they are on the same file system.
     pub fn number(&self) -> u64 {
         self.number
@@ -48,7 +48,8 @@ impl BackingDevice {
             return vec![own];
         }
         let Some(source) = self.source.as_ref().filter(|source| source.starts_with("/dev")) else { return Vec::new() };
-        // A service may be unable to see the device node, so the device is found by its name.
+        // A service may be unable to see the device node in `/dev`. The code therefore looks the device up by name, and
+        // does not need the node.
         let source = source.canonicalize().unwrap_or_else(|_| source.clone());
         let is_source = |device: &PathBuf| {
             let mapped = fs::read_to_string(device.join("dm/name"));

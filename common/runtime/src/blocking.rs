@@ -1,6 +1,6 @@
 //! Runs blocking work (file I/O, hashing of large blocks) outside the threads that poll async tasks. The simulation has
-//! only one thread, so in the simulation the work runs as an ordinary task of the caller's runtime. For this reason, no
-//! other module may start a blocking task.
+//! only one thread, so in the simulation the work runs as an ordinary task of the caller's runtime. No other module may
+//! start a blocking task, because such a task would run outside the simulation's thread.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -58,7 +58,8 @@ pub struct NodeConfig {
     #[serde(default)]
     pub capacity_bytes: u64,
 
-    /// The certificate files. This field follows the plain values because it is a TOML table.
+    /// The certificate files. This field is declared after the plain values because it is a TOML table, and TOML
+    /// requires tables to come last.
     pub identity: IdentityFiles,
     /// `cairn-meta`: the CA that issues certificates to machines that join with a token. If this key is absent, no
     /// machine can join with a token.

@@ -1,8 +1,8 @@
-//! Makes small files and directories durable. All other modules use this module for that purpose. A write creates a
-//! temporary file, fsyncs and renames that file, and then fsyncs the directory. Once a function of this module has
-//! returned `Ok`, the new content or directory survives a power failure. Until then, a power failure leaves either the
-//! complete old content or the complete new content. A call may be retried after an error, because each call starts
-//! from the beginning and relies on nothing from the failed attempt. Large or append-only files (the Raft log,
+//! Makes small files and directories durable. All other modules use this module when they need that durability. A write
+//! creates a temporary file, fsyncs and renames that file, and then fsyncs the directory. Once a function of this
+//! module has returned `Ok`, the new content or directory survives a power failure. Until then, a power failure leaves
+//! either the complete old content or the complete new content. A call may be retried after an error, because each call
+//! starts from the beginning and relies on nothing from the failed attempt. Large or append-only files (the Raft log,
 //! segments) have their own writers, which use [`sync_directory`].
 //!
 //! A process that was killed may leave a file whose new content is in the page cache but not on disk. Code that acts on
@@ -84,15 +84,16 @@ pub fn write_with(path: &Path, content: &[u8], access: Access) -> Result<(), Dur
     rename(&temporary, path)
 }
 
-/// Adds the bits of `mode` that the umask has removed from a new file or directory. An administrator may write files
-/// for a server that runs as a different user, and the server must be able to read those files.
+/// Restores the permission bits of `mode` that the umask removed when the file or directory was created. An
+/// administrator may write files for a server that runs as a different user, and the server must be able to read those
+/// files.
 fn undo_umask(created: &File, mode: u32) -> io::Result<()> {
     let present = created.metadata()?.permissions().mode() & 0o7777;
     if present & mode == mode {
         return Ok(());
     }
     match created.set_permissions(Permissions::from_mode(present | mode)) {
-        // The owner can always change the mode, except on a file system without modes, such as FAT.
+        // This process owns the file, so this error means that the file system has no modes. FAT is an example.
         Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::Unsupported) => Ok(()),
         changed => changed,
     }

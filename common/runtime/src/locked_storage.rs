@@ -1,8 +1,9 @@
 //! Detects server directories whose encrypted storage is not available yet (`docs/encryption.md`). Such a directory
 //! looks empty or unformatted, and a server must not format it or report its data as lost.
 //!
-//! The kernel reports whether an fscrypt directory has its key. An unopened LUKS volume is only an empty mount point,
-//! so it is recognized by its entry in `/etc/fstab`.
+//! The kernel reports whether an fscrypt directory has its key. A LUKS volume that has not been opened looks like an
+//! empty directory. This module recognizes such a volume because `/etc/fstab` lists a mount point on which nothing is
+//! mounted.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -83,9 +84,9 @@ pub async fn wait(check: impl Fn() -> Result<(), Locked>) {
     }
 }
 
-/// Returns the nearest existing ancestor of a path and the whole path, both with symbolic links resolved. The entries
-/// of a locked directory cannot be found until the directory is unlocked, so the target of a link into such a directory
-/// does not appear to exist.
+/// Returns the nearest existing ancestor of a path and the whole path, both with symbolic links resolved. A symbolic
+/// link may point into a locked directory. The link's target then appears not to exist, because the entries of a locked
+/// directory cannot be looked up.
 fn resolve(path: &Path) -> (PathBuf, PathBuf) {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     match (path.canonicalize(), path.parent(), path.file_name()) {
@@ -196,8 +197,9 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns whether a file system is mounted at `point`. This compares device numbers instead of reading the mount
-/// table, because systemd bind-mounts each writable directory of a unit onto itself.
+/// Returns whether a file system is mounted at `point`. The function compares the device numbers of `point` and its
+/// parent. The mount table would be misleading: systemd bind-mounts each writable directory of a unit onto itself, so
+/// the table lists such a directory even if its file system is not mounted.
 fn is_mounted(point: &Path) -> bool {
     match (fs::metadata(point), fs::metadata(point.join(".."))) {
         (Ok(own), Ok(parent)) => own.dev() != parent.dev(),

@@ -18,8 +18,8 @@
 //! ```
 //!
 //! This does not repair anything. The bytes of a failed write are lost, and recovery finds the previous content or
-//! zeros. A running process must also treat a failed fsync as permanent: nothing that was written since the last
-//! successful fsync may be considered durable, even if later fsyncs succeed.
+//! zeros. A running process must also treat a failed fsync as permanent. It must assume that all data written since the
+//! last successful fsync may be lost, even if later fsyncs succeed.
 
 use std::fs::File;
 use std::io;
@@ -51,8 +51,9 @@ const IN_MEMORY: [u64; 2] = [0x0102_1994, 0x8584_58f6];
 /// caller must own it or have write permission. Otherwise Linux does not reveal which pages are cached.
 pub fn settle(file: &File) -> io::Result<()> {
     if let Err(error) = file.sync_data() {
-        // The error may be transient, or may be left over from a process that died before seeing it. The pages that
-        // could not be written are dropped below. The disk counts as unusable only if the error recurs.
+        // The error may be transient. It may also belong to a write of an earlier process, which died before the kernel
+        // reported the error. The pages that could not be written are dropped below. The disk counts as unusable only
+        // if the error recurs.
         tracing::warn!(%error, "cannot write back a file; using the contents that are on disk");
         file.sync_data()?;
     }

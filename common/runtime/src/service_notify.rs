@@ -15,7 +15,8 @@ use tokio::task::JoinHandle;
 use cairn_proto::printable::Printable;
 
 /// The minimum time between the start of a process and its exit after a failure. The systemd units allow ten starts per
-/// minute. Together with `RestartSec=1`, this minimum keeps the restart rate below that limit.
+/// minute. With this minimum and `RestartSec=1`, a failing process starts at most once every seven seconds, which stays
+/// below that limit.
 const SHORTEST_LIFE: Duration = Duration::from_secs(6);
 /// The number of probe rounds per watchdog timeout.
 const ROUNDS: u32 = 4;
@@ -96,8 +97,8 @@ impl Probe {
         Self { name, ask: Arc::new(move || Box::pin(ask())), disks: Vec::new() }
     }
 
-    /// Makes the probe ignore a missing response while a thread counted in `disk` is waiting. May be called several
-    /// times to add more disks.
+    /// Makes the probe tolerate a missing response while `disk` shows that a thread is waiting for disk I/O. May be
+    /// called several times to add more disks.
     #[must_use]
     pub fn unless_waiting(mut self, disk: DiskWait) -> Self {
         self.disks.push(disk);

@@ -1,7 +1,7 @@
 //! The number of worker threads of a process's async runtime.
 
-/// Returns the number of CPUs minus one, but at least one. One CPU is left for the other threads that work on the same
-/// requests (the log, disks, Raft and kernel requests). With two workers on two CPUs, a task that wakes another task
+/// Returns the number of CPUs minus one, but at least one. One CPU is left for the threads outside the runtime, which
+/// handle the log, the disks, Raft and kernel requests. With two workers on two CPUs, a task that wakes another task
 /// would also wake the second worker, which would find nothing to do. Such wakeups would make up a third of all context
 /// switches of a synced write.
 pub fn count() -> usize {

@@ -48,8 +48,8 @@ impl Programs {
         Self(programs)
     }
 
-    /// Describes each combination of Cairn version and wire protocol version, with the members that run the
-    /// combination. Returns an empty list if all members run the same combination.
+    /// Groups the members by Cairn version and wire protocol version, and describes each group. Returns an empty list
+    /// if all members run the same versions.
     pub fn different(&self) -> Vec<String> {
         let mut kinds: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for (program, names) in self.0.iter().rev() {

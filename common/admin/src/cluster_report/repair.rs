@@ -29,14 +29,14 @@ pub struct RepairView {
     pub state: RepairState,
     /// The number of under-replicated blocks that still have a replica to copy from.
     pub blocks: u64,
-    /// The number of seconds until other servers take over from the first absent server. The value is null if the
-    /// leader is not waiting for any server, or if too few other servers are up.
+    /// The number of seconds until the leader starts to replace the first of the servers that are down. The value is
+    /// null if the leader is not waiting for any server, or if too few other servers are up.
     pub begins_in_s: Option<u64>,
     /// The chunk servers that are down and still own partitions.
     pub absent: Vec<AbsentView>,
     /// How many more chunk servers must be up before the absent ones can be replaced.
     pub missing_servers: u32,
-    /// How many more working disks the highest replication factor in use needs.
+    /// How many more working disks are needed for the highest replication factor that is in use.
     pub missing_disks: u32,
 }
 

@@ -1,5 +1,6 @@
 //! The copy of the access list that each server keeps in its data directory. The copy lets a restarted server continue
-//! to reject the same certificates. It also lets `cairn-meta restore` bring the access records in a backup up to date.
+//! to reject the same certificates. `cairn-meta restore` also uses the copy to update the access records that it
+//! restores from a backup.
 
 use std::path::Path;
 

@@ -109,9 +109,9 @@ impl AccessList {
         }
         let is_plausible = match self.policy {
             RecordPolicy::RevocationsOnly => true,
-            // The key has no record, so admit it only if it could come from a regular join. In every version of Cairn,
-            // a client that joins gets a grant, and a new member never gets a revoked name. The name must therefore
-            // have no records, and a client must have a grant.
+            // The key has no record, so admit it only if its holder could have joined normally with a token. That
+            // requires two things. The name must have no records, because a new member never gets a revoked name. A
+            // client must also have a grant, because every version of Cairn gives a grant to each client that joins.
             RecordPolicy::NotRecorded | RecordPolicy::FirstUse => {
                 records.is_none() && (shown.key.role != Role::Mount || self.grants.contains_key(&shown.key.name))
             }

@@ -56,8 +56,8 @@ pub struct Authority {
     certificate_pem: String,
     key_pem: String,
     issuer: Issuer<'static, KeyPair>,
-    /// The intermediate certificate that is appended to issued certificates, because members do not trust the joining
-    /// CA directly. Empty for the root CA.
+    /// For the joining CA, the CA's own certificate. It is appended to every issued certificate, because members trust
+    /// only the root CA and need the chain that leads to the root CA. Empty for the root CA.
     chain_pem: String,
     /// The expiry of the joining CA, in seconds since 1970. `None` for the root CA.
     expires_s: Option<i64>,
@@ -82,9 +82,10 @@ impl Authority {
         Self::create(cluster, authority_params(cluster, &cluster_name(cluster), 1, validity)?, None)
     }
 
-    /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate. A join token that pins
-    /// the current CA can therefore also verify servers whose certificates come from the new CA. Existing members
-    /// ignore the current CA's signature on the new CA, and trust only the CAs in their own CA file.
+    /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate. A machine whose join
+    /// token identifies (pins) the current CA can therefore also verify servers whose certificates come from the new
+    /// CA. Existing members ignore the current CA's signature on the new CA, and trust only the CAs in their own CA
+    /// file.
     pub fn successor(&self) -> Result<Self, IdentityError> {
         let params = authority_params(self.cluster, &cluster_name(self.cluster), 1, Validity::AUTHORITY)?;
         Self::create(self.cluster, params, Some(self))
@@ -177,8 +178,8 @@ impl Authority {
         self.certify(role, name, Validity::MEMBER, &SubjectPublicKeyInfo::from_der(public_key)?)
     }
 
-    /// Issues a renewed certificate. The new certificate keeps the original start of validity, so that a revocation by
-    /// date covers both the old and the new certificate.
+    /// Issues a renewed certificate. The new certificate has the same start date as the old certificate. A revocation
+    /// by date compares start dates, so it covers both certificates.
     pub fn renew(&self, shown: &ShownCertificate, public_key: &[u8]) -> Result<String, IdentityError> {
         let from_s = shown.valid_from_s.saturating_sub(OffsetDateTime::now_utc().unix_timestamp());
         // `from_s` is relative to the time of signing. If the clock advances to the next second before the certificate

@@ -13,8 +13,8 @@ use cairn_proto::protocol::Role;
 use cairn_runtime::config::check_name;
 
 const SCHEME: &str = "cairn://";
-/// A marker in the name of a CA, which means that processes with a certificate from this CA must not have
-/// world-readable keys. Every CA that was created by a version after 0.1.0 has this marker.
+/// A marker in the name of a CA. If a CA has this marker, a process with a certificate from that CA must not have a
+/// world-readable key. Every CA that was created by a version after 0.1.0 has this marker.
 pub(super) const PRIVATE_KEYS: &str = "private keys";
 
 /// Returns the TLS server name that all servers with this role in this cluster share.
@@ -30,8 +30,8 @@ pub(super) fn authority_uri(cluster: ClusterId) -> String {
     format!("{SCHEME}{cluster}")
 }
 
-/// Returns the member that a certificate identifies. Fails unless the certificate has exactly one `cairn://` URI and
-/// that URI has the form for a member.
+/// Returns the member that a certificate identifies. The certificate must have exactly one `cairn://` URI, and that URI
+/// must name a member. Otherwise the function fails.
 pub fn peer_of_certificate(certificate: &CertificateDer<'_>) -> Result<PeerIdentity, IdentityError> {
     let uri = cairn_uri(certificate)?;
     parse_member(&uri).ok_or_else(|| IdentityError::Name { reason: format!("its name is {uri:?}") })

@@ -50,8 +50,8 @@ impl Current {
 
 impl Credentials {
     /// Loads and checks the three identity files of a configuration. The CA file may contain several CAs. Every listed
-    /// CA that belongs to this cluster is trusted, so that a new CA can be distributed to all members before the new CA
-    /// signs anything.
+    /// CA that belongs to this cluster is trusted. An administrator can therefore distribute a new CA to all members
+    /// before the new CA signs anything.
     fn of_files(files: &IdentityFiles) -> Result<Self, IdentityError> {
         let chain = certificates(&files.certificate, "certificate")?;
         let certificate = &chain[0];

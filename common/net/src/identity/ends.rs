@@ -14,7 +14,8 @@ use cairn_proto::protocol::Role;
 use cairn_runtime::telemetry::metric_names::CERTIFICATE_LEFT_SECONDS;
 
 const DAY_S: i64 = 24 * 3600;
-/// Warnings start this long before expiry, but not before the last third of the certificate's lifetime.
+/// Warnings start this long before expiry. For a short-lived certificate they start later, when a third of its lifetime
+/// remains.
 const WARNING_S: i64 = 180 * DAY_S;
 /// The interval at which the metric is updated and the wall clock is read. The clock is polled because it may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -74,7 +75,8 @@ pub(super) async fn watch(newest: impl Fn() -> CertificateEnds, clock: Arc<dyn C
     }
 }
 
-/// Returns instructions for replacing a member's certificate. `place` completes the last sentence.
+/// Returns instructions for replacing a member's certificate. `place` describes the files that the new files must
+/// replace.
 pub(super) fn renewal(role: Role, name: &str, place: &str) -> String {
     let role = role.as_str();
     format!(

@@ -14,9 +14,9 @@ use cairn_proto::protocol::access_list::NamedKey;
 /// How long an access decision waits for a newer access list. A machine that has just joined can connect before this
 /// process has received the record of the machine's key.
 const NEWER_LIST_WAIT: Duration = Duration::from_secs(2);
-/// The gate remembers the keys that it admitted although the access list has no record of them, so that the leader can
-/// record them. This is the maximum number of such keys. A key that exceeds the limit can still be remembered when its
-/// holder connects again.
+/// The maximum number of unrecorded keys that the gate remembers. An unrecorded key was admitted although the access
+/// list has no record of it. The gate remembers such keys so that the leader can record them. A key that does not fit
+/// gets another chance when its holder connects again.
 const MAX_UNRECORDED: usize = 20_000;
 
 /// The reason why a connection is rejected.
@@ -97,7 +97,7 @@ impl Gate {
 
     /// Completes when the list in force meets a condition.
     pub async fn until(&self, condition: impl Fn(&AccessList) -> bool) {
-        // The sender is a part of `self`, so the channel stays open.
+        // The wait cannot fail, because `self` owns the channel's sender and the channel therefore stays open.
         let _ = self.state.subscribe().wait_for(|state| condition(&state.list)).await;
     }
 

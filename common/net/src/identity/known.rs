@@ -10,8 +10,8 @@ use super::{Gate, PeerCertificates, ShownCertificate};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::certificates::CertificateStatus;
 
-/// A client or administrator is no longer reported once its certificate has been expired for this long, because the
-/// certificate may no longer be in use.
+/// The report omits a client or administrator whose certificate expired more than this long ago. Such a certificate may
+/// no longer be in use.
 const FORGOTTEN_S: i64 = 30 * 24 * 3600;
 /// The maximum number of clients and administrators in a report. Those whose certificates expire first are listed.
 const MAX_USERS: usize = 100;

@@ -33,8 +33,8 @@ impl Renewable {
     pub fn due_s(&self) -> i64 {
         let Period { from_s, until_s } = self.period;
         // A renewed certificate keeps its original start date, so its lifetime can be much longer than the standard
-        // validity. Limit the lifetime to the standard validity here, because renewal would otherwise become due too
-        // early.
+        // validity. Renewal is due when half of the lifetime remains, which would be too early for such a certificate.
+        // This calculation therefore limits the lifetime to the standard validity.
         until_s.saturating_sub(until_s.saturating_sub(from_s).min(Validity::MEMBER.until_s) / 2)
     }
 

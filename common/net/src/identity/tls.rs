@@ -126,7 +126,8 @@ pub fn guest_config(authority: AuthorityPin) -> Result<ClientConfig, IdentityErr
     Ok(config)
 }
 
-/// Verifies a server against a CA certificate that the server itself presents and whose hash matches the pin.
+/// Verifies a server for a guest. The server presents a CA certificate, which is trusted only if its hash matches the
+/// hash (pin) in the guest's join token.
 #[derive(Debug)]
 struct PinnedAuthority(AuthorityPin);
 

@@ -1,8 +1,8 @@
 //! Keeps the access list of a process up to date. The leader holds a request open until the list changes, so a
 //! revocation arrives within one round trip.
 //!
-//! A metadata server that is not the leader returns its list only if that list is newer than the caller's. In this way,
-//! a process that was disconnected can learn the key of a new leader.
+//! A metadata server that is not the leader returns its list only if that list is newer than the caller's. A process
+//! that was disconnected can therefore learn a new leader's key from another metadata server.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -22,15 +22,15 @@ use cairn_proto::protocol::{Role, Service, ServiceError};
 
 /// How long the leader holds a request while nothing changes, in milliseconds.
 const POLL_MS: u32 = 10_000;
-/// The time that a server has for its response, in addition to the time for which it holds the request.
+/// The timeout for a server's response. It is added to the time for which the server may hold the request open.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a round in which no leader returned a list.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Follows the cluster's access list until the task is aborted or the runtime ends.
 ///
-/// Servers keep a copy of the list in `file`. Chunk servers and clients admit only metadata servers until the leader
-/// has responded. Call this before serving requests.
+/// Servers keep a copy of the list in `file`. Until the leader has responded, a chunk server or a client admits no
+/// peers except metadata servers. Call this function before serving requests.
 pub fn follow_access_list(
     identity: &Identity,
     transport: Arc<dyn Transport>,
@@ -80,7 +80,7 @@ struct Follower {
 
 /// The result of asking one server.
 enum FetchOutcome {
-    /// The list in force is the leader's.
+    /// This process now applies the leader's access list.
     Current,
     /// The server is too old to provide an access list. The server may or may not be the leader.
     TooOld,
@@ -159,8 +159,8 @@ impl Follower {
         }
     }
 
-    /// Fetches the revocations from a server that is too old to provide an access list. Returns true if the list in
-    /// force now contains everything that a cluster of that version can provide.
+    /// Fetches the revocations from a server that is too old to provide an access list. Returns true if this process
+    /// now has all access information that such an old cluster can provide.
     async fn fetch_revocations(&self, server: SocketAddr) -> bool {
         let (id, message) = (RequestId::random(), ChunkControlRequest::Revocations);
         let list =

@@ -1,8 +1,8 @@
 //! The metadata servers that a process knows: those in its configuration, and those in the leader's latest list.
 //!
-//! Servers are added, moved and removed without the configuration files being updated. The leader's list is therefore
-//! saved in a file, so that a restarted process finds the cluster even if none of the configured servers exists any
-//! more.
+//! The configuration files are not updated when metadata servers are added, moved or removed. The leader's list is
+//! therefore saved in a file, so that a restarted process finds the cluster even if none of the configured servers
+//! exists any more.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -38,8 +38,8 @@ impl From<Vec<SocketAddr>> for KnownServers {
 
 impl KnownServers {
     /// Creates a list that is saved in the directory of the renewed certificate, because the process has write access
-    /// to that directory. A list that was saved under a different configuration is ignored, so the administrator's
-    /// changes take precedence.
+    /// to that directory. A saved list is ignored if the configured servers have changed since it was saved. The
+    /// administrator's changes therefore take precedence.
     pub fn kept_beside(certificate: &Path, configured: Vec<SocketAddr>) -> Self {
         let file = certificate.with_extension("servers");
         let kept = durable_file::read_to_string(&file).ok().and_then(|text| toml::from_str::<Lists>(&text).ok());
@@ -49,8 +49,8 @@ impl KnownServers {
         }
     }
 
-    /// Returns all known servers in the order of the configuration, except that servers missing from the leader's list
-    /// come last.
+    /// Returns all known servers in the order of the configuration. Servers that are not in the leader's list are moved
+    /// to the end.
     pub fn list(&self) -> Vec<SocketAddr> {
         let Lists { configured, learned } = &*self.lists.lock();
         let others = learned.iter().filter(|server| !configured.contains(server));

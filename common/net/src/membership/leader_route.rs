@@ -82,8 +82,8 @@ impl LeaderRoute {
     }
 
     /// Records that `from` is not the leader. Switches to the server in `hint`, or to the next server if there is no
-    /// hint or the hinted server failed recently. Returns true if the caller can retry immediately, because the hint
-    /// was followed or the route has already changed.
+    /// hint or the hinted server failed recently. Returns true if the caller can retry immediately. That is the case if
+    /// the route switched to the hinted server, or had already switched away from `from`.
     pub fn not_leader(&self, from: SocketAddr, hint: Option<SocketAddr>) -> bool {
         let now = Instant::now();
         let mut state = self.state.lock();
@@ -119,8 +119,8 @@ impl LeaderRoute {
         }
     }
 
-    /// Subscribes to the discovery of a new leader. A switch to another server after a failed call causes no
-    /// notification, because such switches happen constantly while there is no leader.
+    /// Subscribes to the discovery of a new leader. Subscribers are not notified when the route merely tries the next
+    /// server after a failed call. That happens constantly while there is no leader.
     pub fn subscribe_found(&self) -> watch::Receiver<()> {
         self.found.subscribe()
     }

@@ -1,6 +1,6 @@
-//! A block in a chunk server's segment file. Every read verifies the data against the block hash. The server may have
-//! deleted the block and punched a hole in the file since the client located the block, or the data may have become
-//! corrupt.
+//! A block in a chunk server's segment file. Every read verifies the data against the block hash. The check is needed
+//! because the data may be corrupt. The server may also have deleted the block, and punched a hole in the file, after
+//! the client located the block.
 
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;

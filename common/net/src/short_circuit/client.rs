@@ -89,7 +89,8 @@ impl LocalBlocks {
         (since.elapsed() < KEPT).then(|| block.clone())
     }
 
-    /// Returns whether the server may be on this machine, which is assumed unless a recent attempt to reach it failed.
+    /// Returns whether the server may be on this machine. The result is false only if a recent attempt to reach the
+    /// server locally has failed.
     pub fn may_be_here(&self, server: SocketAddr) -> bool {
         self.server(server).may_be_here()
     }

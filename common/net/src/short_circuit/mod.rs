@@ -2,9 +2,9 @@
 //! machine. The client reads the file directly, which avoids the network, encryption and copying. It verifies the data
 //! as it does for any other read.
 //!
-//! The two processes communicate over a local connection that is authenticated as in [`crate::transport::local`]. A
-//! file contains blocks of all users, so the server accepts such a connection only from a client whose grant has no
-//! restrictions.
+//! The two processes communicate over a local connection that is authenticated as in [`crate::transport::local`]. The
+//! descriptor gives access to the whole file, which contains blocks of all users. The server therefore accepts such a
+//! connection only from a client whose grant has no restrictions.
 
 mod block;
 mod client;

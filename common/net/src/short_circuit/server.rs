@@ -1,5 +1,5 @@
-//! The chunk server side of short-circuit reads. The server uses one thread per client, because a machine has few
-//! clients and the slowest operation of such a thread is a lookup in the disk's index.
+//! The chunk server side of short-circuit reads. The server uses one thread per client. That is cheap, because a
+//! machine has few clients, and the threads do nothing slower than a lookup in the disk's index.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};

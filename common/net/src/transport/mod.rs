@@ -96,7 +96,8 @@ impl AdmittedServer {
     }
 }
 
-/// The reason why a call failed. Unless the error is `Refused` or `TooOld`, the server may have executed the request.
+/// The reason why a call failed. After any error other than `Refused` and `TooOld`, the server may have executed the
+/// request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransportError {
     /// No connection could be established, because no server is listening or the network is down.
@@ -168,8 +169,8 @@ pub trait Transport: Send + Sync + 'static {
         self.round_trip(server)
     }
 
-    /// Returns the total time during which data has been transferred between this process and `server`, or any server
-    /// if `server` is None. Returns zero if the transport does not measure this.
+    /// Returns the total time during which data has been transferred between this process and `server`. If `server` is
+    /// None, transfers with all servers count. Returns zero if the transport does not measure this.
     fn moving(&self, _server: Option<SocketAddr>) -> Duration {
         Duration::ZERO
     }
@@ -181,8 +182,8 @@ pub trait Transport: Send + Sync + 'static {
     }
 }
 
-/// Handles requests. A handler's future may be dropped at any point. If that leaves the work partly done, a retry of
-/// the request must be able to complete it.
+/// Handles requests. A handler's future may be dropped at any point. If the future is dropped halfway, a retry of the
+/// request must be able to complete the work.
 #[async_trait]
 pub trait RequestHandler: Send + Sync + 'static {
     /// Handles one request.

@@ -15,7 +15,7 @@ use super::Transport;
 /// The total wait never exceeds this multiple of the timeout, even if data is still being transferred.
 const AT_MOST: u32 = 10;
 
-/// A timeout that is extended by the time that has been spent transferring data since the timeout started.
+/// A timeout that does not count the time during which data is being transferred.
 pub struct TransferTimeout<'a> {
     transport: &'a dyn Transport,
     server: Option<SocketAddr>,

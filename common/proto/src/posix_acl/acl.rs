@@ -13,8 +13,8 @@ const HEADER_BYTES: usize = 4;
 const ENTRY_BYTES: usize = 8;
 
 /// A valid ACL. It has exactly one entry each for the owner, the owning group and others. An ACL that names any user or
-/// group also has a mask. No user or group appears twice. The entries are in the order of [`AclTag`], but the named
-/// users may be in any order among themselves, and so may the named groups.
+/// group also has a mask. No user or group appears twice. The entries are in the order of the variants of [`AclTag`].
+/// Entries of named users or named groups need not be sorted by ID.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PosixAcl {
     entries: Vec<AclEntry>,
@@ -125,8 +125,9 @@ impl PosixAcl {
         self.each_shown(|_, bits| bits, mode)
     }
 
-    /// Returns the access ACL of an inode that is created with `mode` in a directory that has this default ACL, as
-    /// posix_acl_create does. The mode can only remove permissions, and the umask is ignored.
+    /// Returns the access ACL of a new inode, as posix_acl_create does. `self` is the default ACL of the parent
+    /// directory, and `mode` is the mode that the inode is created with. The mode can only remove permissions, and the
+    /// umask is ignored.
     pub fn inherited(&self, mode: u32) -> Self {
         self.each_shown(|permissions, bits| permissions & bits, mode)
     }

@@ -1,5 +1,5 @@
-//! Grants, which define what a client's certificate authorizes. This module also defines the report of the certificate
-//! and the address that each session belongs to.
+//! Grants, which define what a client's certificate authorizes. This module also defines the report that shows each
+//! session's certificate and network address.
 
 use std::net::SocketAddr;
 
@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Timestamp;
 use crate::ids::{InodeId, SessionId};
 
-/// The ID of the user and group `nobody`. A new file gets this ID in place of an owner or group that the client's grant
-/// does not cover.
+/// The ID of the user and group `nobody`. If a client creates a file with an owner or group that the client's grant
+/// does not cover, the file gets this ID instead.
 pub const NOBODY: u32 = 65_534;
 
 /// The access that a client's certificate authorizes.

@@ -40,8 +40,8 @@ pub enum RecordPolicy {
     RevocationsOnly,
     /// The cluster is below feature level 6 and cannot record keys.
     NotRecorded,
-    /// The first key that appears under a name is admitted and recorded. This policy allows for machines that joined
-    /// before feature level 6.
+    /// The first key that appears under a name is admitted and recorded. This policy exists for machines that joined
+    /// before feature level 6, when keys were not recorded.
     FirstUse,
     /// A key without a record is refused.
     Required,

@@ -231,8 +231,8 @@ pub enum AdminRequest {
         /// The key's certificate was signed by the joining CA.
         has_joined: bool,
     },
-    /// Requires a recorded key for every certificate that the joining CA signed, instead of admitting an unknown key on
-    /// first use (leader only). Response: `Done`.
+    /// Stops admitting unknown keys on first use (leader only). Afterwards, a certificate that the joining CA signed is
+    /// admitted only if the cluster has recorded its key. Response: `Done`.
     RequireKeyRecords,
     /// Returns the revoked servers and the policy of the access list (leader only). Response: `AccessStatus`.
     AccessStatus,
@@ -357,7 +357,7 @@ pub enum LeasesOf {
 pub struct LeaseReport {
     /// The total number of shared leases of all sessions.
     pub leases: u64,
-    /// The number of inodes on which a mutation in progress prevents new leases.
+    /// The number of inodes that cannot get new leases because a mutation of the inode is in progress.
     pub pinned: u64,
     /// The number of recalls that clients have not acknowledged.
     pub recalls: u64,
@@ -382,7 +382,7 @@ pub struct SessionLeaseStatus {
     pub silent_ms: Option<u64>,
     /// The number of files that the session has open.
     pub open_files: u64,
-    /// Whether the client has confirmed to the current leader that it has dropped the leases of previous generations.
+    /// Whether the client has told the current leader that the client no longer uses leases of previous generations.
     pub checked_in: bool,
     /// The remaining validity of the session's shared leases according to the leader's clock, in milliseconds. A value
     /// of 0 means that the leases have expired.

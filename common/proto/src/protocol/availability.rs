@@ -9,7 +9,7 @@ use crate::ids::ChunkNodeId;
 /// least one server, only the partitions on the disks of the listed servers are counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Availability {
-    /// False if a server has not reported yet. The real availability may then be better than these figures show.
+    /// False if a server has not reported yet. The real availability may then be better than the other fields show.
     pub is_complete: bool,
     /// The number of partitions counted.
     pub partitions: u64,
@@ -22,7 +22,7 @@ pub struct Availability {
     pub fewest_copies: u8,
     /// The number of blocks in the repair queue that have fewer replicas than a write quorum.
     pub short_blocks: u64,
-    /// All chunk servers with a disk that owns a partition. The other servers hold no blocks that the cluster needs, so
-    /// those servers may stay down permanently.
+    /// All chunk servers with a disk that owns a partition. A server that is not in this list holds no blocks that the
+    /// cluster needs, and may stay down permanently.
     pub owners: Vec<ChunkNodeId>,
 }

@@ -15,7 +15,7 @@ pub struct BackupHead {
     pub backup: BackupId,
     /// The time of the backup. The backup contains exactly the changes that were made before this time.
     pub made: Timestamp,
-    /// The leader's Raft position: its term, and a log index that is at least as recent as the backup.
+    /// The leader's Raft term and a log index. The backup contains no change from a log entry after that index.
     pub position: (u64, u64),
 }
 

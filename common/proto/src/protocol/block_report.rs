@@ -33,7 +33,7 @@ pub struct CheckedPage {
     pub blocks: u64,
     /// The number of referenced blocks that the disk should store but does not have.
     pub missing: u64,
-    /// The number of referenced blocks that the disk should store and whose replica on the disk is damaged.
+    /// The number of referenced blocks that belong on this disk and have a damaged replica there.
     pub damaged: u64,
     /// The number of blocks that no file references.
     pub unreferenced: u64,

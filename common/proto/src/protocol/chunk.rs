@@ -68,8 +68,8 @@ pub enum ChunkRequest {
         at_least: Vec<Generation>,
     },
     /// Asks which blocks are intact and durable on a disk, and which generations their replicas have. The server
-    /// reports a block only if the disk owns the block's partition, according to a partition table that is at least as
-    /// new as the sender's table. Response: `Held`.
+    /// reports a block only if the disk owns the block's partition. For this check, the server uses a partition table
+    /// that is at least as new as the sender's table. Response: `Held`.
     Held {
         /// The epoch of the sender's partition table.
         table: TableEpoch,
@@ -82,14 +82,14 @@ pub enum ChunkRequest {
     /// Reports the progress of garbage collection and lists replicas to delete. Only the metadata leader sends this.
     /// Response: `Collected`.
     Collect {
-        /// The run ID that the chunk server reported in a previous response. After receiving that ID, the sender has
-        /// confirmed that it is still the leader. If the ID is not the chunk server's current run ID, the chunk server
-        /// ignores the generations and deletes nothing.
+        /// The run ID from an earlier response of the chunk server. A run ID changes each time the chunk server starts.
+        /// The sender must have confirmed its own leadership after it received the ID. If the ID is out of date, the
+        /// chunk server ignores the generations and deletes nothing.
         run: u64,
         /// The newest generation.
         newest: Generation,
-        /// The floor generation. A replica with a lower generation may belong to a block that was deleted, even though
-        /// the leader no longer has a record of the deletion.
+        /// The generation below which the leader may have forgotten deletions. A replica with a lower generation may
+        /// belong to a deleted block, even if the leader has no record of the deletion.
         floor: Generation,
         /// Replicas to delete.
         deletes: Vec<DeleteReplicas>,
@@ -104,8 +104,8 @@ pub enum ChunkRequest {
         /// The maximum number of blocks to return, at most `MAX_INVENTORY_PAGE`.
         limit: u32,
     },
-    /// Stores a block by fetching it from another disk that owns the block's partition, so the request has no payload.
-    /// Clients on low-bandwidth links use this request. Response: `PutNewer`, with one outcome.
+    /// Asks the server to fetch a block from another disk that owns the block's partition, and to store the block. The
+    /// request has no payload. Clients on low-bandwidth links use this request. Response: `PutNewer`, with one outcome.
     Fetch {
         /// As in `Put`.
         table: TableEpoch,
@@ -118,8 +118,8 @@ pub enum ChunkRequest {
     },
     /// Returns the server's program version. Only the metadata leader sends this. Response: `Described`.
     Describe,
-    /// Like `Fetch`, but fetches the data from the owners of the same block in another pool. Only the metadata leader
-    /// sends this. Response: `PutNewer`.
+    /// Like `Fetch`, but copies a block from one pool to another. The server fetches the data from the disks that own
+    /// the block in the source pool. Only the metadata leader sends this. Response: `PutNewer`.
     Convert {
         /// The epoch of the partition table in which the disk owns the block.
         table: TableEpoch,
@@ -133,8 +133,8 @@ pub enum ChunkRequest {
         from: PoolId,
     },
     // The following variants were added in cairn/3.
-    /// Authenticates a connection to one of the server's local sockets with the certificate of this request. Response:
-    /// `Attached`.
+    /// Authenticates a connection to one of the server's local sockets. The server treats the local connection as
+    /// belonging to the certificate with which this request was sent. Response: `Attached`.
     AttachLocal(LocalConnection),
 }
 
@@ -144,7 +144,8 @@ pub enum ChunkRequest {
 pub struct LocalConnection {
     /// The random number that the server has sent on the connection.
     pub challenge: u128,
-    /// A hash of the name of the client's socket, the network namespace and the running kernel.
+    /// A hash of three values: the name of the client's socket, the identity of the network namespace, and the identity
+    /// of the running kernel.
     pub origin: u128,
     /// True for the socket that passes file descriptors of segments, false for the socket that accepts requests.
     pub for_files: bool,

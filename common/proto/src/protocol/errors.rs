@@ -90,7 +90,7 @@ pub enum FsError {
     /// least the given garbage collection generation, and never returns this error to an application.
     #[error("replicas of a block are older than {0}")]
     PutNewer(Generation),
-    /// A block is in a pool whose replication factor is lower than the block's file requires. The client stores the
+    /// The client stored a block in a pool that keeps fewer replicas than the file requires. The client stores the
     /// block in the default pool instead, and never returns this error to an application.
     #[error("a block has fewer replicas than its directory requires")]
     TooFewReplicas,
@@ -118,7 +118,8 @@ pub enum ServiceError {
         /// The session.
         session: SessionId,
     },
-    /// The sequence number is neither the number of the slot's last mutation nor the next number.
+    /// The sequence number is invalid. It must equal the number of the slot's last mutation (for a retry), or be one
+    /// higher.
     #[error("slot sequence out of order")]
     BadSequence,
     /// The sender's partition table differs from this server's. The sender should fetch the table again.

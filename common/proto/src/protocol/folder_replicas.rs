@@ -16,9 +16,9 @@ pub struct ReplicasReport {
     pub default: u8,
     /// The path of each directory, and the replication factor of the files in its subtree.
     pub folders: Vec<(Vec<u8>, u8)>,
-    /// The number of files and directories that are waiting to be converted to a new replication factor. The number is
-    /// a lower bound on the remaining work, because each directory adds its entries to the queue. A value of 0 means
-    /// that all data has been converted.
+    /// The number of files and directories that are waiting to be converted to a new replication factor. More work may
+    /// remain than this number suggests, because a directory's entries are added to the queue only when the directory
+    /// is processed. A value of 0 means that all data has been converted.
     pub pending: u64,
     /// The number of bytes that the current leader has converted to a new replication factor.
     pub converted_bytes: u64,

@@ -1,6 +1,6 @@
-//! The token that lets a machine join a cluster. A token is one line of text that contains the addresses of the
-//! metadata servers, a hash with which the machine authenticates these servers, and a secret. The metadata servers
-//! store only the hash of the secret.
+//! The token that lets a machine join a cluster. A token is one line of text. It contains the addresses of the metadata
+//! servers, a secret, and a hash of the CA's certificate, which the machine uses to authenticate the servers. The
+//! metadata servers store a hash of the secret, but not the secret itself.
 
 use std::fmt;
 use std::net::SocketAddr;

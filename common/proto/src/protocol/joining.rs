@@ -37,7 +37,7 @@ pub enum JoiningRequest {
     },
     // The following variants were added in cairn/3.
     /// Fetches a page of the access list if the list differs from the caller's. A server that is not the leader returns
-    /// a page only if its list is newer. Response: `AccessList`.
+    /// a page only if the server's list is newer than the caller's. Response: `AccessList`.
     AccessList {
         /// The version that the caller has.
         known: AccessVersion,
@@ -83,8 +83,9 @@ pub struct Joined {
     pub certificates: Vec<String>,
     /// Addresses of all metadata servers.
     pub metadata: Vec<SocketAddr>,
-    /// Present for a metadata server only: its node ID, which has never been used before, and the certificate and
-    /// private key of the joining CA. Metadata servers use that CA to sign the certificates of joining machines.
+    /// This field is set only if a metadata server joins. It contains a new node ID for that server, the certificate of
+    /// the joining CA, and the private key of the joining CA. Metadata servers use that CA to sign the certificates of
+    /// joining machines.
     pub metadata_server: Option<(MetadataNodeId, String, String)>,
 }
 

@@ -10,8 +10,8 @@ use crate::protocol::attributes::Attributes;
 pub struct LeaseGrant {
     /// The generation of the leases. The leases are invalid if the client's current lease generation is different.
     pub generation: LeaseGeneration,
-    /// The inodes for which *no* lease is granted. The client gets a lease on every other inode that the response
-    /// describes, which means the queried inode and the inodes in the result.
+    /// The inodes for which *no* lease is granted. The client gets a lease on the queried inode and on every inode in
+    /// the result, unless the inode is in this list.
     pub refused: Vec<InodeId>,
 }
 
@@ -22,21 +22,21 @@ pub struct ChangeEffects {
     pub sequence: CommitSequence,
     /// All inodes whose records the mutation wrote or removed.
     pub changed: Vec<InodeId>,
-    /// The attributes, as of `sequence`, of the changed inodes on which the session now holds a shared lease.
+    /// The attributes of each changed inode on which the session now holds a shared lease. They reflect the commit
+    /// `sequence`.
     pub held: Vec<Attributes>,
     /// The generation of these leases.
     pub generation: LeaseGeneration,
 }
 
-/// An inode whose cached state the client has suspended while it waits for the result of a mutation. Until the response
-/// arrives, the client does not serve the inode from its cache, and the client's kernel does not use its cached state
-/// of the inode either.
+/// An inode for which the client has stopped using cached state while the client waits for the result of a mutation.
+/// Until the response arrives, neither the client nor the kernel on the client's machine serves the inode from a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Covered {
     /// The inode.
     pub inode: InodeId,
-    /// Whether an application on this client has the file open for reading without the cluster having a record of the
-    /// open. If so, and if the mutation removes the file's last link, the cluster registers the client as a reader. The
-    /// client releases that registration when the application closes the file.
+    /// True if an application on this client has the file open for reading and the cluster has no record of that open.
+    /// If the mutation removes the last link of such a file, the cluster registers the client as a reader, so that the
+    /// file stays readable. The client releases that registration when the application closes the file.
     pub open: bool,
 }

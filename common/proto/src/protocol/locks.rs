@@ -117,8 +117,8 @@ impl HeldLock {
 /// The outcome of waiting for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockWait {
-    /// No lock conflicts any more, and the client should request the lock now. For a short time, the client has
-    /// priority over requests that arrived after its own.
+    /// No lock conflicts any more, and the client should request the lock now. For a short time, this client has
+    /// priority over clients that requested the lock later.
     Free,
     /// A conflicting lock is still held, and the client should wait again. The leader keeps the client's place in the
     /// queue for a few seconds.
@@ -129,8 +129,8 @@ pub enum LockWait {
     TooMany,
 }
 
-/// When this bit is set in the ticket of a `SessionEvent::Recall`, the event is not a real recall but a check for
-/// pending lock releases. The client keeps its leases. If applications have closed open file descriptions of the inode,
-/// the client releases their locks before it responds. The tickets of real recalls never have this bit set. An older
-/// client handles the check as a recall of a shared lease, which is harmless.
+/// A bit in the ticket of a `SessionEvent::Recall`. If the bit is set, the event is not a real recall, and the client
+/// keeps its leases. The event only asks the client to complete pending lock releases. Before it responds, the client
+/// releases the inode's locks that belong to open file descriptions that have been closed. The tickets of real recalls
+/// never have this bit set. An older client handles the check as a recall of a shared lease, which is harmless.
 pub const RELEASE_CHECK: u64 = 1 << 63;

@@ -41,9 +41,9 @@ pub enum MetadataRequest {
         session: SessionId,
         /// The session's epoch.
         epoch: SessionEpoch,
-        /// The generation of the client's shared leases. By sending the generation that the current leader assigned,
-        /// the client confirms two things: it has dropped the leases of previous generations, and it has requested new
-        /// leases on its open files.
+        /// The generation of the client's shared leases. The client sends the generation that the current leader
+        /// assigned only after two steps. First, the client drops the leases of previous generations. Second, it
+        /// requests new leases on its open files.
         leases: LeaseGeneration,
         /// The client's use of the write reserve.
         reserve: ReserveReport,
@@ -64,9 +64,10 @@ pub enum MetadataRequest {
         /// The inodes whose cached state the client has suspended until the response arrives. The leader does not need
         /// to recall this client's leases on these inodes.
         covered: Vec<Covered>,
-        /// The names in the mutation that the client's kernel believes to be directories, each with the expected
-        /// directory. If such a name now refers to another directory, the mutation fails with `Stale` and changes
-        /// nothing. The same happens if the name is the target of a rename and no longer exists.
+        /// The names in the mutation that refer to directories according to the cache of the client's kernel. Each name
+        /// comes with the directory that the kernel expects. If such a name now refers to another directory, the
+        /// mutation fails with `Stale` and changes nothing. The mutation also fails in this way if such a name is the
+        /// target of a rename and no longer exists.
         taken_for: Vec<TakenFor>,
     },
     /// Performs a linearizable read. Response: `Answered`.
@@ -85,10 +86,10 @@ pub enum MetadataRequest {
         /// The files, at most `MAX_LEASES_PER_MESSAGE`.
         inodes: Vec<InodeId>,
     },
-    /// Releases shared leases that the client no longer needs. The leader ignores the request if the session has
-    /// another lease generation, or if the leader has already processed an equal or larger `number` in this generation.
-    /// A duplicate that arrives late therefore cannot release a lease that was granted in the meantime. Response:
-    /// `Done`.
+    /// Releases shared leases that the client no longer needs. The leader ignores the request if `generation` is not
+    /// the session's lease generation. It also ignores the request if it has already processed an equal or larger
+    /// `number` in this generation. A duplicate that arrives late therefore cannot release a lease that was granted in
+    /// the meantime. Response: `Done`.
     ReturnLeases {
         /// The session.
         session: SessionId,
@@ -118,7 +119,8 @@ pub enum MetadataRequest {
         /// Whether an application on the client has the file open, even if the open is not registered with the cluster.
         /// The leader remembers this flag, and asks the client again when the file's last link is removed
         /// (`SessionEvent::Recall::last_name`). If the file is still open at that point, the leader registers one
-        /// additional read-only open for the client. The client releases that registration after the file is closed.
+        /// additional read-only open for the client, so that the file stays readable. The client releases that
+        /// registration after the file is closed.
         open: bool,
     },
     /// Fetches the partition table, unless the client already has the newest one. Response: `Table`.
@@ -131,9 +133,10 @@ pub enum MetadataRequest {
         /// The blocks, each with the disk that failed to return it.
         damaged: Vec<(BlockId, DiskId)>,
     },
-    /// Waits until a lock that was denied no longer conflicts with any other lock. The client then requests the lock
-    /// again. Waiting clients are served in order of arrival. The queue is not persistent, so a new leader learns of a
-    /// waiting client only when the client repeats this request. Response: `LockWait`, after at most `wait_ms`.
+    /// After a lock request was denied, waits until no other lock conflicts with the requested lock. The client then
+    /// requests the lock again. Waiting clients are served in order of arrival. The queue is not persistent, so a new
+    /// leader learns of a waiting client only when the client repeats this request. Response: `LockWait`, after at most
+    /// `wait_ms`.
     AwaitLock {
         /// The session.
         session: SessionId,
@@ -214,8 +217,8 @@ pub enum MetadataRequest {
     PoolOf {
         /// The session.
         session: SessionId,
-        /// The file, followed by its ancestor directories. The pool is determined by the first of these inodes whose
-        /// position in the namespace is known to the cluster.
+        /// The file, followed by its ancestor directories. The leader finds the first inode in this list whose position
+        /// in the directory tree it knows, and returns the pool for that inode.
         inodes: Vec<InodeId>,
     },
     // The following variants were added in cairn/3.
@@ -226,7 +229,8 @@ pub enum MetadataRequest {
     },
 }
 
-/// Identifies the sender of a mutation, and the slot that ensures that the mutation is applied exactly once.
+/// Identifies the sender of a mutation and the session slot that the mutation uses. The slot ensures that the mutation
+/// is applied exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The session.
@@ -313,8 +317,9 @@ pub enum Query {
         lock: LockRequest,
     },
     /// Lists the files for which a session is registered as a reader, ordered by inode number. The client may not know
-    /// about all of these registrations. While a client is unresponsive, the leader registers the client as a reader of
-    /// every file whose last link is removed. Response: `Inodes`.
+    /// about all of these registrations. The reason is that the leader cannot ask an unresponsive client which files
+    /// are open. When a file's last link is removed, the leader therefore registers such a client as a reader of the
+    /// file. Response: `Inodes`.
     KeptForReaders {
         /// The session.
         session: SessionId,
@@ -449,8 +454,9 @@ pub enum MetadataReply {
         table: TableEpoch,
         /// Addresses of all metadata servers.
         servers: Vec<SocketAddr>,
-        /// The generation of the shared leases that this leader grants to the session. If the client's lease generation
-        /// is different, the keep-alive has renewed no leases, and the client drops all its shared leases.
+        /// The generation of the shared leases that this leader grants to the session. If this value differs from the
+        /// client's lease generation, the keep-alive has renewed no leases. The client then drops all its shared
+        /// leases.
         leases: LeaseGeneration,
         /// How long shared leases are valid, in milliseconds from the time at which the keep-alive was *sent*.
         shared_lease_ms: u32,
@@ -467,9 +473,9 @@ pub enum MetadataReply {
         /// The effects of the mutation on the client's caches.
         effects: ChangeEffects,
     },
-    /// The mutation was not applied, because it would affect files that are missing from `covered`. The session holds
-    /// an exclusive lease on these files, or may hold such a lease by the time the mutation is applied. The client must
-    /// add the files to `covered` and send the same mutation again with the same stamp.
+    /// The mutation was not applied, because it would affect files that are missing from `covered`. The sender's
+    /// session holds exclusive leases on these files, or may acquire them before the mutation is applied. The client
+    /// must add the files to `covered` and send the same mutation again with the same stamp.
     NotCovered {
         /// The files.
         inodes: Vec<InodeId>,

@@ -118,8 +118,9 @@ impl Service {
             // group. The handler rejects all other `Admin` requests from metadata servers.
             Self::Admin => matches!(role, Role::Admin | Role::Metadata),
             Self::Raft => matches!(role, Role::Metadata),
-            // The metadata leader identifies chunk servers, directs garbage collection, and has blocks copied between
-            // pools. The handler rejects all other `Chunk` requests from metadata servers.
+            // The metadata leader asks chunk servers for their identity, directs garbage collection, and tells chunk
+            // servers to copy blocks between pools. The handler rejects all other `Chunk` requests from metadata
+            // servers.
             Self::Chunk => matches!(role, Role::Mount | Role::Chunk | Role::Metadata),
             // A guest joins with a token. Other peers renew their certificates and fetch the access list.
             Self::Joining => true,

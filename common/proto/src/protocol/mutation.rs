@@ -33,9 +33,9 @@ pub enum NewNode {
     BlockDevice(u64),
 }
 
-/// The directory that the sender's kernel expects a name to refer to. After a successful operation that removes or
-/// replaces a directory, Linux marks the expected directory as removed, even if the name really referred to a different
-/// directory.
+/// The directory that the sender's kernel expects a name to refer to. When an operation removes or replaces a
+/// directory, Linux marks the expected directory as removed. Linux does so even if the name actually referred to a
+/// different directory on the server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenFor {
     /// The directory that contains the name.
@@ -51,9 +51,9 @@ pub struct TakenFor {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
     /// Creates an inode and its directory entry. Result: `Node`. If the name exists, the mutation normally fails with
-    /// `Exists`. The exception is the creation of a regular file without `exclusive`, which succeeds if the existing
-    /// inode is also a regular file. The mutation fails with `NotFound` if the parent is missing, and with
-    /// `NotDirectory` if the parent is not a directory.
+    /// `Exists`. However, the mutation succeeds if `exclusive` is false and both the requested inode and the existing
+    /// inode are regular files. The mutation fails with `NotFound` if the parent is missing, and with `NotDirectory` if
+    /// the parent is not a directory.
     Create {
         /// The directory.
         parent: InodeId,
@@ -88,8 +88,9 @@ pub enum Mutation {
         /// Requests the exclusive lease if the mode is `Write`. The leader may clear this flag.
         exclusive_lease: bool,
     },
-    /// Requests the exclusive lease on a file that the session has open for writing, or on a directory if the feature
-    /// level allows `Batch`. Result: `Opened`, or `Stale` if the session does not have the file open for writing.
+    /// Requests the exclusive lease on a file that the session has open for writing. If the feature level allows
+    /// `Batch`, the inode may also be a directory. Result: `Opened`, or `Stale` if the session does not have the file
+    /// open for writing.
     AcquireExclusive {
         /// The file.
         inode: InodeId,
@@ -162,9 +163,9 @@ pub enum Mutation {
         append: bool,
         /// The minimum size of the file after the commit. It is ignored for an append.
         minimum_size: u64,
-        /// The time at which the data was written, capped at the leader's clock plus `MAX_STAMP_AHEAD`. This time,
-        /// capped at the leader's clock, also becomes the ctime, unless the inode has changed since the write. `None`
-        /// means that an application set the mtime after the write, so the file keeps its mtime.
+        /// The time at which the data was written, capped at the leader's clock plus `MAX_STAMP_AHEAD`. If the inode
+        /// has not changed since the write, this time also becomes the ctime. The ctime is capped at the leader's
+        /// clock. `None` means that an application set the mtime after the write, so the file keeps its mtime.
         mtime: Option<Timestamp>,
         /// Clears suid and sgid, as Linux does when a process without CAP_FSETID writes.
         clear_suid_sgid: bool,
@@ -295,8 +296,8 @@ pub enum Mutation {
         inode: InodeId,
         /// As in `Commit`.
         extents: Vec<NewExtent>,
-        /// For each extent, the oldest garbage collection generation among the replicas that form the write quorum of
-        /// the extent's block. An extent without a block also has an entry in the list.
+        /// One garbage collection generation per extent, even for an extent without a block. Each value is the oldest
+        /// generation among the replicas in the block's write quorum.
         generations: Vec<Generation>,
         /// As in `Commit`.
         append: bool,
@@ -307,10 +308,10 @@ pub enum Mutation {
         /// As in `Commit`.
         clear_suid_sgid: bool,
     },
-    /// Applies, in order, mutations that the client has already performed locally. Each mutation is expected to
-    /// succeed, because the client has exclusive use of all affected inodes and holds the exclusive leases on the
-    /// directories. Result: `Batch`. The effects in the response list only the inodes on which the session has no
-    /// lease. The request is rejected if the cluster's feature level is too low for batches.
+    /// Applies a list of mutations in order. The client has already performed these mutations locally. Each mutation is
+    /// expected to succeed, because the client has exclusive use of all affected inodes and holds the exclusive leases
+    /// on the directories. Result: `Batch`. The effects in the response list only the inodes on which the session has
+    /// no lease. The request is rejected if the cluster's feature level is too low for batches.
     Batch {
         /// The mutations, at most `MAX_OPERATIONS_PER_BATCH`.
         operations: Vec<LoggedOperation>,
@@ -321,17 +322,18 @@ pub enum Mutation {
         /// The number of inode numbers to reserve, at most `MAX_INODES_RESERVED`.
         count: u32,
     },
-    /// Requests exclusive leases for a session that is about to perform namespace operations. The leases can cover
-    /// directories, and other inodes that have exactly one link and are not open. Inodes that other sessions hold or
-    /// use are skipped. Each lease lasts until the session releases it. If the session opens a leased file, the lease
-    /// ends when the file is closed. Result: `Held`. This mutation requires the same feature level as `Batch`.
+    /// Requests exclusive leases for a session that is about to perform namespace operations. Directories can be
+    /// leased. Any other inode can be leased only if it has exactly one link and is not open. Inodes that other
+    /// sessions hold or use are skipped. Each lease lasts until the session releases it. If the session opens a leased
+    /// file, the lease ends when the file is closed. Result: `Held`. This mutation requires the same feature level as
+    /// `Batch`.
     Hold {
         /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,
     },
     // The following variants were added in cairn/3.
-    /// Like `Accessed`, but follows [`AccessRule::Strict`]. The request is rejected below the feature level that
-    /// introduced it.
+    /// Like `Accessed`, but follows [`AccessRule::Strict`]. The request is rejected if the cluster's feature level is
+    /// too low for this mutation.
     ///
     /// [`AccessRule::Strict`]: super::metadata::AccessRule::Strict
     AccessedStrictly {

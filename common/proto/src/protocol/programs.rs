@@ -32,7 +32,7 @@ impl Program {
     }
 
     /// Returns the name of the release that the program belongs to. The programs of release 0.2.0 report their version
-    /// as 0.1.0. They can be told apart from the programs of release 0.1.0 because they support `cairn/2`.
+    /// as 0.1.0. This method recognizes them by their support for `cairn/2`, which release 0.1.0 lacks.
     pub fn release_name(&self) -> &str {
         if self.release == "0.1.0" && self.wire == WireVersion::V2.to_string() { "0.2.0" } else { &self.release }
     }

@@ -1,5 +1,5 @@
-//! Revokes certificates by name. Keys that the cluster has recorded are revoked individually, and a revocation by name
-//! covers the certificates that the cluster has never seen.
+//! Revokes certificates by name. A revocation by name is needed for certificates that the cluster has never seen. If
+//! the cluster has recorded a certificate's key, that key is revoked individually.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::protocol::Role;
 /// A certificate's validity starts this many seconds before the certificate is issued, to allow for clock skew.
 pub const BACKDATING_S: i64 = 24 * 60 * 60;
 
-/// Revokes all certificates of a role and a name that were issued up to a point in time.
+/// Revokes every certificate that has the given role and name and was issued up to a point in time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Revocation {
     /// The role in the certificates.

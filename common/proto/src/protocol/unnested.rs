@@ -9,8 +9,9 @@ thread_local! {
     static IS_WITHIN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Deserializes an inner message, and rejects a further message nested inside it before reading that message. A deeply
-/// nested message would otherwise overflow the reader's stack. Only one field of one type may use this function.
+/// Deserializes a message that is nested in another message. If the inner message contains a third message, the
+/// function fails without reading the third message. A deeply nested message would otherwise overflow the reader's
+/// stack. Only one field of one type may use this function.
 pub(super) fn unnested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     /// A guard that resets the nesting flag when the guard is dropped, including after an error or a panic.
     struct Restore;

@@ -1,5 +1,5 @@
-//! Daily quotas for the main audit log. The quotas prevent one user or client from writing so many lines that log
-//! rotation removes the records of other users. Usage is counted in memory and is reset when the server restarts.
+//! Daily quotas for the main audit log. Without quotas, one user or client could write so many lines that log rotation
+//! would remove the records of other users. Usage is counted in memory and is reset when the server restarts.
 
 use std::collections::BTreeMap;
 

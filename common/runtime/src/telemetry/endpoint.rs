@@ -19,7 +19,7 @@ use super::host_names::HostNames;
 use super::{http_server, prometheus};
 use cairn_proto::printable::Printable;
 
-/// The response to a request for a page if the request's host name is not a name of this machine.
+/// The response to a page request whose host name does not belong to this machine.
 const UNKNOWN_HOST: &str = "The status page is not served under this host name. Use the server's IP address, or add the \
                             name to `status_page_hosts` in its configuration.\n";
 /// The content security policy of the pages. Their scripts may connect only to this endpoint.

@@ -1,5 +1,5 @@
-//! Logs each panic with its source location, and counts it in a metric. A panic indicates a bug, but it aborts only one
-//! request or one round of background work, so it would otherwise go unnoticed.
+//! Logs each panic with its source location, and counts it in a metric. A panic indicates a bug, but aborts only one
+//! request or one round of background work. Without the log line and the metric, the bug would go unnoticed.
 
 use std::backtrace::Backtrace;
 use std::panic::PanicHookInfo;

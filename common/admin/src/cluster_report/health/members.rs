@@ -12,15 +12,15 @@ use crate::cluster_report::text::{duration, some_of};
 const DAY_S: i64 = 24 * 3600;
 /// A certificate that expires within this many days makes the cluster degraded.
 const SOON_DAYS: i64 = 60;
-/// Servers warn at most this many days before a certificate expires. If a certificate has a warning although more time
-/// is left, the warning must mean that the certificate is not valid yet.
+/// Servers warn at most this many days before a certificate expires. If a certificate has a warning although it expires
+/// later than that, the warning means that the certificate is not valid yet.
 const WARNING_DAYS: i64 = 180;
 /// A client is reported as unresponsive after this many milliseconds without contact. A working client renews its
-/// session four times per second, and the shared leases of an unresponsive client have expired by this time.
+/// session four times per second. After this long without a renewal, the client's shared leases have expired.
 const UNRESPONSIVE_MS: u64 = 5000;
 
-/// Reports certificates that expire soon or are not valid. Also reports if the cluster admits keys that it has not
-/// recorded.
+/// Reports certificates that expire soon or are not valid. Also adds a notice if the cluster admits keys that it has
+/// not recorded.
 pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
     if report.access.as_ref().is_some_and(|access| access.admits_first_use) {
         let text = "certificates that were obtained with a token are still admitted without a record.";

@@ -76,8 +76,8 @@ impl LocalTransport {
                 received(address, status, header, payload)
             }
             Ok(Err(error)) => {
-                // A local connection can fail, for example, because the server closes it when this client's certificate
-                // loses its rights.
+                // One possible cause is that this client's certificate has lost its rights, and the server has
+                // therefore closed the connection.
                 tracing::debug!(%address, %error, "a local connection failed; using the network instead");
                 self.remember_absent(address);
                 return None;

@@ -1,10 +1,10 @@
 //! Opens a connection to a local socket of a chunk server, and verifies that the intended server is at the other end.
 //!
 //! The client sends nothing on the socket for this check. It reads a challenge from the listener, and then asks the
-//! server over QUIC to confirm the connection. The server confirms the connection only if it has sent this challenge on
-//! a connection from the client's socket name, and if both processes are in the same network namespace. A process that
-//! relays between the client and the server cannot meet this condition, because the client has already bound that
-//! socket name.
+//! server over QUIC to confirm the connection. The server confirms the connection under two conditions. The server must
+//! have sent this challenge to a socket with the same name as the client's socket. Both processes must also be in the
+//! same network namespace. A process that relays between the client and the server would need a socket with the
+//! client's name, but the client has already bound that name.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,8 +21,8 @@ use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::Service;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 
-/// The timeout for the listener's challenge. It is needed because the kernel completes a connection even if the server
-/// is stopped or has run out of file descriptors.
+/// The timeout for the listener's challenge. The timeout is needed because the kernel completes a connection even if
+/// the server is stopped or has run out of file descriptors. In those cases the challenge never arrives.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The timeout for the server's confirmation, which may include a TLS handshake.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(1);

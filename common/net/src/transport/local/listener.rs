@@ -144,8 +144,8 @@ async fn attachment(
     pending.0.lock().insert(connection, sender);
     let _pending = Pending(pending, connection);
     stream.write_u128(connection.challenge).await?;
-    // A client sends nothing until the connection is authenticated, and closes the connection if the server rejects the
-    // authentication. If the socket becomes readable, the outcome is therefore already decided, and the wait can end.
+    // The socket becomes readable in two cases. Either the client has authenticated the connection and sent a request,
+    // or the authentication was rejected and the client has closed the connection. In both cases the wait can end.
     let is_readable = stream.async_io(Interest::READABLE, || Ok(recv(&*stream, &mut [0; 1], RecvFlags::PEEK)?.1));
     let attachment = tokio::select! {
         attachment = &mut receiver => attachment.ok(),

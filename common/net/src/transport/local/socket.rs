@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::chunk::LocalConnection;
 
-/// The wire version of the messages on [`Socket::Requests`]. A server that supports a newer version must listen on the
-/// socket names of both versions.
+/// The wire version of the messages on [`Socket::Requests`]. Each version has its own socket name. A server that
+/// supports a newer version must therefore listen on both the old and the new name.
 pub(super) const VERSION: WireVersion = WireVersion::V3;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -33,7 +33,7 @@ impl Socket {
         }
     }
 
-    /// Identifies the connection from the socket with the abstract name `client`.
+    /// Returns the ID of a connection to this socket. `client` is the abstract name of the client's socket.
     pub(super) fn connection(self, challenge: u128, namespace: &Namespace, client: &[u8]) -> LocalConnection {
         let mut origin = [0; 16];
         origin.copy_from_slice(&blake3::keyed_hash(&namespace.0, client).as_bytes()[..16]);

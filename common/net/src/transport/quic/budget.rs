@@ -1,7 +1,7 @@
 //! Limits the memory that a server uses for incoming requests and for responses that peers have not received yet. Each
 //! peer has its own memory budget, and the peer's requests wait when that budget is exhausted. A peer with many
-//! partially sent requests therefore does not block other peers. The server does not read a waiting request, and flow
-//! control limits the peer to one receive window per connection.
+//! partially sent requests therefore does not block other peers. The server does not read a request while the request
+//! waits. QUIC flow control then stops the peer from sending more than one receive window of data per connection.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,9 +15,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 
-/// Messages up to this size do not count against the budget, and a connection can have only a limited number of them.
-/// If small messages counted, a deadlock would be possible: the requests that have used up the budget might be waiting
-/// for a small message, which the server could then not receive.
+/// Messages up to this size do not count against the budget. Their memory is still bounded, because a connection can
+/// carry only a limited number of messages at once. The exemption prevents a deadlock. Without it, requests that have
+/// used up the budget could wait forever for a small message that the server has no budget to receive.
 const SMALL_BYTES: usize = 16 << 10;
 /// The unit in which memory is counted.
 const UNIT_BYTES: usize = 1 << 10;

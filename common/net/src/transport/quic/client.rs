@@ -1,6 +1,6 @@
 //! The client side of the QUIC transport. Each call uses one stream of a pooled connection. The timeout covers the
-//! whole call, including connection setup. A call is retried once, and only if the connection turns out to be dead
-//! before the first byte is sent.
+//! whole call, including connection setup. If the connection turns out to be dead before the first byte is sent, the
+//! call is retried once. No other call is retried.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

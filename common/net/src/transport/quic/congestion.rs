@@ -2,9 +2,9 @@
 //! indicate congestion. A wireless link loses packets even when no queue overflows. Plain CUBIC treats each such loss
 //! as a full queue and then uses only a fraction of the link's bandwidth.
 //!
-//! A loss indicates congestion if the round-trip time has increased, which means that packets are waiting in a queue.
-//! It also indicates congestion if the loss rate is higher than random loss explains. That second rule detects the
-//! overflow of queues that are too short to affect the round-trip time.
+//! A loss indicates congestion if the round-trip time has increased, which means that packets are waiting in a queue. A
+//! loss also indicates congestion if the loss rate is too high to be random. The check of the loss rate is needed
+//! because a short queue can overflow without affecting the round-trip time.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -19,10 +19,11 @@ pub(super) const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(2);
 const NOISE: u64 = 40;
 /// The minimum number of bytes over which the loss rate is computed, because a smaller sample is unreliable.
 const ENOUGH_BYTES: u64 = 1 << 20;
-/// A round-trip time indicates queueing if it is longer than 1.5 times the shortest round-trip time plus this margin.
+/// A safety margin for detecting queueing. Packets count as queued if the round-trip time exceeds 1.5 times the
+/// shortest round-trip time by more than this margin.
 const QUEUED: Duration = Duration::from_millis(2);
-/// The shortest round-trip time is taken from the current and the previous period of this length, because the network
-/// path may change.
+/// The length of a measurement period. The shortest round-trip time is taken only from the current and the previous
+/// period, because the network path may change.
 const PERIOD: Duration = Duration::from_secs(10);
 
 /// Statistics about a connection's network path, derived from acknowledgements and losses.

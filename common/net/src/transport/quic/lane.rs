@@ -2,7 +2,8 @@
 
 use cairn_proto::protocol::Service;
 
-/// Raft messages with a larger payload than this, in bytes, do not share a connection with heartbeats.
+/// If the payload of a Raft message exceeds this many bytes, the message does not use the connection that carries
+/// heartbeats.
 const RAFT_BULK_BYTES: usize = 256 << 10;
 
 /// A lane is a separate connection to the same server. Requests in one lane do not wait for requests in another.

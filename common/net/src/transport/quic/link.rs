@@ -147,8 +147,8 @@ impl LinkMaker {
         let identity = |reason: String| TransportError::Identity { address, reason };
         let shown = shown_by(connection).map_err(|error| identity(error.to_string()))?;
         let shown = shown.ok_or_else(|| identity("it presented no certificate".to_owned()))?;
-        // Report a server that is not admitted as unreachable. The caller's own certificate is valid, so the caller
-        // should try the other servers.
+        // If the access list does not admit the server, report the server as unreachable. The caller's own certificate
+        // is valid, so the caller should try the other servers.
         let reason = match self.admission.admit(connection, &shown).await {
             Ok(()) => return Ok(shown),
             Err(Closed::Refused(why)) => format!("the certificate of {} is refused: {why}", shown.key.name),
@@ -169,7 +169,7 @@ pub(super) fn unsent(address: SocketAddr, error: &ConnectionError) -> TransportE
 }
 
 impl Link {
-    /// Begins a request, which lasts until the result is dropped.
+    /// Marks the link as in use by a request until the returned guard is dropped.
     pub(super) fn begin_request(&self) -> LinkInUse<'_> {
         self.requests_in_progress.fetch_add(1, Ordering::Relaxed);
         LinkInUse(self)

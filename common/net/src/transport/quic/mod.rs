@@ -2,9 +2,10 @@
 //! stream.
 //!
 //! [`QuicTransport`] sends requests, and [`QuicServer`] serves them. Raft, metadata and bulk data traffic to the same
-//! server use separate connections ([`lane::Lane`]), because each connection has a single lock and a single driver
-//! task. The transport retries a request only if no byte of the request was sent, because only the caller knows whether
-//! a request is safe to repeat. The transport keeps no persistent state.
+//! server use separate connections ([`lane::Lane`]). Each connection has a single lock and a single driver task, so the
+//! kinds of traffic would delay each other on a shared connection. The transport retries a request only if no byte of
+//! the request was sent, because only the caller knows whether a request is safe to repeat. The transport keeps no
+//! persistent state.
 
 mod admission;
 mod batching;
@@ -61,7 +62,8 @@ pub enum QuicError {
 
 /// The close code for a connection that is no longer needed.
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
-/// The close code for a connection on which the peer's port has become unreachable. Only the local side sees this code.
+/// The close code for a connection on which the peer's port has become unreachable. Only the local side sees this code,
+/// because the peer can no longer be reached.
 const CLOSE_UNREACHABLE: VarInt = VarInt::from_u32(1);
 /// The close code for a peer whose certificate has no valid identity or is not recorded in the cluster.
 const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);

@@ -1,6 +1,6 @@
-//! The connection pool of a transport. Callers that need the same connection share one connection attempt. After a
-//! failed attempt, calls fail immediately for a short time, so that a dead server delays its callers by microseconds
-//! instead of a full timeout.
+//! The connection pool of a transport. Callers that need the same connection share one connection attempt. For a short
+//! time after a failed attempt, calls to the same server fail immediately. A dead server therefore delays its callers
+//! by microseconds instead of a full timeout.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

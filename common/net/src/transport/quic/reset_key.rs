@@ -1,7 +1,7 @@
 //! The key for stateless resets (RFC 9000, section 10.3). The key is derived from the server's identity, so it stays
-//! the same across restarts. A restarted server responds to packets of its former connections with a reset that the
-//! client can verify. The client then reconnects immediately instead of waiting for the idle timeout. The MAC is a
-//! keyed BLAKE3 hash.
+//! the same across restarts. When a restarted server receives a packet of a connection from before the restart, it
+//! responds with a reset that the client can verify. The client then reconnects immediately instead of waiting for the
+//! idle timeout. The MAC is a keyed BLAKE3 hash.
 //!
 //! Stateless resets also require connection IDs to be plain random numbers. The default IDs of quinn are signed with a
 //! key that changes at each start, so a restarted server would ignore packets that carry the old IDs.

@@ -42,8 +42,8 @@ pub struct Tuning {
     /// The maximum UDP payload size on a network, in bytes. MTU discovery probes upwards from 1200 bytes (RFC 8899), so
     /// a smaller path MTU costs only a few lost probes.
     pub network_mtu_bytes: u16,
-    /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB, because Linux rejects
-    /// a larger batch and quinn-udp treats the rejected batch as sent.
+    /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB. Linux rejects a larger
+    /// batch, and the packets would be lost silently, because quinn-udp treats a rejected batch as sent.
     pub segmentation_offload: bool,
     /// The timeout of a handshake, on both the client and the server.
     pub connect_timeout: Duration,
@@ -114,8 +114,8 @@ impl Tuning {
 
     pub(super) fn endpoint(&self, reset_key: Arc<dyn HmacKey>) -> EndpointConfig {
         let mut config = EndpointConfig::new(reset_key);
-        // Without this setting, the peer may not send more than 1472 bytes per packet. The call cannot fail, because
-        // the value is at least the minimum of 1200.
+        // Without this setting, the peer would be limited to 1472 bytes per packet. The call cannot fail, because the
+        // value is at least the minimum of 1200.
         let _ = config.max_udp_payload_size(self.largest_mtu());
         config.cid_generator(|| Box::new(RandomConnectionIds));
         config.min_reset_interval(Duration::from_millis(5));

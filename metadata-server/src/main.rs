@@ -296,7 +296,7 @@ impl Server {
         Ok(Self { group, service, transport, endpoint, health, _metrics: metrics })
     }
 
-    /// Returns the parts that `/healthz` and the service manager's watchdog check.
+    /// Returns the health probes that `/healthz` and the service manager's watchdog use.
     fn probes(&self) -> Vec<Probe> {
         let service = self.service.clone();
         let serves = move || {

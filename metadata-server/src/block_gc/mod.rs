@@ -3,9 +3,10 @@
 //! `cluster-tests/tests/in_process/models/block_gc` checks them. The chunk servers implement the other half of the
 //! protocol, which decides about individual replicas. `docs/design/chunk-store-and-gc.md` describes both halves.
 //!
-//! The guarantee is that a block that a file references stays on a write quorum of its owners, however late a put,
-//! commit, copy or delete arrives. It holds if every commit is checked with [`may_refer`], blocks are condemned (marked
-//! for deletion) with [`Watermark::condemn`], and the chunk servers follow their half of the protocol.
+//! The protocol guarantees that every referenced block stays on a write quorum of its owners, no matter how late a put,
+//! commit, copy or delete arrives. The guarantee has three conditions: every commit is checked with [`may_refer`],
+//! blocks are condemned (marked for deletion) with [`Watermark::condemn`], and the chunk servers follow their half of
+//! the protocol.
 
 mod verdict;
 mod watermark;

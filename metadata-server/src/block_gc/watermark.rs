@@ -16,9 +16,10 @@ pub struct Watermark {
 }
 
 impl Watermark {
-    /// Begins a new generation for a block that no file references *when the command is applied*. Returns the
-    /// generation for the block's record: replicas below that generation will be deleted. Returns None if a file
-    /// references the block, which means that the leader's earlier observation is out of date.
+    /// Marks a block for deletion by beginning a new generation. `is_referenced` must say whether a file references the
+    /// block *when the command is applied*. Returns the generation for the block's deletion record: replicas from older
+    /// generations will be deleted. Returns None if a file references the block, which happens if the block gained a
+    /// reference after the leader chose it for deletion.
     pub fn condemn(&mut self, is_referenced: bool) -> Option<Generation> {
         if is_referenced {
             return None;
@@ -27,10 +28,10 @@ impl Watermark {
         Some(self.generation)
     }
 
-    /// Accounts for the removal of the deletion record of a block that was marked for deletion in generation
-    /// `condemned`. The record may be removed once every owner has confirmed that it has no older replica, or a file
-    /// references the block again. This function raises `floor`, which from then on keeps commits from relying on the
-    /// deleted replicas.
+    /// Updates the watermark when a block's deletion record is removed. `condemned` is the generation in that record.
+    /// The record may be removed once every owner has confirmed that it has no older replica, or once a file references
+    /// the block again. This function raises `floor`, so that commits cannot rely on the deleted replicas even though
+    /// the record is gone.
     pub fn close(&mut self, condemned: Generation) {
         self.floor = self.floor.max(condemned);
     }

@@ -8,8 +8,8 @@ use cairn_proto::ids::{InodeId, SessionId};
 use super::table::LeaseTable;
 
 impl LeaseTable {
-    /// Makes all clients drop the cached attributes of a file. The holder of the exclusive lease also caches the
-    /// attributes, although it has no shared lease. The holder therefore gets the same recall as the other clients, but
+    /// Makes all clients drop the cached attributes of a file. This includes the holder of the exclusive lease, which
+    /// caches the attributes without having a shared lease. That holder gets the same recall as the other clients, but
     /// keeps its exclusive lease.
     pub fn recall_attributes(&mut self, file: InodeId, exclusive: Option<SessionId>, now: Duration) {
         if let Some(holder) = exclusive.filter(|holder| self.is_live(*holder)) {

@@ -16,7 +16,7 @@ const SWEEP_MIN: usize = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Contention {
     inodes: BTreeMap<InodeId, Heat>,
-    /// The number of entries that remained after the last sweep.
+    /// The number of entries that remained when expired entries were last removed.
     swept: usize,
 }
 
@@ -45,7 +45,7 @@ impl Contention {
     }
 
     /// Records that a session reads or changes the inode. If the inode is contended and the access conflicts with a
-    /// recent access by another session, the contention is extended.
+    /// recent access by another session, the inode stays contended for longer.
     pub(super) fn access(
         &mut self,
         inode: InodeId,

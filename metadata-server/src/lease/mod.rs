@@ -8,8 +8,9 @@
 //! and the caller passes in their holders.
 //!
 //! The table is not durable, so a new leader starts with an empty table and does not know which leases exist. The new
-//! leader therefore delays mutations until every session has confirmed the new lease epoch, which invalidates older
-//! leases, or until the leases from previous leaders have expired.
+//! leader therefore delays mutations until all leases from previous leaders are invalid. These leases become invalid
+//! when they expire, or earlier if every session confirms the new lease epoch (the version of the session's shared
+//! leases).
 
 mod background_changes;
 mod contention;

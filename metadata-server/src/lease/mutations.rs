@@ -11,9 +11,9 @@ use super::pending_mutation::{MutationId, Need, PendingMutation, Readiness};
 use super::table::{LeaseTable, Output};
 
 impl LeaseTable {
-    /// Returns whether a mutation may acquire the exclusive lease on an inode for its sender. Returns false while
-    /// another request is waiting for the inode, or while the inode is contended (its leases keep moving between
-    /// clients).
+    /// Returns whether a mutation may acquire the exclusive lease on an inode for the session that sent the mutation.
+    /// Returns false while another request is waiting for the inode, or while the inode is contended (its leases keep
+    /// moving between clients).
     pub fn may_take_exclusive(&self, change: MutationId, inode: InodeId, now: Duration) -> bool {
         let Some(sender) = self.pending.get(&change).map(|change| change.sender) else { return false };
         let recalled = self.holders.of(sender, inode).recalls > 0;
@@ -50,8 +50,8 @@ impl LeaseTable {
         self.mutation_fences.get(&inode).copied().unwrap_or(0) > u32::from(own)
     }
 
-    /// Returns whether another session has released its lease on a file and reported that an application has the file
-    /// open.
+    /// Returns whether a session other than `session` has, or may have, the file open without holding a lease on the
+    /// file.
     pub fn is_open_elsewhere(&self, session: SessionId, inode: InodeId) -> bool {
         self.holders.on(inode).any(|(holder, on)| holder != session && on.open)
     }
@@ -90,8 +90,8 @@ impl LeaseTable {
     }
 
     /// Records that the session may have these files open without holding a lease on them. Before a mutation removes
-    /// the last link to such a file, the leader asks the session whether the file is open. The leader also asks on
-    /// behalf of mutations that are already waiting.
+    /// the last link to such a file, the leader asks the session whether the file is open. If a mutation is already
+    /// waiting to remove that link, this function sends the question now, as a recall.
     pub fn record_open(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) {
         if inodes.is_empty() || !self.sessions.contains_key(&session) {
             return;
@@ -122,9 +122,10 @@ impl LeaseTable {
         let mut conflict = false;
         for session in holders {
             let own = session == change.sender;
-            // If the sender holds the exclusive lease, that lease is not recalled, and the sender instead stops using
-            // its cache entry during the mutation. A recall would cause a deadlock: the recall completes only when the
-            // holder has flushed its data, and the commits of that flush would wait for the recall.
+            // If the session that sent the mutation holds the exclusive lease, that lease is not recalled. Instead, the
+            // session stops using its cache entry during the mutation. A recall would cause a deadlock: to complete the
+            // recall, the session must commit its buffered data, but those commits would themselves wait for the
+            // recall.
             if own && (need.suspended || !need.change || need.exclusive == Some(session)) {
                 continue;
             }
@@ -200,20 +201,20 @@ impl LeaseTable {
         None
     }
 
-    /// Completes a mutation that was applied and modified the inodes in `changed`. Removes the mutation's fences, and
-    /// grants the sender leases on these inodes where possible. Returns the inodes on which a lease was granted, which
-    /// the caller reads afterwards.
+    /// Completes a mutation that was applied and modified the inodes in `changed`. Removes the mutation's fences. Where
+    /// possible, also grants leases on the changed inodes to the session that sent the mutation. Returns the inodes on
+    /// which a lease was granted. The caller reads these inodes after this call.
     ///
-    /// The sender keeps its existing leases until they are recalled, because the sender's kernel may still use data
-    /// that is cached under these leases, such as other directory entries.
+    /// The session also keeps its existing leases until they are recalled. The client's kernel may still use data that
+    /// is cached under these leases, such as directory entries that the mutation did not change.
     pub fn finish(&mut self, id: MutationId, changed: &[InodeId], now: Duration) -> Vec<InodeId> {
         let Some(sender) = self.pending.get(&id).map(|change| change.sender) else { return Vec::new() };
         self.abandon(id);
         changed.iter().copied().filter(|inode| self.try_grant(sender, *inode, now)).collect()
     }
 
-    /// Removes a mutation that has ended without changing anything. The caller must not abandon a mutation that may
-    /// still be applied.
+    /// Removes a mutation that has ended without changing anything. The caller must not call this function while the
+    /// mutation may still be applied.
     pub fn abandon(&mut self, id: MutationId) {
         let Some(change) = self.pending.remove(&id) else { return };
         for (ticket, session) in change.awaits {

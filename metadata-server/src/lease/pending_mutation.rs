@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
 
-/// Identifies a mutation in progress on one leader, or a query that recalls an exclusive lease.
+/// Identifies a request that is in progress on one leader: either a mutation, or a query that recalls an exclusive
+/// lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MutationId(pub u64);
 
-/// The access to an inode that a mutation or a query needs.
+/// Describes how a mutation or a query needs to access one inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Need {
     /// The inode.
@@ -21,10 +22,10 @@ pub struct Need {
     pub exclusive: Option<SessionId>,
     /// The mutation removes the last link to the inode, so the recall asks whether the session has the file open.
     pub last_name: bool,
-    /// The sender has stopped using its cache entry for the inode during the mutation, so the sender's own leases need
-    /// not be recalled.
+    /// The client that sent the mutation does not use its cache entry for the inode until the mutation ends. That
+    /// client's leases therefore need not be recalled.
     pub suspended: bool,
-    /// The sender has reported that it has the file open.
+    /// The client that sent the mutation has reported that it has the file open.
     pub open: bool,
 }
 
@@ -37,7 +38,8 @@ pub enum Readiness {
         /// open.
         keep_open: Vec<SessionId>,
     },
-    /// The caller must poll again on `Output::Wake`, and at the time `until` if it is set.
+    /// The caller must poll again when it receives `Output::Wake`. If `until` is set, the caller must also poll at that
+    /// time.
     Wait {
         /// The time of the next poll, on the leader's clock.
         until: Option<Duration>,

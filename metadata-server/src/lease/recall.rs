@@ -8,7 +8,7 @@ use cairn_proto::protocol::metadata::SessionEvent;
 
 use super::pending_mutation::MutationId;
 
-/// The leader's request that a session release its lease on an inode.
+/// A request in which the leader asks a session to release its lease on an inode.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recall {
     /// The session must also release its exclusive lease.
@@ -36,8 +36,8 @@ impl Recalls {
         self.inode_of.insert(ticket, inode);
     }
 
-    /// Returns the ID (ticket) of an outstanding recall of the inode, if that recall makes a new recall with these
-    /// flags unnecessary.
+    /// Looks for an outstanding recall of the inode that already asks for everything that `exclusive` and `last_name`
+    /// ask for. Returns the ID (ticket) of that recall.
     pub(super) fn covering(&self, inode: InodeId, exclusive: bool, last_name: bool) -> Option<u64> {
         let suffices = |recall: &Recall| recall.exclusive >= exclusive && recall.last_name >= last_name;
         let of_inode = self.open.range((inode, 0)..=(inode, u64::MAX));
@@ -64,7 +64,8 @@ impl Recalls {
         self.inode_of.iter().filter_map(|(ticket, inode)| Some((*ticket, self.open.get(&(*inode, *ticket))?)))
     }
 
-    /// Returns the time at which the oldest unacknowledged exclusive or shared recall was issued.
+    /// Returns the time at which the oldest unacknowledged recall was issued. `exclusive` selects whether recalls of
+    /// exclusive leases or of shared leases are considered.
     pub(super) fn oldest(&self, exclusive: bool) -> Option<Duration> {
         self.all().filter(|(_, recall)| recall.exclusive == exclusive).map(|(_, recall)| recall.issued).min()
     }

@@ -12,8 +12,8 @@ pub struct LeaseRules {
     pub shared: Duration,
     /// The time for which a client may use exclusive leases after it sent its last keep-alive.
     pub exclusive: Duration,
-    /// The maximum time for which a client can keep its exclusive leases after a recall by reporting that it is still
-    /// sending file data. The client keeps the leases during this time even if none of the data arrives.
+    /// The maximum time for which a client can delay the recall of an exclusive lease by reporting that it is still
+    /// sending file data. During this time, the client keeps its exclusive leases even if none of the data arrives.
     pub sending: Duration,
     /// If a client does not acknowledge a shared recall within this time, the leader stops renewing the client's
     /// leases. The leases then expire even though the client still sends keep-alives.
@@ -45,8 +45,8 @@ impl Default for LeaseRules {
 }
 
 impl LeaseRules {
-    /// Returns the duration that the leader assumes for a lease. It includes a margin, because the clocks of two
-    /// machines may drift apart by 2%, and a message may be handled slightly late.
+    /// Returns how long the leader treats a lease of the duration `lease` as valid. The result includes a safety
+    /// margin, because the clocks of two machines may drift apart by 2%, and a message may be handled slightly late.
     pub fn counted(lease: Duration) -> Duration {
         lease + lease / 50 + Duration::from_millis(10)
     }

@@ -68,7 +68,8 @@ impl Session {
         !self.fenced && self.count < COUNT_MAX
     }
 
-    /// Returns the time since which the session has made no progress on an outstanding exclusive recall.
+    /// If the recall of an exclusive lease is outstanding, returns the time since which the session has made no
+    /// progress.
     pub(super) fn stuck_since(&self) -> Option<Duration> {
         self.recalls.oldest(true).map(|issued| issued.max(self.progress))
     }

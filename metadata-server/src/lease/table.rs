@@ -26,10 +26,10 @@ use super::session::Session;
 /// An action that the caller must take. See [`LeaseTable::drain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Output {
-    /// The session has new recalls, was renewed, is being ended, or has ended. The session's waiting polls and
-    /// keep-alives must check the table again.
+    /// The session has new recalls, was renewed, is being ended, or has ended. The caller must wake the session's
+    /// waiting requests (long polls and keep-alives), so that they check the table again.
     Notify(SessionId),
-    /// The mutation must call [`LeaseTable::poll`] again.
+    /// The task that handles this mutation must call [`LeaseTable::poll`] again.
     Wake(MutationId),
     /// The session has made no progress on an exclusive recall for too long, and the caller must end the session.
     Evict(SessionId),
@@ -77,7 +77,7 @@ pub struct LeaseExpiry {
 pub struct LeaseTable {
     pub(super) rules: LeaseRules,
     pub(super) term: u64,
-    /// The time at which all shared leases from earlier leaders have expired.
+    /// The time by which all shared leases from earlier leaders have expired.
     pub(super) settled: Duration,
     pub(super) sessions: BTreeMap<SessionId, Session>,
     /// The sessions that have not confirmed their current lease epoch.
@@ -132,8 +132,8 @@ impl LeaseTable {
     }
 
     /// Stops renewing and granting leases for the session. Returns the expiry times of the session's current leases.
-    /// The caller may end the session in the replicated state only after these times, unless the client closes the
-    /// session itself.
+    /// The caller must wait until these times have passed before it ends the session in the replicated state. No wait
+    /// is needed if the client closes the session itself.
     pub fn fence(&mut self, session: SessionId) -> Option<LeaseExpiry> {
         let known = self.sessions.get_mut(&session)?;
         known.fenced = true;
@@ -213,9 +213,9 @@ impl LeaseTable {
         }
     }
 
-    /// Records that the client is still sending the data that recalls are waiting for. This report counts as progress
-    /// until `LeaseRules::sending` has passed since the oldest exclusive recall. Afterwards, only data that actually
-    /// arrives counts as progress.
+    /// Records a client's report that it is still sending the data that recalls are waiting for. Such a report counts
+    /// as progress only for the duration `LeaseRules::sending`, measured from the oldest recall of an exclusive lease.
+    /// Afterwards, only data that actually arrives counts as progress.
     pub fn is_sending(&mut self, session: SessionId, now: Duration) {
         let oldest = self.sessions.get(&session).and_then(|known| known.recalls.oldest(true));
         if oldest.is_some_and(|issued| now < issued + self.rules.sending) {
@@ -245,9 +245,9 @@ impl LeaseTable {
         granted
     }
 
-    /// Removes the leases that the session returns, which were granted under `epoch`. A delayed duplicate of the
-    /// request is ignored. A request counts as a duplicate if its epoch is not current, or if its `number` is not
-    /// higher than the number of the last such request.
+    /// Handles a request in which the session gives back leases that were granted under `epoch`, and removes these
+    /// leases. A delayed duplicate of such a request is ignored. A request counts as a duplicate if its epoch is not
+    /// current, or if its `number` is not higher than the number of the previous request.
     pub fn return_leases(&mut self, session: SessionId, epoch: LeaseGeneration, number: u64, inodes: &[InodeId]) {
         let term = self.term;
         let Some(known) = self.sessions.get_mut(&session) else { return };
@@ -257,7 +257,8 @@ impl LeaseTable {
         }
     }
 
-    /// Removes leases that the session has returned, or that were granted but will never be reported to the client.
+    /// Removes the session's leases on the inodes. This is for leases that the client has given back, and for granted
+    /// leases that the client will never be told about.
     pub fn release(&mut self, session: SessionId, inodes: &[InodeId]) {
         for inode in inodes {
             self.holders.change(session, *inode, |holding| (holding.leased, holding.open) = (false, false));

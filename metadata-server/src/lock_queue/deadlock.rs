@@ -15,7 +15,8 @@ const MAX_OWNERS: usize = 256;
 
 type Owner = (SessionId, LockOwner);
 
-/// Returns whether the holders of conflicting locks wait, directly or indirectly, for the owner that requests `lock`.
+/// Returns whether waiting for `lock` would deadlock. This is the case if the holder of a conflicting lock is itself
+/// waiting, directly or indirectly, for the owner that requests `lock`.
 pub(super) fn would_deadlock(
     queue: &LockQueue,
     session: SessionId,

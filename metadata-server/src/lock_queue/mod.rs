@@ -22,8 +22,8 @@ use crate::storage::StorageError;
 /// The time for which a waiter has priority once its turn has come. A client requests the lock as soon as it is
 /// notified.
 pub const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A wait expires if the client does not poll within this time, because the client has then disconnected or stopped
-/// waiting.
+/// A waiting request expires if its client does not poll within this time. A client that no longer polls has
+/// disconnected or stopped waiting.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Identifies a waiting lock request by its session and by a number that the client has assigned.

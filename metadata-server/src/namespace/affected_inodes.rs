@@ -32,9 +32,9 @@ impl AffectedInodes {
         self.fenced.contains(&inode) || self.created.contains(&inode)
     }
 
-    /// Rejects the command if it changes an inode without a mutation fence, or affects an inode on which another
-    /// session holds the exclusive lease. Also rejects the removal of a file's last link unless the leader has
-    /// determined which sessions have the file open (`has_openers`).
+    /// Rejects the command if it changes an inode that has no mutation fence, or affects an inode on which another
+    /// session holds the exclusive lease. A command may remove a file's last link only if `has_openers` is true, which
+    /// means that the leader has determined which sessions have the file open.
     pub(super) fn check(&self, view: &dyn ReadView, session: SessionId, has_openers: bool) -> Result<(), Fault> {
         let changes = || self.changed.iter().filter(|inode| !self.created.contains(inode)).copied();
         let mut refused: BTreeSet<InodeId> = changes().filter(|inode| !self.fenced.contains(inode)).collect();

@@ -85,8 +85,9 @@ pub fn lies_within(
     }
 }
 
-/// Builds the path of an inode from at most `max_names` names. `entry_of` returns the directory and the name of an
-/// inode, or `None` to end the walk. Returns the inode at which the walk ended, and the path below that inode.
+/// Builds the path of an inode by walking towards the root, using at most `max_names` path components. `entry_of`
+/// returns the parent directory and the name of an inode, or `None` to end the walk. This function returns the inode at
+/// which the walk ended, and the path relative to that inode.
 pub(super) fn path<E>(
     inode: InodeId,
     max_names: usize,

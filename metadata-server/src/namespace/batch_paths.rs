@@ -1,5 +1,5 @@
-//! Computes the paths that inodes have partway through a batch. The changes of the operations so far are overlaid on
-//! the stored directory entries.
+//! Computes the path that an inode has after some of a batch's operations have been applied. The module combines the
+//! stored directory entries with the changes that those operations have made.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -103,9 +103,9 @@ impl<'v> BatchPaths<'v> {
 
     fn load(&mut self, inode: InodeId) -> &mut Vec<Place> {
         let stored = |(parent, cookie)| Some((parent, ancestry::name_at(self.view, parent, cookie).ok()?));
-        // An inode may have very many names, so at most `self.operations` names are read. Each preceding operation of
-        // the batch has removed at most one name. If the inode still has a name, the names that are read therefore
-        // include a name that has not been removed.
+        // An inode may have very many names, so the code reads at most `self.operations` of them. That number is
+        // enough, because each preceding operation of the batch has removed at most one name. If the inode has any name
+        // left, at least one of the names that are read is still valid.
         let names = || ancestry::entries_of(self.view, inode, self.operations).unwrap_or_default();
         self.places.entry(inode).or_insert_with(|| names().into_iter().filter_map(stored).collect())
     }

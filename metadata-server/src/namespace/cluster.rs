@@ -270,8 +270,8 @@ pub fn delegated_directory(
     Ok(None)
 }
 
-/// Returns the session that has reserved an inode number and has not yet reported an inode with that number. This scans
-/// all sessions, which is acceptable because applications rarely ask for an unreported inode.
+/// If an inode number is reserved but the inode has not been sent to the leader yet, returns the session that reserved
+/// the number. This function scans all sessions, which is acceptable because applications rarely ask for such an inode.
 pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
     let mut found = None;
     read::scan(view, keys::table_range(Table::ReservedInodes, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -330,7 +330,8 @@ pub fn has_garbage(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::Garbage, VOLUME))
 }
 
-/// Returns the first `limit` files that `Action::CollectGarbage` will process, whether or not they are deleted.
+/// Returns the first `limit` files that `Action::CollectGarbage` will process. The list includes both deleted files and
+/// files that still exist.
 pub fn files_with_garbage(view: &dyn ReadView, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut files = Vec::new();
     read::scan(view, keys::table_range(Table::Garbage, VOLUME), Direction::Forward, &mut |key, _| {

@@ -27,7 +27,8 @@ use serde::{Deserialize, Serialize};
 /// One command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The time on the leader's hybrid clock when it accepted the command. It increases with every command.
+    /// The time on the leader's hybrid clock when the leader accepted the command. The time increases with every
+    /// command.
     pub time: Timestamp,
     /// The ID of the request that caused the command, for tracing.
     pub request: RequestId,
@@ -71,8 +72,9 @@ pub enum Action {
         /// The inodes with a mutation fence. The leader has recalled every lease on these inodes and issues no new
         /// leases.
         pinned: Vec<InodeId>,
-        /// The sessions that have a file open, if the mutation removes the last link of that file. Each session counts
-        /// as one reader. `None` means that the leader did not ask the sessions, so no file may lose its last link.
+        /// If the mutation removes the last link of a file, these are the sessions that have the file open. Each
+        /// session is registered as one reader. `None` means that the leader did not ask the sessions, and the mutation
+        /// must then not remove any file's last link.
         keep_open: Option<Vec<SessionId>>,
         /// The directories that the client expects certain names to refer to. A mismatch gives the result `Stale`.
         taken_for: Vec<TakenFor>,
@@ -118,7 +120,7 @@ pub enum Action {
         blocks: Vec<BlockId>,
     },
     /// Removes the deletion records of the blocks that were marked for deletion in one generation. The leader proposes
-    /// this action once these blocks' replicas from older generations are deleted or are treated as deleted. Outcome:
+    /// this action once the replicas that predate that generation are deleted or are treated as deleted. Outcome:
     /// `Done`.
     CloseCondemned {
         /// The generation.
@@ -158,7 +160,8 @@ pub enum Action {
         limit: u32,
     },
     // The following actions require feature level 5. Below that level they change nothing.
-    /// Sets the share of the capacity of a chunk server or disk that placement uses. Outcome: `Done`.
+    /// Sets the placement weight of a chunk server or disk, which is the share of its capacity that placement may use.
+    /// Outcome: `Done`.
     SetWeight {
         /// The chunk server or disk.
         of: Weighed,
@@ -209,7 +212,7 @@ pub enum Action {
         /// The backup.
         backup: BackupId,
     },
-    /// Releases each of these retained blocks that no backup needs. Outcome: `Done`.
+    /// Stops retaining these blocks for backups, except for the blocks that a backup still needs. Outcome: `Done`.
     ReleaseBlocks {
         /// The blocks.
         blocks: Vec<BlockId>,
@@ -224,7 +227,7 @@ pub enum Action {
     /// Continues the scan of the directories whose files must be moved to another pool, by adding the next directory
     /// entries to the conversion queue. Outcome: `Done`.
     WalkFolders,
-    /// Advances the conversion of files to the pools of their directories. Outcome: `Done`.
+    /// Continues moving the blocks of these files to the pools that the files' directories require. Outcome: `Done`.
     ConvertFiles {
         /// The files.
         files: Vec<InodeId>,
@@ -248,7 +251,7 @@ pub enum Action {
         /// revoked.
         token: Option<TokenId>,
     },
-    /// Stops the cluster from admitting a certificate from the joining CA if the certificate's key has not been
+    /// From now on, the cluster admits a certificate from the joining CA only if the certificate's key has been
     /// recorded. Outcome: `Done`.
     RequireKeyRecords,
 }
@@ -260,13 +263,13 @@ pub struct ConvertedBlocks {
     pub blocks: BTreeSet<BlockId>,
     /// The epoch of the partition table from which the owners of the blocks were taken.
     pub table: TableEpoch,
-    /// The lower bound on the generations of the replicas.
+    /// Every replica of these blocks has at least this generation.
     pub generation: Generation,
 }
 
 impl Action {
-    /// Returns an action that does nothing. Once this action is applied, every previously proposed command has either
-    /// been applied or never will be.
+    /// Returns an action that does nothing. Once this action has been applied, no earlier proposal is still pending:
+    /// each earlier command has been applied, or will never be applied.
     pub fn barrier() -> Self {
         Self::CollectGarbage { limit: 0 }
     }
@@ -296,8 +299,8 @@ pub enum Outcome {
     },
     /// The session, token or backup no longer exists or does not match. Nothing changed.
     Fenced,
-    /// The command had no effect. For a mutation, the sequence number is neither the last number that was used in the
-    /// request slot nor the next number. For `RecordKeys`, the access list has changed.
+    /// The command had no effect. For a mutation, the sequence number was wrong: it must repeat the last number of the
+    /// request slot (a retry) or be the next number. For `RecordKeys`, the access list has changed.
     BadSequence,
     /// The IDs of a chunk server and its disks, in the order of the registration.
     Registered {
@@ -315,9 +318,9 @@ pub enum Outcome {
     },
     /// A newly allocated metadata node ID.
     MetadataNode(MetadataNodeId),
-    /// The mutation was rejected for one of two reasons. Either it needs inodes that have no mutation fence or that
-    /// another session holds exclusively. Or it removes a file's last link, and the leader has not asked which sessions
-    /// have the file open. Nothing changed, and no result was stored for retries.
+    /// The mutation was rejected for one of three reasons: it needs an inode that has no mutation fence; it needs an
+    /// inode that another session holds exclusively; or it removes a file's last link before the leader has asked which
+    /// sessions have the file open. Nothing changed, and no result was stored for retries.
     OutsideFence {
         /// The inodes concerned, in ascending order.
         inodes: Vec<InodeId>,

@@ -24,7 +24,8 @@ pub fn watermark(view: &dyn ReadView) -> Result<Watermark, StorageError> {
     })
 }
 
-/// Returns the generation below which replicas of a block may be deleted or may already have been deleted.
+/// Returns the oldest generation whose replicas of this block are safe. Older replicas may be deleted, or may already
+/// have been deleted.
 pub(crate) fn oldest_that_stays(view: &dyn ReadView, block: &BlockId) -> Result<Generation, StorageError> {
     let floor = read::counter(view, Counter::GenerationFloor, FIRST)?;
     Ok(Generation(recorded(view, block)?.map_or(floor, |condemned| condemned.0.max(floor))))
@@ -37,7 +38,7 @@ pub(crate) fn recorded(view: &dyn ReadView, block: &BlockId) -> Result<Option<Ge
 
 /// Decides whether a commit may reference a block. `put` is the generation of the oldest replica that the commit relies
 /// on. Call this function before the commit changes anything. The decision depends on whether a file already references
-/// the block, and the commit may replace the only extent that does.
+/// the block, and the commit may overwrite the only extent that references the block.
 pub(crate) fn check_reference(
     view: &dyn ReadView,
     watermark: &Watermark,

@@ -10,9 +10,9 @@ use super::read;
 use super::records::Cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// The level at which every cluster starts, regardless of the software version, because members with different versions
-/// must create the same initial state. The first leader raises the level immediately if all members support a higher
-/// level.
+/// The level at which every cluster starts. The level does not depend on the software version, because members with
+/// different versions must create the same initial state. The first leader raises the level immediately if all members
+/// support a higher level.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The newest feature level that this software version supports.
 pub const NEWEST_FEATURE_LEVEL: u32 = 6;

@@ -25,7 +25,8 @@ pub(crate) fn offset_of(key: &[u8]) -> Result<u64, StorageError> {
     Ok(offset)
 }
 
-/// Visits the file's extents that overlap `[from, to)`, unclipped and in ascending order, until the visitor breaks.
+/// Visits the file's extents that overlap `[from, to)` in ascending order, until the visitor returns `Break`. The
+/// visitor receives whole extents, which may extend beyond the range.
 pub(crate) fn visit(
     view: &dyn ReadView,
     id: InodeId,
@@ -51,9 +52,9 @@ pub(crate) fn visit(
         if !inode.is_live_extent(offset, sequence) {
             return Ok(ControlFlow::Continue(()));
         }
-        // A backward scan finds an extent that begins before `from` and reaches into the range. No such extent exists
-        // if an extent begins exactly at `from`. The backward scan is skipped in that case, because it costs as much as
-        // the rest of the lookup.
+        // An extent may begin before `from` and reach into the range, and only a backward scan can find that extent.
+        // The backward scan costs as much as the rest of the lookup. It is therefore skipped if an extent begins
+        // exactly at `from`, because no earlier extent can then reach into the range.
         if std::mem::take(&mut is_first) && offset > from && visit_before(visit)?.is_break() {
             return Ok(ControlFlow::Break(()));
         }
@@ -236,7 +237,7 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
     Ok(())
 }
 
-/// Hides the extents from an offset on, and queues them for the garbage collection.
+/// Hides the extents at or after the offset `from`, and queues them for garbage collection.
 fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
     inode.trim = Some(Trim { from, before: state.sequence });
     state.put(keys::garbage(id), &Garbage { cursor: from });

@@ -95,9 +95,9 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Returns the target pool of a file, or `None` if the cluster is not initialized. The former directory of an open,
-    /// unlinked file is unknown. The blocks of such a file stay in their pool as long as any directory requires that
-    /// pool, and then move to the pool of the root directory.
+    /// Returns the target pool of a file, or `None` if the cluster is not initialized. An open, unlinked file has no
+    /// directory from which to take a pool. The blocks of such a file stay in their current pool as long as any
+    /// directory requires that pool. Afterwards, they move to the pool of the root directory.
     pub(super) fn of(view: &dyn ReadView, id: InodeId) -> Result<Option<Self>, StorageError> {
         if let Some(pool) = pool_of(view, id)? {
             return Ok(Some(Self { pool, tolerated: BTreeSet::new() }));
@@ -121,7 +121,7 @@ pub struct Misplaced {
     pub pool: PoolId,
     /// The extents whose blocks are in another pool.
     pub extents: Vec<Extent>,
-    /// The offset from which the file has not been examined yet.
+    /// The offset at which the next step must continue examining the file.
     pub rest: Option<u64>,
 }
 

@@ -1,6 +1,6 @@
-//! Retains blocks for metadata backups. When a file drops a block reference that a backup may contain, the reference is
-//! transferred to the backups. Garbage collection, repair and partition moves therefore treat the block like a block
-//! that a file references.
+//! Retains blocks for metadata backups. When a file stops referencing a block that a backup may need, a reference on
+//! behalf of the backups takes the place of the file's reference. Garbage collection, repair and partition moves
+//! therefore treat the block like a block that a file references.
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::CommitSequence;
@@ -28,7 +28,7 @@ pub(crate) fn keep(state: &mut State<'_, '_>, block: &BlockId, written_at: Commi
     Ok(())
 }
 
-/// Releases each of these blocks that no backup needs.
+/// Stops retaining these blocks, except for the blocks that a backup still needs.
 pub(crate) fn release(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<(), StorageError> {
     let backups = records(state.view())?;
     for block in blocks {

@@ -1,6 +1,6 @@
 //! The keys of the state machine. A key is `{table u8}{volume u32}` followed by the table's own fields. All fields are
-//! big-endian and encoded by hand, so that byte order is the order that scans need. The formats are permanent:
-//! `tests/golden_keys.rs` fixes their bytes, and a table byte is never reused with another meaning.
+//! big-endian and encoded by hand, so that sorting the keys as bytes gives the order that scans need. The formats are
+//! permanent: `tests/golden_keys.rs` checks their exact bytes, and a table byte is never reused with another meaning.
 //!
 //! Cluster-wide tables use volume 0. Table 0x00 belongs to the storage engine.
 
@@ -81,10 +81,11 @@ pub(crate) enum Table {
     CondemnedBatch = 0x24,
     /// Cluster-wide: `{backup u64}` → backup of the metadata.
     Backup = 0x25,
-    /// Cluster-wide: `{pool u16}{hash}` → for a block that backups need, the range of commits during which files
-    /// referenced the block.
+    /// Cluster-wide: `{pool u16}{hash}` → the range of commits during which files referenced the block. Only blocks
+    /// that are retained for backups have such a record.
     KeptBlock = 0x26,
-    /// `{is directory u8}{inode}` → the offset or cookie from which the inode may contain blocks in the wrong pool.
+    /// `{is directory u8}{inode}` → the position (a file offset or a directory cookie) at which the search for blocks
+    /// in the wrong pool continues.
     Conversion = 0x27,
     /// Cluster-wide: `{session}` → session.
     Session = 0x30,

@@ -1,5 +1,5 @@
-//! Read-only queries for the blocks of a partition that files reference. These blocks form one key range in the table
-//! of back-references, which maps blocks to extents.
+//! Read-only queries that list the referenced blocks of a partition. These blocks form one key range in the table of
+//! back-references, which maps each block to the extents that reference it.
 
 use std::ops::{ControlFlow, Range};
 
@@ -85,7 +85,8 @@ pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Ve
     Ok(users)
 }
 
-/// Returns the smallest block ID in a partition. Past a pool's last partition, returns the first ID of the next pool.
+/// Returns the smallest block ID in a partition. If the partition number is beyond the pool's last partition, returns
+/// the first block ID of the next pool.
 pub fn first_block(partition: PartitionId, partitions: u32) -> BlockId {
     let (pool, mut hash) = (partition.pool(), [0; 32]);
     let count = pool.partitions(partitions).len() as u32;

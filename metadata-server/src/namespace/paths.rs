@@ -14,7 +14,7 @@ use super::read::{self, Direction};
 use super::records::{self, Entry};
 use crate::storage::{ReadView, StorageError};
 
-/// The maximum number of directories in a path. The top of a deeper path is omitted.
+/// The maximum number of directories in a path. For a deeper path, the directories closest to the root are omitted.
 const DEPTH_MAX: usize = 256;
 
 /// The paths that were found in one page of directory entries.

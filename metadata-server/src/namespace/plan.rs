@@ -74,9 +74,11 @@ pub fn needs_mutation_fence(mutation: &Mutation) -> bool {
 struct Plan<'v> {
     view: &'v dyn ReadView,
     affected: Vec<AffectedInode>,
-    /// The index in `affected` of each inode that changes. `None` marks a new inode, which no other client can know.
+    /// Maps each inode that changes to its index in `affected`. `None` marks a new inode, which no other client can
+    /// know.
     known: BTreeMap<InodeId, Option<usize>>,
-    /// Whether the mutation is a batch, in which a renamed file may lose its new name again.
+    /// Whether the mutation is a batch. In a batch, a later operation may remove a file that an earlier operation has
+    /// renamed.
     is_batch: bool,
 }
 
@@ -168,9 +170,9 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Plans the closing of a file. An unlinked file is deleted on its last close. While other sessions have the file
-    /// open, closing it changes nothing, so no mutation fence is set. Setting a fence anyway would make this batch wait
-    /// for those sessions, which may in turn be waiting for this batch.
+    /// Plans the closing of a file. The last close of an unlinked file deletes the file, and therefore needs a mutation
+    /// fence. If other sessions still have the file open, the close deletes nothing, and no fence is set. An
+    /// unnecessary fence would make this batch wait for those sessions, which may in turn be waiting for this batch.
     fn close(&mut self, inode: InodeId) -> Result<(), StorageError> {
         let has_name = read::inode(self.view, inode)?.is_none_or(|inode| inode.links > 0);
         let is_open_elsewhere = || Ok(read::keys_of(self.view, keys::opens(inode))?.len() > 1);

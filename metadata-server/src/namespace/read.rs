@@ -1,5 +1,5 @@
-//! Reads records. Versioned records are read only through [`latest`]. File system snapshots can therefore be added
-//! later by changing only that function, which would then have to find the newest version that is not newer than the
+//! Reads records. Versioned records are read only through [`latest`], so adding file system snapshots later would
+//! require changing only that function. The function would then have to return a record as it was at the time of the
 //! snapshot.
 
 use std::ops::ControlFlow;

@@ -1,6 +1,6 @@
-//! Removes inodes that have no directory entry and are not open. If a file has very many extents, the extents become
-//! garbage, which `CollectGarbage` removes in bounded steps. Inode numbers are never reused, so the garbage never
-//! appears in another file.
+//! Removes inodes that have no directory entry and are not open. If a file has very many extents, the extents stay
+//! behind as garbage, which `CollectGarbage` later removes in bounded steps. These leftover extents can never appear in
+//! another file, because inode numbers are never reused.
 
 use std::ops::ControlFlow;
 
@@ -54,7 +54,8 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
 
 type Stored = (Extent, cairn_proto::ids::CommitSequence);
 
-/// Returns up to `limit` stored extents from an offset on, including hidden ones, and whether the list is complete.
+/// Returns up to `limit` stored extents, starting at the offset `from`, and whether the list is complete. The list
+/// includes extents that a truncation has hidden.
 fn stored(state: &State<'_, '_>, id: InodeId, from: u64, limit: usize) -> Result<(Vec<Stored>, bool), StorageError> {
     let (mut found, mut all) = (Vec::new(), true);
     let (_, end) = keys::extents(id);

@@ -20,7 +20,8 @@ const MAX_IDS_PER_GROUP: u64 = 1 << 32;
 const MAX_SERVERS_PER_GROUP: u64 = 10_000;
 
 /// Ends all sessions and advances the counters past every ID that may have been allocated after the backup. Returns a
-/// node ID for the first member. `lineages` is the number of groups that have run since the backup was made.
+/// node ID for the first member of the new group. `lineages` is the number of metadata groups that have run since the
+/// backup was made. Each of these groups may have allocated IDs.
 pub fn start_new_group(
     tx: &mut Transaction<'_>,
     now: Timestamp,

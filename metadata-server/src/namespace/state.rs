@@ -1,5 +1,5 @@
-//! The state while one command changes it: a transaction together with the command's time and commit sequence. All
-//! changes pass through this type, so that versioned records always carry the sequence.
+//! The state that one command reads and changes: a transaction, together with the command's time and commit sequence.
+//! All changes pass through this type, so that versioned records always carry the commit sequence.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, InodeId};
@@ -51,9 +51,9 @@ impl<'t, 'base> State<'t, 'base> {
         })
     }
 
-    /// Returns the new ctime of an inode that this command changes and whose previous ctime is `before`. Clients order
-    /// the updates of an inode by ctime. The ctime therefore never decreases, even when cluster time is corrected after
-    /// running ahead.
+    /// Returns the new ctime of an inode that this command changes. `before` is the inode's previous ctime. Clients use
+    /// the ctime to order the updates of an inode, so the ctime must never decrease. This holds even if cluster time
+    /// ran ahead and was then set back.
     pub(crate) fn changed_at(&self, before: Timestamp) -> Timestamp {
         name_rules::changed_at(self.time, before)
     }
@@ -104,7 +104,7 @@ impl<'t, 'base> State<'t, 'base> {
         self.cluster().map(Features::of)
     }
 
-    /// Returns the last command whose writes a backup may contain, or 0 if there are no backups.
+    /// Returns the commit sequence of the last command whose writes may be in a backup, or 0 if there are no backups.
     pub(crate) fn newest_backup(&mut self) -> Result<CommitSequence, StorageError> {
         let newest = match self.newest_backup {
             Some(newest) => newest,

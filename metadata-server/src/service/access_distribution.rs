@@ -15,7 +15,8 @@ use crate::leader::access::list_cache::Lists;
 use crate::leader::context::Context;
 use crate::leader::leadership::CurrentLeader;
 
-/// Returns a page of the list, or None if the caller's list is still current after `wait`.
+/// Returns a page of the access list. Returns None if the caller's copy of the list is still current after waiting for
+/// the duration `wait`.
 pub(super) async fn page(
     context: &Context,
     current: &CurrentLeader,

@@ -3,9 +3,9 @@
 //!
 //! A chunk server's identity is tied to the address from which the server last registered. The leader cannot
 //! distinguish a clone of a machine from a machine that has moved, because in both cases a known identity registers
-//! from a new address. The leader therefore accepts the new address only after the old address has been unresponsive
-//! for so long that any leader would consider the server lost. The server's disks then start without partitions, like
-//! empty disks, because a clone may lack blocks that the original machine has stored.
+//! from a new address. The leader therefore accepts the new address only after a long silence at the old address. The
+//! silence must be long enough for any leader to consider the server lost. The server's disks then start without
+//! partitions, like empty disks, because a clone may lack blocks that the original machine has stored.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -78,8 +78,8 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
         let record = &known.record;
         let timeout = match record.incarnation == new.incarnation {
             true => timings.chunk_lost,
-            // The new server has the same name but different disks. The shorter timeout is enough, because the cluster
-            // will not assume that the new server has the old server's blocks.
+            // The new server has the name of a known server, but different disks. The shorter timeout (`chunk_timeout`)
+            // is enough here, because the cluster will not assume that the new server has the old server's blocks.
             false if record.name == new.name => timings.chunk_timeout,
             false => continue,
         };
@@ -107,9 +107,9 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     }
 }
 
-/// Handles a known server that registers from a new address, by taking as many partitions away from the server's disks
-/// as the cluster can tolerate. The disks then receive partitions as if they were empty, and the presence of every
-/// block is checked.
+/// Handles a known server that registers from a new address. Such a server may be a clone that lacks blocks, so the
+/// leader takes as many partitions away from the server's disks as the cluster can tolerate. The disks then receive
+/// partitions as if they were empty, and the presence of every block is checked.
 async fn reset_partitions(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
     let known = {
         let view = context.group.view();

@@ -44,17 +44,18 @@ pub(super) fn begin(context: &Context, author: &Author, stamp: Stamp, mutation: 
 }
 
 impl Audited {
-    /// Logs what the proposal has done or may have done.
+    /// Logs the change that the proposed mutation has made. If the outcome is uncertain, the change is logged as
+    /// unconfirmed.
     pub(super) fn end(self, context: &Context, outcome: &Result<Outcome, ServiceError>) {
         let Some(trail) = context.audit.get() else { return };
         let (result, is_confirmed) = match outcome {
             Ok(Outcome::Mutated { result, remembered, .. }) => {
                 let is_new = trail.seen.insert(&self.stamp);
-                // `remembered` means that the state machine took this request for a retry, and returned the stored
+                // `remembered` means that the state machine treated this request as a retry, and returned the stored
                 // result of the first request with the same session, slot and sequence number. If this server proposed
-                // that first request, nothing is logged again. Otherwise a previous leader proposed it, and may have
-                // crashed before writing to the audit log. The change is then logged, but as unconfirmed, because the
-                // first request may have contained a different mutation.
+                // that first request, nothing is logged again. Otherwise a previous leader proposed the first request,
+                // and may have crashed before writing to the audit log. This server then logs the change, but marks it
+                // as unconfirmed, because the first request may have contained a different mutation.
                 if result.is_err() || (*remembered && !is_new) {
                     return;
                 }

@@ -45,8 +45,9 @@ pub(super) async fn check(
     let address = location
         .map(|at| at.address)
         .ok_or_else(|| ServiceError::Invalid { reason: format!("no chunk server has disk {disk}") })?;
-    // The view of the metadata is taken before the disk is asked for its list of blocks. In the opposite order, a block
-    // that was stored and committed between the two steps would wrongly appear to be missing from the disk.
+    // The leader takes its view of the metadata first, and only then asks the disk for a list of blocks. In the
+    // opposite order, a block that was stored and committed between the two steps would wrongly appear to be missing
+    // from the disk.
     let (view, table, deleting) =
         (context.fresh_view().await?, context.partition_table()?, leader.collection.deleting());
     let (held, end) = inventory::page(context, address, disk, after)
@@ -62,7 +63,8 @@ pub(super) async fn check(
     Ok(page)
 }
 
-/// Returns the result of comparing one page, and all blocks in the page's range that the disk lacks.
+/// Compares one page of a disk's blocks with the metadata. Returns the result, together with all blocks in the page's
+/// range that the disk lacks.
 fn compare(
     view: &dyn ReadView,
     table: &PartitionTable,

@@ -18,8 +18,8 @@ const MISSED_MAX: usize = 64;
 const EXPECTED_DENTRIES_MAX: usize = 16;
 /// The maximum number of metadata servers that a client may report, including former members of the group.
 const SERVERS_MAX: usize = 64;
-/// The maximum space reservation that a client can report or request. No disk is this large, and the sum for 65,536
-/// clients does not overflow.
+/// The maximum space reservation that a client can report or request. The limit is larger than any disk, but small
+/// enough that the reservations of 65,536 clients can be added up without overflow.
 const RESERVE_MAX_BYTES: u64 = 1 << 47;
 
 /// Rejects requests that a correct client never sends.

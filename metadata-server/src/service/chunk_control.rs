@@ -74,7 +74,8 @@ async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Resu
 fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
     let Some(mut table) = newer_table(context, known)? else { return Ok(None) };
     // Repair also reads from disks that own no partition, so the chunk server needs the addresses of these disks. The
-    // disks are added to the partition table only if the table then stays within its size limit.
+    // leader adds these addresses to the partition table in the response, provided that the table stays within its size
+    // limit.
     let locations = leader.chunk_servers.locations();
     if table.capacity_for_owners(table.disks.len() + locations.len()) > 0 {
         for (disk, at) in locations {

@@ -62,8 +62,8 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
              first"
         ));
     }
-    // The size of the partition table is limited. The table needs space to list the disks that own the new pool's
-    // partitions, and the same amount of space again for partition moves.
+    // The size of the partition table is limited. The table must have space for the new pool's owner lists twice: once
+    // for the disks that own each partition, and once for the disks to which a partition may move.
     let pool = PoolId::with_replicas(replicas);
     if table.rows_of(pool).is_empty()
         && table.capacity_for_owners(disks.len()) < 2 * table.capacity_needed_by_pool(pool)
@@ -95,7 +95,7 @@ pub(super) async fn report(context: &Context, leader: &Leader) -> Result<Replica
     Ok(ReplicasReport { default: leader.cluster.replicas, folders, pending, converted_bytes, waits_for })
 }
 
-/// Returns the pool of the first of these inodes that is inside the granted directory.
+/// Finds the first of `inodes` that is inside the directory `granted`, and returns the pool of that inode.
 pub(super) fn pool_of(view: &dyn ReadView, granted: InodeId, inodes: &[InodeId]) -> Result<PoolId, StorageError> {
     for inode in inodes {
         if let Some(pool) = folder_pools::pool_of(view, *inode)?

@@ -45,7 +45,7 @@ pub(super) async fn handle(
     Ok(ChunkControlReply::HeardFrom { table, tasks, register, revocations, servers: context.group.addresses() })
 }
 
-/// Records the state of the disks and the damaged and repaired replicas that a heartbeat reports.
+/// Records the contents of a heartbeat: the state of the disks, the damaged replicas and the repaired replicas.
 pub(super) async fn record(
     context: &Context,
     leader: &Leader,

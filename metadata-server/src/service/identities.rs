@@ -65,9 +65,9 @@ pub(super) async fn revoke(
                 .to_owned(),
         ));
     }
-    // A key that the cluster has not recorded is revoked by the date of its certificate. The cutoff date is the
-    // administrator's time or the leader's time, whichever is later, so it is enough that one of the two clocks is
-    // correct.
+    // If the cluster has not recorded a key, the key's certificate is revoked by date: the revocation covers all
+    // certificates up to a cutoff time. The cutoff is the administrator's time or the leader's time, whichever is
+    // later. The revocation therefore works even if one of the two clocks is behind.
     let by_leader = Revocation::now(role, name.clone(), context.group.clock().now().seconds);
     revocation.valid_from_s = revocation.valid_from_s.max(by_leader.valid_from_s);
     let _changing = leader.keys.lock.lock().await;
@@ -77,8 +77,8 @@ pub(super) async fn revoke(
     access_lists::refresh(context, true).map(drop)
 }
 
-/// Records a key that the cluster has rejected, so that the key is admitted. If the key belongs to a client that joined
-/// with a token, the client gets no access, because the client's grant was lost together with the key record.
+/// Records a key that the cluster has rejected so far, so that the cluster admits the key from now on. A client that
+/// joined with a token still gets no access to files, because the client's grant was lost together with the key record.
 pub(super) async fn admit(
     context: &Context,
     leader: &Leader,
@@ -106,8 +106,8 @@ pub(super) async fn admit(
     key_records::record(context, request, &list, vec![key], None).await.map(drop)
 }
 
-/// Makes the cluster reject, from now on, any certificate that the joining CA has issued for a key that the cluster has
-/// not recorded.
+/// Makes the cluster require key records. From now on, a certificate from the joining CA is accepted only if the
+/// cluster has recorded the certificate's key.
 pub(super) async fn require_records(
     context: &Context,
     leader: &Leader,
@@ -122,7 +122,7 @@ pub(super) async fn require_records(
     access_lists::refresh(context, true).map(drop)
 }
 
-/// Returns all names that the cluster knows.
+/// Returns all certificate names that the cluster knows, each with its role.
 pub(super) fn known_names(context: &Context, list: &AccessList) -> Result<BTreeSet<(Role, String)>, ServiceError> {
     let mut names = names_in_use(context, list)?;
     names.extend(list.entries().iter().map(AccessEntry::holder).map(|(role, name)| (role, name.to_owned())));

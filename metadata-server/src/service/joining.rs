@@ -20,8 +20,8 @@ use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::namespace;
 use crate::namespace::command::{Action, Outcome};
 
-/// A token that allows several roles can add metadata servers only until the group has this many members. More servers
-/// would slow down every mutation.
+/// The group size at which a token for several roles stops adding metadata servers. More servers would slow down every
+/// mutation.
 const METADATA_SERVERS: usize = 3;
 
 /// Handles one request.
@@ -157,8 +157,8 @@ async fn use_token(
 }
 
 /// Returns true if this token must not add another metadata server. The number of servers is limited because each new
-/// metadata server receives a copy of the joining CA's key. A token that is only for metadata servers may always add a
-/// server.
+/// metadata server receives a copy of the joining CA's key. The limit does not apply to a token whose only role is the
+/// metadata server role.
 fn has_enough_metadata_servers(context: &Context, leader: &Leader, terms: &TokenTerms) -> bool {
     let mut servers = leader.keys.joining();
     servers.extend(context.group.status().members.into_iter().map(|known| known.member.name));

@@ -18,7 +18,8 @@ use crate::namespace::cluster::SessionRecord;
 use crate::namespace::{self, cluster};
 use crate::storage::ReadView;
 
-/// The timeout for a client to send the namespace operations or locks that it has handled locally.
+/// How long the leader waits for a client to send the namespace operations or locks that the client has handled
+/// locally.
 pub(super) const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the leader's current lease state.
@@ -105,8 +106,9 @@ fn inode(
     }))
 }
 
-/// Resolves a path, relative to the root, to an inode. The delegations of the directories on the path are recalled
-/// first, so that the clients that hold these delegations send their pending changes.
+/// Resolves a path, relative to the root, to an inode. A client may have unsent changes to a directory on the path if
+/// that directory is delegated to the client. The function first recalls these delegations, which makes the clients
+/// send their changes.
 pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
     let unknown = || ServiceError::Invalid {
         reason: format!("there is no file or directory {:?}", String::from_utf8_lossy(path)),

@@ -1,6 +1,7 @@
-//! A `flock` or OFD lock is released when its open file is closed, but the client that holds the lock learns of the
-//! close only after `close` has returned. Before the leader reports such a lock as a conflict, the leader therefore
-//! asks that client to finish any unlocking that is in progress.
+//! A `flock` or OFD lock must be released when its open file is closed. However, the kernel notifies the client only
+//! after the application's `close` has returned, so the lock can briefly outlive the file. Before the leader reports
+//! such a lock as a conflict, the leader therefore asks the client that holds the lock to finish any unlocking that is
+//! in progress.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,8 +23,8 @@ use crate::namespace::{cluster, locks};
 /// for one attempt of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Waits until other sessions have released each lock that conflicts with `lock` and whose file was closed before this
-/// call.
+/// Waits until other sessions have released the conflicting locks of closed files. This covers every lock that
+/// conflicts with `lock`, if the lock's file was closed before this call.
 pub(super) async fn await_releases(
     context: &Context,
     leader: &Arc<Leader>,

@@ -75,8 +75,8 @@ async fn answer(
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
     let received = context.clock.monotonic();
-    // A request that waits for other clients keeps waiting until its caller has timed out, so the caller gets no
-    // response. If the leader returned an error before that timeout, the caller would search for another leader.
+    // If a request has to wait for other clients, the leader lets it wait until the requesting client has timed out. An
+    // earlier error response would make the requesting client search for another leader.
     let deadline = Instant::now() + incoming.timeout;
     match message {
         MetadataRequest::OpenSession { client } => {
@@ -105,9 +105,9 @@ async fn answer(
             }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
-            // Only a non-blocking lock request (`ticket` is 0) waits here for unlocking that is in progress on other
-            // clients. A blocking request waits in the lock queue instead, and is woken when the conflicting lock is
-            // released.
+            // Another client may be in the middle of releasing a conflicting lock. A non-blocking lock request
+            // (`ticket` is 0) waits here until that release is complete. A blocking request waits in the lock queue
+            // instead, and is woken when the conflicting lock is released.
             if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
                 await_releases(context, &leader, deadline, stamp.session, lock).await?;
             }

@@ -1,6 +1,7 @@
-//! Handles renames that move a directory out of the subtree to which a client's grant restricts that client. The client
-//! may have acknowledged changes anywhere in the moved directory without having sent them. The leader would reject
-//! these changes after the move, so the client must send them before the move.
+//! Handles renames that move a directory out of a client's reach. A grant can restrict a client to one subtree, and a
+//! rename can move a directory out of that subtree. The client may have reported changes in the moved directory as
+//! successful without having sent them to the leader. The leader would reject these changes after the move, so the
+//! client must send them before the move.
 
 use std::sync::Arc;
 

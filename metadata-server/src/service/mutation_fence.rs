@@ -125,7 +125,7 @@ impl Drop for MutationFence {
     }
 }
 
-/// Returns the error for a missed deadline. By then, the caller has timed out and will retry.
+/// Returns the error for a missed deadline. When the deadline passes, the client has already timed out and will retry.
 fn deadline_missed() -> ServiceError {
     ServiceError::Unavailable { reason: "another client did not release its leases in time; try again".into() }
 }

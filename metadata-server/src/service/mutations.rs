@@ -39,7 +39,8 @@ pub(super) struct MutationRequest {
     pub(super) mutation: Mutation,
     /// The cache entries that the client has stopped using while this mutation is in flight.
     pub(super) suspended: Vec<Covered>,
-    /// The directories that the client's kernel expects the file names in the mutation to refer to.
+    /// For file names in the mutation, the directory that each name refers to according to the cache of the client's
+    /// kernel.
     pub(super) expected_dentries: Vec<TakenFor>,
 }
 
@@ -54,8 +55,8 @@ impl MutationRequest {
         matches!(self.mutation, Mutation::Batch { .. })
     }
 
-    /// Returns whether the mutation only requests leases for later use. Such a mutation acquires only leases that no
-    /// other client needs.
+    /// Returns whether the mutation only requests exclusive leases, without changing any file. Such a mutation acquires
+    /// only leases that no other client needs.
     fn is_hold(&self) -> bool {
         matches!(self.mutation, Mutation::Hold { .. })
     }
@@ -121,8 +122,8 @@ pub(super) async fn mutate(
     }
 }
 
-/// Returns the inodes that the mutation affects in the leader's current state, plus the inodes that the state machine
-/// reported as outside the fence (`refused`).
+/// Returns the inodes that the mutation affects in the leader's current state, plus the inodes in `refused`. These are
+/// the inodes for which the state machine rejected an earlier attempt as `OutsideFence`.
 fn affected(
     context: &Context,
     sent: &MutationRequest,
@@ -147,14 +148,15 @@ fn affected(
     Ok(affected)
 }
 
-/// Returns the files whose cache entries the sender must suspend (stop using) before the mutation is proposed. These
-/// are the files that the mutation changes and that the sender holds exclusively, or may hold exclusively by the time
-/// the mutation is applied. The sender would otherwise continue to serve the old state of these files. The sender's
-/// lease cannot be recalled instead, because the sender's commits must not wait for a recall.
+/// Returns the files whose cache entries the sending client must suspend (stop using) before the mutation is proposed.
+/// A file is included if the mutation changes the file and the client holds the file's exclusive lease. A file is also
+/// included if the client may acquire that lease before the mutation is applied. Without the suspension, the client
+/// would continue to serve the old state of these files. Recalling the lease is not an option, because the client's
+/// commits must not wait for a recall.
 ///
-/// While a request is acquiring an exclusive lease, that request has a mutation fence on the file. Once the current
-/// mutation has set its own fence, any exclusive lease can therefore be detected: either the lease is already in the
-/// replicated state, or the file has a second fence.
+/// A request that is acquiring an exclusive lease has a mutation fence on the file. After the current mutation has set
+/// its own fence, this function can therefore detect every exclusive lease. A lease that was already acquired is in the
+/// replicated state. A lease that is still being acquired shows up as a second fence on the file.
 fn to_suspend(
     context: &Context,
     fence: &MutationFence,
@@ -176,8 +178,8 @@ fn to_suspend(
     Ok(inodes)
 }
 
-/// Sets the mutation fences and recalls the leases. If the mutation may not acquire an exclusive lease, the request for
-/// that lease is dropped.
+/// Sets the mutation fences and recalls the leases. If the mutation asks for an exclusive lease that cannot be granted
+/// now, the mutation continues without that lease.
 fn enter(
     context: &Context,
     table: &mut LeaseTable,
@@ -245,10 +247,10 @@ async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence)
     drop(fence);
 }
 
-/// Builds the response. The function first grants the sender leases on the changed inodes, and then reads these inodes.
-/// If the request is a retry that received the stored result of the first attempt (`remembered`), no leases are
-/// granted. A lease that began only now would not cover the changes of the first attempt, especially changes to
-/// directory entries.
+/// Builds the response. The function first grants the sending client leases on the changed inodes, and then reads these
+/// inodes. No leases are granted if the request is a retry that received the stored result of the first attempt
+/// (`remembered`). Other clients may have changed the inodes, and especially their directory entries, since the first
+/// attempt. A lease that began only now would not protect the client from those changes.
 fn answer(
     context: &Context,
     mut fence: MutationFence,
@@ -277,11 +279,11 @@ fn answer(
     }
     let mut held = Vec::with_capacity(granted.len());
     for inode in granted {
-        // Another client may have acquired the exclusive lease since the mutation was applied, in which case the
-        // response must not include a lease on this inode. Only the replicated state shows this: the lease table does
-        // not track exclusive leases, and the other client's mutation fence has already been removed. The lease table
-        // continues to list the sender as a lease holder, because the response to another request from the sender may
-        // include the lease.
+        // Another client may have acquired the exclusive lease since the mutation was applied. In that case, the
+        // response must not include a lease on this inode. The check uses the replicated state, because the lease table
+        // does not track exclusive leases, and the other client's mutation fence has already been removed. The sender's
+        // shared lease still stays in the lease table, because the sender may receive the same lease in the response to
+        // another request.
         if cluster::exclusive_holder(&*view, inode)?.is_some_and(|holder| holder != session) {
             continue;
         }
@@ -305,12 +307,12 @@ fn answer(
     Ok(MetadataReply::Mutated { result, effects: ChangeEffects { sequence, changed, held, generation: epoch } })
 }
 
-/// Returns the inodes that a batch changed and on which the sender receives no lease. Either other clients need these
-/// inodes, or the inodes were deleted and no response will ever include them.
+/// Returns the inodes that a batch changed but on which the sending client receives no lease. An inode gets no lease if
+/// other clients need the inode, or if the inode was deleted.
 ///
-/// No other client can have acquired an exclusive lease on such an inode since the batch was applied. The paths to the
-/// inodes lead through directories that are delegated to the sender, and the sender releases these delegations only
-/// after it receives this response.
+/// No other client can have acquired an exclusive lease on such an inode since the batch was applied. To reach the
+/// inode, another client must look up a path through directories that are delegated to the sending client. The sending
+/// client releases these delegations only after it receives this response.
 fn not_held(
     context: &Context,
     fence: &MutationFence,
@@ -330,8 +332,8 @@ fn not_held(
     }
     fence.leader().leases.with(|table| {
         table.release(session, &gone);
-        // The sender has treated the files that it created as leased, and may have opened them for reading without
-        // notifying the leader. These files are therefore recorded as open.
+        // The sending client assumed that it had leases on the files that it created. It may therefore have opened
+        // these files for reading without notifying the leader. To be safe, the leader records the files as open.
         table.record_open(session, &not_held, context.clock.monotonic());
     });
     not_held.extend(gone);

@@ -18,8 +18,8 @@ pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), 
         });
     }
     if let Mutation::Batch { operations } = mutation {
-        // A client takes timestamps from its own clock if that clock is at most one second ahead of cluster time.
-        // Timestamps that are further ahead are ignored, and do not advance the group's clock.
+        // A client takes timestamps from its own clock, which may be ahead of cluster time. A timestamp advances the
+        // group's clock only if the timestamp is at most one second ahead of cluster time.
         let latest = context.group.agreed_time().await.plus(2 * MAX_STAMP_AHEAD);
         if let Some(time) = operations.iter().map(|operation| operation.time).filter(|time| *time <= latest).max() {
             context.group.clock().observe(time);

@@ -1,8 +1,8 @@
 //! Serves linearizable reads to clients, and grants shared leases on the inodes in each response. The leader grants the
-//! leases first and reads afterwards, so that no concurrent mutation is missed. A conflicting mutation that reaches the
-//! lease table before the query has set a mutation fence, which prevents the lease. A conflicting mutation that arrives
-//! after the query recalls the lease. A query waits until other clients have released their exclusive leases, but never
-//! waits for a mutation fence.
+//! leases first and reads afterwards, so that the client cannot miss a concurrent mutation. If a conflicting mutation
+//! reaches the lease table before the query does, the mutation's fence prevents the lease from being granted. If the
+//! mutation arrives after the query, the mutation recalls the lease. A query waits until other clients have released
+//! their exclusive leases, but never waits for a mutation fence.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,10 +37,10 @@ pub(super) async fn answer(
     deadline: Instant,
     sent: &QueryRequest<'_>,
 ) -> Result<MetadataReply, ServiceError> {
-    // Another client's exclusive lease is recalled before any shared lease is granted. Otherwise the changes that the
-    // other client flushes would cause a recall of the new shared lease. That recall would invalidate the entry on the
-    // requesting client, whose kernel would then discard the response. The state that is read here may be stale, so the
-    // exclusive lease is checked again below.
+    // The leader recalls another client's exclusive lease before it grants any shared lease. In the opposite order, the
+    // other client would flush its changes, and these changes would cause a recall of the new shared lease. The
+    // requesting client would then invalidate its cache entry, and its kernel would discard the response. The state
+    // that is read here may be stale, so the exclusive lease is checked again below.
     if let Some(inode) = needs_of_holder(sent.query)
         && let Some(holder) =
             other_exclusive_holder(&*context.group.view(), sent.session, Some(inode)).map_err(broken)?
@@ -72,8 +72,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Waits until the holder has flushed the file and released its lease, or has lost the lease. `session` is the
-/// requesting session, or None for an administrator.
+/// Waits until `holder` no longer has the exclusive lease on the file. Either the holder flushes the file and releases
+/// the lease, or the holder loses the lease. `session` is the requesting session, or None for an administrator.
 pub(super) async fn recall_exclusive(
     context: &Context,
     leader: &Arc<Leader>,
@@ -113,8 +113,8 @@ fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Resu
     let QueryRequest { session, query, lease } = *grants.sent;
     let mut answer = namespace::answer(&*view, &first_query(query, lease))?;
     if lease {
-        // Some inodes are known only from the result of the read. Leases are granted on these inodes, and then the read
-        // is repeated.
+        // Some inodes, such as the inode that a lookup finds, are known only from the result of the read. Leases must
+        // be granted before reading, so the leader grants leases on these inodes and then repeats the read.
         let mut found = returned_inodes(query, &answer);
         if found.iter().any(|inode| !grants.granted.contains(inode)) {
             for inode in found.clone() {
@@ -208,7 +208,8 @@ fn needs_of_holder(query: &Query) -> Option<InodeId> {
     query.inode().filter(|inode| matches!(query, Query::LockInTheWay { .. }) || shows_state(query, *inode))
 }
 
-/// Returns whether the response depends on changes that the exclusive holder of the inode may not have sent yet.
+/// Returns whether the response to the query depends on the state of `inode`. A client that holds the exclusive lease
+/// on the inode may have unsent changes to that state.
 fn shows_state(query: &Query, inode: InodeId) -> bool {
     match query {
         Query::Lookup { .. } | Query::Attributes { .. } | Query::Extents { .. } => true,
@@ -244,8 +245,8 @@ impl<'a> LeaseGrants<'a> {
         self.granted.extend(wanted.iter().filter(|inode| !refused.contains(inode)));
     }
 
-    /// Returns the leases to include in the response. If a lease was granted but is left out of this response, the
-    /// lease stays in the lease table, because the response to another query from the same session may include it.
+    /// Returns the leases to include in the response. A granted lease that this response omits still stays in the lease
+    /// table. The client may receive the same lease in the response to another query.
     fn finish(self, answer: &Answer) -> Option<LeaseGrant> {
         if self.granted.is_empty() {
             return None;

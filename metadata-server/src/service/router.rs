@@ -51,8 +51,8 @@ impl MetadataService {
         Arc::new(Self { context, leader, raft, leading: Mutex::new(Some(leading)) })
     }
 
-    /// Enforces the access list for this server's identity, and enables the reports of certificate expiry for
-    /// administrators.
+    /// Makes this server enforce the access list. Also enables the reports that tell administrators when certificates
+    /// expire.
     pub fn report_certificates(&self, known: KnownCertificates) {
         // A server has only one identity, so this is set only once.
         let _ = self.context.certificates.set(known);
@@ -96,7 +96,7 @@ impl MetadataService {
     }
 
     /// Stops the leader's background tasks and makes waiting long polls return. Requests that arrive afterwards are
-    /// redirected. The Raft group keeps running, and its owner must shut it down after this call.
+    /// redirected. The Raft group keeps running, and must be shut down separately after this call.
     pub async fn shutdown(&self) {
         let leading = self.leading.lock().take();
         if let Some(leading) = leading {

@@ -32,9 +32,10 @@ pub(super) async fn open(
     peer: &PeerIdentity,
     client: String,
 ) -> Result<MetadataReply, ServiceError> {
-    // Before it opens a session, the leader waits for a chunk server to report its lineage, which shows whether a
-    // restore has replaced this metadata group. The lineage is reported through access lists. A metadata server without
-    // certificates has no access lists, and therefore does not wait.
+    // A group that was restored from a backup may have replaced this metadata group. The restored group would have a
+    // higher lineage number. Before it opens a session, the leader therefore waits for a chunk server to report the
+    // lineage that it knows. Chunk servers report the lineage when they request the access list. A metadata server
+    // without certificates has no access list, and therefore does not wait.
     if context.certificates.get().is_some() {
         leader.second_group.wait_for_first_lineage().await;
     }
@@ -62,8 +63,8 @@ pub(super) async fn open(
             // An older session with the same host, mount point and name belongs to a client that was killed or is
             // exiting.
             for older in known.iter().filter(|older| older.client == client && older.session < session) {
-                // A client chooses its own name, so a matching name counts only if the older session belongs to the
-                // same certificate.
+                // A client chooses its own name and could claim the name of another client. A matching name therefore
+                // counts only if both sessions belong to the same certificate.
                 if leader.access.is_owner(context, older.session, &peer.name)? == Some(true) {
                     leader.sessions.supersede(older.session);
                 }
@@ -154,8 +155,8 @@ pub(super) async fn reclaim(
     let (refused, epoch) = leader.leases.with(|table| {
         let now = context.clock.monotonic();
         let refused = table.grant(session, &inodes, now);
-        // The files that got no lease are recorded as open. Without this record, the leader would no longer know that
-        // the session has these files open once the session has confirmed the new lease epoch.
+        // The files that got no lease are recorded as open. Once the session has confirmed the new lease epoch, this
+        // record is the only way for the leader to know that the session has these files open.
         table.record_open(session, &refused, now);
         (refused, table.epoch(session))
     });

@@ -55,8 +55,8 @@ pub(super) async fn create(
     Ok(JoinToken { cluster: own.authority.cluster(), authority, secret, metadata })
 }
 
-/// Rejects a token that has access restrictions and allows any role other than the client role. The restrictions apply
-/// only to client certificates, so the token's other certificates would be unrestricted.
+/// Checks that a token with access restrictions allows only the client role. The restrictions apply only to client
+/// certificates, so a certificate that the token issued for another role would be unrestricted.
 pub(super) fn check_restrictions(terms: &TokenTerms) -> Result<(), ServiceError> {
     match terms.roles.iter().find(|role| **role != Role::Mount) {
         Some(role) if terms.grant != Grant::ALL => Err(invalid(format!(

@@ -1,6 +1,6 @@
-//! Handles requests for inodes that another client has created but not sent yet. An application on that client may have
-//! passed the inode numbers to other machines. Those machines must find the inodes, because the effect of every
-//! completed system call must be visible on all clients.
+//! Handles requests for inodes that another client has created locally but has not sent to the leader yet. An
+//! application on that client may have passed the inode numbers to other machines. Those machines must be able to
+//! access the inodes, because the effect of every completed system call must be visible on all clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// Asks each client that may have created any of these absent inodes to send its operation log. `granted` is the
-/// directory to which the requesting session's grant restricts that session. No lease outside that directory is
-/// recalled.
+/// Takes inodes that the leader does not know, and asks each client that may have created one of them to send its
+/// operation log. The requesting session may access only the directory `granted` and its subtree, so no lease outside
+/// that subtree is recalled.
 pub(super) async fn flush_creators(
     context: &Context,
     leader: &Arc<Leader>,

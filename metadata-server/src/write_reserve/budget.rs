@@ -1,8 +1,8 @@
 //! Computes the budget: the total number of bytes that all clients may have acknowledged but not yet committed.
 //!
-//! A client acknowledges a write before it knows the hash of the block, so the block could belong to any partition.
-//! Even if the whole budget goes to a single partition, a write quorum of that partition's disks must therefore have
-//! enough space.
+//! A client acknowledges a write before it knows the hash of the block, so the block could belong to any partition. In
+//! the worst case, all acknowledged writes belong to the same partition. Every partition must therefore have a write
+//! quorum of disks with enough space for the whole budget.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ pub struct Reserves(BTreeMap<DiskId, Usable>);
 
 impl Reserves {
     /// Computes the usable reserves. Disks on the same file system share one reserve. For a full disk, the usable
-    /// reserve is the free space minus half of the reserve. That half is left for the bytes that the disk has received
-    /// since its report.
+    /// reserve is the free space minus half of the reserve. The subtracted half allows for the bytes that the disk has
+    /// received since its last report.
     pub fn of(live: &BTreeMap<DiskId, DiskReserve>) -> Self {
         let mut sharing: BTreeMap<u64, u64> = BTreeMap::new();
         for disk in live.values().filter(|disk| disk.file_system != 0) {
@@ -52,8 +52,8 @@ impl Reserves {
 
     /// Returns the budget for the pool whose partitions are described by `rows`. For each partition, the function picks
     /// the write quorum with the largest reserves, and takes the smallest reserve in that quorum. The budget is half of
-    /// the smallest of these values. The other half is left for records, the index and the file system. The budget is 0
-    /// when the cluster is full, that is, when no partition can form a write quorum without a full disk.
+    /// the minimum over all partitions. The other half is left for records, the index and the file system. The budget
+    /// is 0 when the cluster is full, which means that every write quorum of every partition includes a full disk.
     pub fn budget(&self, rows: &[PartitionRow]) -> u64 {
         let (mut least, mut has_space) = (None, false);
         for row in rows {
@@ -74,7 +74,8 @@ impl Reserves {
 
     /// Chooses the write quorum of these owners that has the largest reserves, and returns the smallest reserve in that
     /// quorum. Returns None if no owner sends reports. A quorum can omit a minority of the owners, and unresponsive
-    /// owners are omitted first. If more owners are unresponsive, a put waits for these owners instead of failing.
+    /// owners are omitted first. If too few owners respond to form a quorum, only the responding owners are considered,
+    /// because a put waits for the other owners instead of failing.
     fn needed_by(&self, owners: &[DiskId]) -> Option<Usable> {
         let mut live: Vec<Usable> = owners.iter().filter_map(|disk| self.0.get(disk).copied()).collect();
         let spare = live.len().saturating_sub(owners.len() / 2 + 1);

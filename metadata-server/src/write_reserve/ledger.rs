@@ -1,11 +1,11 @@
 //! Divides the write reserve among the sessions. The ledger is kept only in memory: a new leader learns the space
 //! reservations from the clients' reports.
 //!
-//! Whenever the ledger grants more space, the total of all reservations stays within the budget at that time. A
+//! The ledger increases a reservation only if the total of all reservations then stays within the current budget. A
 //! response that changes a reservation may be lost or still in flight, so the leader cannot know whether a client uses
-//! the old or the new amount. Each session is therefore charged the amount that it last reported or the amount in the
-//! last response, whichever is larger. Space is reassigned only after its previous holder has reported a smaller
-//! reservation.
+//! the old or the new amount. The ledger therefore counts the larger of two amounts for each session: the amount that
+//! the client last reported, and the amount in the leader's last response. Space is given to another session only after
+//! its previous holder has reported a smaller reservation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +18,10 @@ pub struct Ledger {
     /// The budget in bytes, or None while it is unknown.
     budget: Option<u64>,
     holders: BTreeMap<SessionId, Holder>,
-    /// The sessions from earlier leaders' terms that have not reported their reservations yet.
+    /// The sessions that were opened under an earlier leader and have not reported their reservations to this leader
+    /// yet.
     unreported: BTreeSet<SessionId>,
-    /// The total that is charged to all sessions.
+    /// The sum of the amounts that count against the budget, over all sessions.
     counted: u64,
     /// The maximum reservation per session, chosen so that every session gets a fair share.
     cap: u64,

@@ -12,7 +12,7 @@ use crate::namespace::records::{Granted, RevokedCertificates};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Revokes certificates. A later revocation never covers fewer certificates than an earlier one.
+/// Revokes certificates. If the same name was revoked before, the certificates that were already revoked stay revoked.
 pub(crate) fn revoke(state: &mut State<'_, '_>, revocation: &Revocation) -> Result<(), StorageError> {
     if state.features()?.has(Feature::KeyRecords) {
         revoke_keys(state, revocation.role, &revocation.name)?;

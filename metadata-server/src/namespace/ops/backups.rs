@@ -1,4 +1,5 @@
-//! Begins and ends metadata backups, and removes their records. [`crate::namespace::kept_blocks`] retains their blocks.
+//! Begins and ends metadata backups, and removes their records. [`crate::namespace::kept_blocks`] retains the blocks
+//! that the backups reference.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{BackupId, CommitSequence};

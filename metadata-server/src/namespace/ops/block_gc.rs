@@ -42,7 +42,8 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
 }
 
 /// Removes the deletion records of the blocks that were marked for deletion in one generation. Also raises the
-/// generation floor, which from then on records that replicas from older generations may have been deleted.
+/// generation floor. The floor takes the place of the removed records: any replica from a generation below the floor
+/// may have been deleted.
 pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result<(), StorageError> {
     let mut watermark = watermark(state.view())?;
     if !state.features()?.has(Feature::BlockGc) || generation > watermark.generation {

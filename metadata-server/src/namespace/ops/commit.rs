@@ -72,14 +72,14 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     if !extents.is_empty() || size != inode.size {
         inode.data_version.0 += 1;
         privileges::clear(state, id, &mut inode, commit.clear_suid_sgid)?;
-        // The ctime does not have to advance here. Clients also order responses by data version, which has just
-        // increased, so several commits of one write may share a ctime.
+        // The ctime does not have to advance here, so several commits of one write may share a ctime. Clients can still
+        // tell which response is newer, because they also compare the data version, which has just increased.
         last_change = inode.ctime;
     }
     inode.size = size;
     inode.mtime = written.unwrap_or(inode.mtime);
     // The ctime is derived from the time of the write, not from the time of this commit. Applications have already seen
-    // the time of the write, and the commit must not look like another change of the file.
+    // the write's time as the ctime, and a later ctime would look like another change of the file.
     inode.ctime = written.map_or(last_change, |written| written.min(state.time).max(last_change));
     state.put_inode(id, &inode);
     Ok(MutationResult::Committed {

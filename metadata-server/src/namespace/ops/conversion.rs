@@ -53,7 +53,7 @@ pub(super) fn queue_for_conversion(
     Ok(())
 }
 
-/// Queues the inode of a moved entry if its pool may have changed.
+/// Queues the inode of a moved directory entry if the inode may now belong in a different pool.
 pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to: InodeId) -> Result<(), StorageError> {
     let view = state.view();
     if folder_pools::pools(view)?.is_empty() {
@@ -70,9 +70,10 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     Ok(())
 }
 
-/// Returns whether new extents of a file have fewer replicas than the file's directory requires, and also fewer than
-/// the default pool has. In that case, the client chose the pool from outdated information. Such extents are unsafe: an
-/// administrator who was told that the conversion is complete may remove the only disk that stores their blocks.
+/// Returns whether new extents of a file have too few replicas: fewer than the file's directory requires, and also
+/// fewer than the default pool has. This happens if the client chose the pool from outdated information. Such extents
+/// are unsafe. An administrator may already have been told that all blocks are in the right pool, and may then remove
+/// the only disk that stores the new blocks.
 pub(super) fn have_too_few_replicas(
     state: &mut State<'_, '_>,
     id: InodeId,
@@ -107,7 +108,7 @@ pub(super) fn written(state: &mut State<'_, '_>, id: InodeId, extents: &[Extent]
     Ok(())
 }
 
-/// Advances the walk of the queued directories by adding their next entries to the queue.
+/// Continues the scan of the queued directories by adding their next entries to the queue.
 pub(crate) fn walk_directories(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     let mut left = tunables().conversion_step;
     for directory in folder_pools::queued(state.view(), true, InodeId(0), tunables().conversion_step)? {
@@ -144,8 +145,8 @@ pub(crate) fn walk_directories(state: &mut State<'_, '_>) -> Result<(), StorageE
     Ok(())
 }
 
-/// Makes the extents of queued files reference the copies of their blocks in the correct pool, if these copies have
-/// been stored.
+/// Switches the extents of queued files to blocks in the correct pool. An extent is switched only if a copy of its
+/// block has already been stored in that pool.
 pub(crate) fn convert_files(
     state: &mut State<'_, '_>,
     files: &[InodeId],
@@ -168,7 +169,8 @@ pub(crate) fn convert_files(
     Ok(())
 }
 
-/// Returns a reference to the same bytes in `pool`, if a commit would be allowed to reference that block.
+/// Returns a reference to the copy of the extent's block in `pool`. Returns `None` unless that copy is stored and
+/// passes the same checks as a block in a commit.
 fn in_pool(
     state: &mut State<'_, '_>,
     owners: &mut Owners,

@@ -19,8 +19,8 @@ use crate::storage::StorageError;
 pub(super) struct NewEntry {
     pub(super) inode: InodeId,
     pub(super) kind: NodeKind,
-    /// The position to reuse, which comes from a replaced entry or from the inode's previous entry. `None` appends the
-    /// entry.
+    /// An existing position in the listing to reuse. The position comes from the entry that is replaced, or from the
+    /// inode's previous entry. If `None`, the entry is added at the end of the listing.
     pub(super) cookie: Option<u64>,
 }
 

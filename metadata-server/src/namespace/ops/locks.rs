@@ -1,6 +1,6 @@
 //! Sets and releases file locks. A new lock replaces the owner's existing locks in the same range. A conflict is
-//! reported as a result and not as an error, because a rejected lock request may still change the state, and an error
-//! would roll that change back.
+//! reported as a result and not as an error, because an error would roll back all changes. A rejected request may have
+//! a change to keep: a rejected `flock` request releases the owner's old lock.
 
 use std::collections::BTreeMap;
 

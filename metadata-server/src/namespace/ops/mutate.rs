@@ -31,7 +31,8 @@ pub(crate) struct Conditions<'c> {
     /// The inodes with a mutation fence. The mutation must not affect any other inode on which a client may hold a
     /// lease.
     pub(crate) fenced: &'c [InodeId],
-    /// The sessions that keep a file open when its last link is removed. If `None`, no file may lose its last link.
+    /// If the mutation removes a file's last link, these are the sessions that have the file open. `None` means that
+    /// the leader has not asked the sessions, and the mutation must then not remove any file's last link.
     pub(crate) keep_open: Option<&'c [SessionId]>,
     /// The directories that the client expects certain names to refer to.
     pub(crate) taken_for: &'c [TakenFor],
@@ -71,8 +72,9 @@ pub(crate) fn mutate(
     }
     let performed = state.atomically(|own| {
         own.affected.fenced = conditions.fenced.iter().copied().collect();
-        // Another session's directory delegation is checked before anything else. Even an error must not be derived
-        // from the stored entries, because only the holder of the delegation knows the directory's current entries.
+        // The first check is whether another session holds a delegation on one of the directories. Only that session
+        // knows the directory's current entries. The stored entries may be outdated, so they must not be used even to
+        // return an error.
         for directory in plan::directories(mutation).into_iter().flatten() {
             if read::exclusive_holder(own.view(), directory)?.is_some_and(|holder| holder != stamp.session) {
                 return Err(Fault::OutsideFence(vec![directory]));
@@ -100,9 +102,10 @@ pub(crate) fn mutate(
     Ok(Outcome::Mutated { result, changed, remembered: false })
 }
 
-/// Returns `Stale` if a name does not refer to the directory that the client's kernel has cached for that name. Without
-/// this check, the mutation could remove or replace a different directory, or rename something to a name that the
-/// cached directory no longer has. Linux would then wrongly mark the cached directory as removed.
+/// Returns `Stale` if the client's kernel has cached a directory for a name, but the name no longer refers to that
+/// directory. Without this check, the mutation could remove or replace a different directory. A rename could also
+/// target a name that the cached directory no longer has. In both cases, Linux would wrongly mark the cached directory
+/// as removed.
 fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &TakenFor) -> Result<(), Fault> {
     let is_other = match read::entry(state.view(), taken.parent, taken.name.as_bytes())? {
         Some(entry) => entry.kind == NodeKind::Directory && entry.inode != taken.inode,
@@ -113,15 +116,16 @@ fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &Tak
     if is_other { Err(FsError::Stale.into()) } else { Ok(()) }
 }
 
-/// Returns whether a mutation needs a mutation fence. Releasing an open file or a lease changes nothing that a client
-/// can see, because a file that is deleted on its last close has no names or open references left.
+/// Returns whether a mutation needs a mutation fence. Releasing an open file or a lease needs no fence, because the
+/// release changes nothing that a client can see. The last close may delete an unlinked file, but no client can reach
+/// that file any more.
 pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::Release { .. } | Mutation::GiveUpExclusive { .. } => false,
         // Locks need no fence, because no client caches the locks of other clients. `plan` handles the holder of an
         // exclusive lease separately.
         Mutation::SetLock { .. } | Mutation::Unlock { .. } => false,
-        // An access time update is not important enough to recall leases for it.
+        // An access time update is not important enough to justify a lease recall.
         Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::ReserveInodes { .. } => false,
         _ => true,
     }

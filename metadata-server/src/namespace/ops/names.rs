@@ -1,6 +1,6 @@
-//! The index from each inode to the directory entries that refer to it. The index has one record per entry, so that a
-//! path can be followed upwards. A cluster at an older feature level has no index, and builds the index in steps once
-//! the level is raised.
+//! The index from each inode to the directory entries that refer to it. The index has one record per entry, and makes
+//! it possible to walk from a file up to the root. A cluster at an older feature level has no such index. The cluster
+//! builds the index in steps once its level is raised.
 
 use std::ops::ControlFlow;
 
@@ -39,8 +39,8 @@ pub(super) fn removed(
     Ok(())
 }
 
-/// Records that an inode may have been moved or unlinked from a directory without being deleted. This invalidates the
-/// cached locations of inodes.
+/// Records that an inode may have changed its location: the inode was moved, or lost one directory entry but still
+/// exists. This call invalidates the cached locations of inodes.
 pub(super) fn moved(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     if state.features()?.has(Feature::AccessControl) {
         state.next(Counter::Moves, 0)?;

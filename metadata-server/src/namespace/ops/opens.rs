@@ -105,9 +105,9 @@ pub(super) fn release_exclusive(
     Ok(MutationResult::Done)
 }
 
-/// Takes the exclusive lease if the inode is new or has a mutation fence, which shows that the leader has recalled all
-/// other leases. If the lease on a file keeps moving between clients, the leader deliberately sets no fence for a lease
-/// request, and the lease is not taken.
+/// Takes the exclusive lease if no other session can hold a lease on the inode. This is the case if the inode is new,
+/// or has a mutation fence (the leader has then recalled all other leases). If a file's lease keeps moving between
+/// clients, the leader deliberately omits the fence, so that this function does not take the lease.
 fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
@@ -121,8 +121,8 @@ fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
 fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     if read::exclusive_holder(state.view(), id)? == Some(session) {
         state.delete(keys::exclusive(id));
-        // If the session does not have the inode open, the lease was the session's only reference to the inode. The
-        // inode is then removed from the session's index.
+        // The session's index lists the inodes that the session has open or holds exclusively. The lease is now
+        // released, so the inode stays in the index only if the session has the inode open.
         if read::plain::<Open>(state.view(), &keys::open(id, session))?.is_none() {
             state.delete(keys::session_open(session, id));
         }

@@ -14,7 +14,7 @@ use crate::namespace::state::State;
 use crate::namespace::{folder_pools, read};
 use crate::storage::{ReadView, StorageError};
 
-/// The maximum number of current owners, and of next owners, of one partition.
+/// The maximum number of disks in each of a partition's two lists: the current owners, and the owners after a move.
 const ROW_DISKS_MAX: usize = 64;
 
 /// Installs the rows if `base` is the current epoch and every row is valid. A row is valid if its partition exists, and

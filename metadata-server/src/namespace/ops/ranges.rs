@@ -1,5 +1,6 @@
-//! Operations on a range of a file that carry no data: allocation, hole punching, and copies that share blocks. Each
-//! operation processes at most `extents_per_message` extents at once, and returns how much of the range it completed.
+//! Operations that change a range of a file without transferring data: allocation, hole punching, and copies that share
+//! blocks. Each operation processes at most `extents_per_message` extents at once, and returns how much of the range it
+//! completed.
 
 use cairn_proto::extent::Extent;
 use cairn_proto::ids::InodeId;
@@ -67,7 +68,8 @@ pub(super) fn allocate(
     changed(state, range, inode, done)
 }
 
-/// Copies the source's contents, starting at `source_offset`, to the range `to` by sharing its blocks.
+/// Copies the source file's contents, starting at `source_offset`, to the range `to`. The copy references the same
+/// blocks as the source.
 pub(super) fn copy(
     state: &mut State<'_, '_>,
     source_id: InodeId,

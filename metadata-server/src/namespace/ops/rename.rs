@@ -50,7 +50,7 @@ pub(super) fn rename(
         Some(target) => {
             check_replaceable(state.view(), &source, &target)?;
             directory::remove(state, to.parent, to.name.as_bytes(), &target)?;
-            // A name that exists both before and after the rename keeps its position in the listing.
+            // The target name exists both before and after the rename, so that name keeps its position in the listing.
             move_entry(state, from, to, &source, Some(target.cookie))?;
             drop_name(state, &target, openers)?;
         }

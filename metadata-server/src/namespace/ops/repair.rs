@@ -22,7 +22,8 @@ pub(super) struct Owners {
 }
 
 impl Owners {
-    /// Queues a replica for repair if the disk owns the block. No other disk should have a replica.
+    /// Queues the block's replica on `disk` for repair. Does nothing unless the disk owns the block's partition,
+    /// because only the owners need a replica.
     pub(super) fn note_missing(
         &mut self,
         state: &mut State<'_, '_>,
@@ -35,9 +36,9 @@ impl Owners {
         }
     }
 
-    /// Queues a replica for every disk to which the block's partition is moving, because the client may have used a
-    /// partition table from before the move to store the block. If a disk already has the block, the disk's server
-    /// reports the replica as repaired.
+    /// Queues a replica for every disk to which the block's partition is moving. These disks may lack the block,
+    /// because the client may have stored the block using a partition table from before the move. If a disk already has
+    /// the block, the disk's server reports the replica as repaired.
     pub(super) fn note_moving(&mut self, state: &mut State<'_, '_>, block: &BlockId) -> Result<(), StorageError> {
         let Some(OwnedRow { row, .. }) = self.row(state, block)? else { return Ok(()) };
         let new: Vec<DiskId> = row.next.iter().filter(|disk| !row.current.contains(disk)).copied().collect();
@@ -88,8 +89,8 @@ fn queue(state: &mut State<'_, '_>, block: &BlockId, disk: DiskId) -> Result<(),
             }
         }
     }
-    // Every replica has generation 1 or newer, so an entry that requires at most generation 1 is stored without a
-    // generation. Such an entry is encoded the same way at every feature level.
+    // Every replica has generation 1 or newer, so a required generation of 1 or less is always met. In that case, the
+    // queue entry is stored without a generation, in an encoding that is the same at every feature level.
     match wanted {
         Generation(..=1) => state.put(key, &Marker),
         wanted => state.put(key, &Repair { wanted }),

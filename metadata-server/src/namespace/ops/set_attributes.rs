@@ -68,8 +68,8 @@ fn changed(change: Option<TimeChange>, now: Timestamp, old: Timestamp) -> Result
     }
 }
 
-/// Validates the time that a client reports for an operation that it has already performed. A time in the future is
-/// limited to `MAX_STAMP_AHEAD` after the command's time.
+/// Validates the time that a client reports for an operation that the client has already performed. The result is
+/// capped at the command's time plus `MAX_STAMP_AHEAD`.
 pub(super) fn stamped(state: &State<'_, '_>, stamp: Timestamp) -> Result<Timestamp, FsError> {
     Ok(checked_time(stamp)?.min(state.time.plus(MAX_STAMP_AHEAD)))
 }

@@ -11,8 +11,9 @@ use crate::namespace::records::{ChunkNode, Marker, Weight};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Sets a placement weight. If the weight is unchanged, the recorded number of partitions is kept, so that a caller
-/// that is watching the progress of draining can repeat the request.
+/// Sets a placement weight. The weight's record also stores the number of partitions at that time, which is the
+/// starting point for showing the progress of draining. Setting the same weight again keeps that number, so a caller
+/// can repeat the request without resetting the progress.
 pub(crate) fn set_weight(
     state: &mut State<'_, '_>,
     of: &Weighed,
@@ -31,9 +32,10 @@ pub(crate) fn set_weight(
     Ok(())
 }
 
-/// Removes a chunk server. The server's IDs remain reserved, so that the server cannot rejoin as a member that is
-/// assumed to still have its blocks. The removal also increases the epoch of the partition table. This invalidates
-/// table changes that were computed before the removal, which may still list the server's disks.
+/// Removes a chunk server. The server's IDs remain reserved. Otherwise the server could rejoin under its old IDs, and
+/// the cluster would assume that the server still has its blocks. The removal also increases the epoch of the partition
+/// table. The new epoch invalidates table changes that were computed before the removal, because these changes may
+/// still list the server's disks.
 pub(crate) fn remove_chunk_server(
     state: &mut State<'_, '_>,
     base: TableEpoch,

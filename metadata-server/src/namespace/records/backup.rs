@@ -1,5 +1,6 @@
-//! The records for metadata backups and for the blocks that are retained for backups. The sequence numbers in these
-//! records identify commands, such as the commands that wrote and removed the references to a block.
+//! The records for metadata backups and for the blocks that are retained for backups. These records refer to commands
+//! by their commit sequence numbers. For example, the record of a block says which commands added and removed the
+//! references to the block.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::CommitSequence;

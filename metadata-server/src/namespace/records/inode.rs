@@ -63,7 +63,7 @@ impl Inode {
         self.kind == NodeKind::File
     }
 
-    /// Returns the fields of a directory that change with its entries.
+    /// Returns the fields of a directory that must be updated when an entry is added or removed.
     pub(crate) fn directory_fields(&mut self) -> DirectoryFields<'_> {
         let Self { size, links, mtime, ctime, data_version, .. } = self;
         DirectoryFields { size, links, mtime, ctime, data_version }

@@ -17,7 +17,7 @@ pub(crate) struct Opaque(pub(crate) Bytes);
 /// A file that has no directory entry but is still open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Orphan {
-    /// Whether the file has never had a name and may be given one.
+    /// Whether the file was created without a name and may still be linked into a directory.
     pub(crate) may_be_named: bool,
 }
 
@@ -58,7 +58,8 @@ impl Record for Opaque {
     }
 }
 
-/// Version 1 is empty and means that the file may not be named. Version 2 is `{may be named u8: 0 or 1}`.
+/// Version 1 has no fields and means that the file cannot be linked into a directory. Version 2 is
+/// `{may be named u8: 0 or 1}`.
 impl Record for Orphan {
     const NAME: &'static str = "orphan";
     const VERSION: u8 = 2;

@@ -1,9 +1,9 @@
 //! The values of the state machine. Every value begins with a one-byte record version, starting at 1, so that old
 //! values remain readable forever. Each new record version gets a new module next to `v1`, and `v1` never changes.
 //!
-//! Values that file system snapshots must be able to preserve are called *versioned*. In such a value, the record
-//! version is followed by the commit sequence of the command that wrote the value (`docs/design/namespace.md`,
-//! snapshots). Versioned values are read only through [`super::read::latest`].
+//! A value is called *versioned* if a file system snapshot must be able to preserve it. In such a value, the record
+//! version is followed by the commit sequence of the command that wrote the value (see the section on snapshots in
+//! `docs/design/namespace.md`). Versioned values are read only through [`super::read::latest`].
 
 mod access;
 mod backup;

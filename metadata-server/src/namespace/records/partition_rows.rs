@@ -11,8 +11,8 @@ use crate::storage::StorageError;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnedRow {
     pub(crate) row: PartitionRow,
-    /// The oldest table epoch whose write quorums are still valid for this partition. If a block was stored on a write
-    /// quorum according to the table of this epoch or a later epoch, the block is also on a write quorum of the
+    /// The oldest table epoch with which a client may have stored a block of this partition. If the client reached a
+    /// write quorum using the table of this epoch or a later epoch, the block is also on a write quorum of the
     /// partition's present owners.
     pub(crate) since: TableEpoch,
 }

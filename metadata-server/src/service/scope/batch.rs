@@ -19,9 +19,9 @@ impl Check<'_> {
         // The dry run gets its own cache of inode locations. The leader's cache must not record locations from a dry
         // run, whose changes may never be applied.
         let locations = Locations::default();
-        // An inode whose number has not been used or reserved yet is treated as absent throughout the batch. Another
-        // client's new inode may receive that number before the batch is applied, and the batch must not reach that
-        // inode.
+        // An inode number that has not been used or reserved yet is treated as nonexistent throughout the batch.
+        // Another client may create an inode with that number between this check and the time at which the batch is
+        // applied. The batch must not be able to access that unchecked inode.
         let last_inode = access::last_inode(self.view)?;
         let count = operations.len();
         for (number, operation) in (0..).zip(operations) {

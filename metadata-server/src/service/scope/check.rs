@@ -1,4 +1,4 @@
-//! Checks whether a client's grant allows the kind of access that a request needs to an inode, given the current state.
+//! Checks a request's access to an inode against the client's grant, using the current state.
 
 use cairn_proto::grant_rules::{InodeFacts, Need, protects_entries};
 use cairn_proto::ids::{InodeId, SessionId};
@@ -10,9 +10,9 @@ use crate::leader::access::cache::Locations;
 use crate::namespace::{self, access};
 use crate::storage::{ReadView, StorageError};
 
-/// An inode number that is never assigned. If a request refers to an inode that does not exist, this number replaces
-/// the inode's number. The request then fails as it does for any removed inode. The replacement keeps the request from
-/// reaching a new inode that receives the original number after the check.
+/// An inode number that is never assigned. If a request refers to an inode that does not exist, the check writes this
+/// number into the request instead. The request then fails as it does for any removed inode. Without the replacement, a
+/// new inode could receive the original number after the check, and the request could access that inode unchecked.
 pub(super) const NO_INODE: InodeId = InodeId(0);
 
 /// The reason why a request is not admitted.
@@ -37,7 +37,8 @@ pub(super) struct Check<'c> {
     pub(super) session: SessionId,
     /// An inode whose number is larger than this is treated as if it did not exist.
     pub(super) last_inode: InodeId,
-    /// Whether absent inodes are replaced by [`NO_INODE`] or collected in `absent`.
+    /// If true, the numbers of nonexistent inodes are replaced by [`NO_INODE`] in the request. If false, they are
+    /// collected in `absent`.
     pub(super) hides_absent: bool,
     pub(super) absent: Vec<InodeId>,
     /// The operations of a batch that are not allowed.
@@ -102,8 +103,8 @@ impl<'c> Check<'c> {
         Ok(())
     }
 
-    /// Removes the forbidden items from a request that treats each inode separately. If one inode was moved or removed,
-    /// the request must still succeed for the other inodes.
+    /// Removes the forbidden items from a request that lists several independent inodes. Rejecting the whole request
+    /// would be wrong: if one inode was moved or removed, the request must still succeed for the other inodes.
     pub(super) fn retain<T>(
         &self,
         items: &mut Vec<T>,
@@ -129,7 +130,7 @@ impl<'c> Check<'c> {
             return Ok(None);
         };
         if facts.attributes.links == 0 && self.grant.folder != InodeId::ROOT {
-            // An unlinked file is in no directory. It counts as absent for all sessions that do not have it open.
+            // An unlinked file is in no directory. The file exists only for the sessions that have it open.
             return Ok(facts.is_open().then_some(facts));
         }
         facts.is_outside = !self.locations.lies_within(self.view, inode, self.grant.folder)?;

@@ -25,7 +25,7 @@ use crate::namespace::access;
 use crate::storage::StorageError;
 use check::{Check, Refusal};
 
-/// What [`limit_reply`] needs to know about an admitted request.
+/// The facts about an admitted request that [`limit_reply`] needs.
 pub(super) struct Admission {
     grant: Grant,
     session: SessionId,
@@ -47,9 +47,9 @@ pub(super) async fn admit(
     let mut admission = Admission { grant, session: message.session().unwrap_or_default(), denied: Vec::new() };
     let absent = decide(context, leader, &mut admission, message, false)?;
     if !absent.is_empty() {
-        // The grant allows the request as far as the existing inodes are concerned. An absent inode may have been
-        // created by another client that has not sent it to the leader yet. Such clients are made to send their
-        // changes, and a restricted grant is then checked again.
+        // The request has passed the check for all existing inodes, but also refers to inodes that the leader does not
+        // know. Another client may have created these inodes without sending them yet. The leader makes such clients
+        // send their changes. If the grant has restrictions, the leader then checks the request again.
         unsent_inodes::flush_creators(context, leader, deadline, (admission.session, grant.folder), &absent).await?;
         if grant != Grant::ALL {
             decide(context, leader, &mut admission, message, true)?;
@@ -58,8 +58,9 @@ pub(super) async fn admit(
     Ok(admission)
 }
 
-/// Applies the rules to the current state. Returns the inodes of the request that do not exist, unless `hides_absent`
-/// is set.
+/// Checks the request against the authorization rules, using the current state. Returns the nonexistent inodes that the
+/// request refers to. If `hides_absent` is set, these inodes are instead replaced in the request by a number that is
+/// never assigned.
 fn decide(
     context: &Context,
     leader: &Leader,
@@ -77,11 +78,11 @@ fn decide(
         }
         Err(Refusal::Storage(error)) => Err(broken(error)),
         Err(Refusal::Forbidden(reason)) => {
-            // A mutation can remove the permission that it needed, so that a retry of the mutation is forbidden. The
-            // retry must still receive the stored result of the first attempt, because the client would otherwise reuse
-            // the sequence number. The retry is therefore admitted, but with an empty mutation in place of the
-            // forbidden one. This does not affect the result, because the state machine does not execute the mutation
-            // in a retry.
+            // A mutation can remove the very permission that it needed, and a retry of the mutation then fails this
+            // check. The retry must still receive the stored result of the first attempt, because the client would
+            // otherwise reuse the sequence number. The leader therefore admits the retry, but replaces the forbidden
+            // mutation with an empty mutation. The replacement does not affect the result, because the state machine
+            // answers a retry without executing its mutation.
             if let MetadataRequest::Mutate { stamp, mutation, taken_for, .. } = message
                 && access::was_applied(&*view, stamp).map_err(broken)?
             {
@@ -97,7 +98,7 @@ fn decide(
     }
 }
 
-/// Removes from a response what the grant does not let the client see.
+/// Removes the parts of a response that the client's grant does not allow the client to see.
 pub(super) fn limit_reply(
     context: &Context,
     admission: &Admission,
@@ -126,9 +127,9 @@ pub(super) fn limit_reply(
     Ok(())
 }
 
-/// Returns the sessions that may read all these files. When the last link to a file is removed, the leader registers a
-/// session as a reader of the file if the session reports the file as open or does not respond. This registration must
-/// not give the session access that the session did not have before.
+/// Returns those of `sessions` that may read all of `files`. When the last link to a file is removed, the leader
+/// registers a session as a reader of the file if the session reports the file as open or does not respond. A
+/// registered reader can keep reading the file, so only sessions that already had read access may be registered.
 pub(super) fn permitted_readers(
     context: &Context,
     leader: &Leader,

@@ -13,7 +13,8 @@ use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKi
 use super::check::{Check, NO_INODE, Refusal};
 
 impl Check<'_> {
-    /// Checks a request whose session belongs to the certificate.
+    /// Checks a request against the grant. The caller has already verified that the request's session belongs to the
+    /// client's certificate.
     pub(super) fn request(&mut self, message: &mut MetadataRequest) -> Result<(), Refusal> {
         match message {
             MetadataRequest::Mutate { mutation, taken_for, .. }
@@ -145,8 +146,9 @@ impl Check<'_> {
                 self.ensure_writable()?;
                 self.retain(inodes, |inode| *inode, Need::Write)
             }
-            // A client with reserved inode numbers acknowledges namespace operations before the leader has checked
-            // them. A grant that is restricted to certain users therefore does not allow reserving inode numbers.
+            // Reserved inode numbers let a client report namespace operations as successful before the leader has
+            // checked their permissions. A client whose grant is restricted to certain users must therefore not reserve
+            // inode numbers.
             Mutation::ReserveInodes { .. } => {
                 self.ensure_writable()?;
                 self.ensure(
@@ -204,8 +206,9 @@ impl Check<'_> {
             *id = NOBODY;
         }
         let Some(directory) = self.require(parent, Need::ChangeEntries)? else { return Ok(()) };
-        // New files inherit the group of a directory that has the setgid bit. The same is assumed if the client may act
-        // as the directory's owner, because the owner could set the bit between this check and the mutation.
+        // New files inherit the group of a directory that has the setgid bit. If the client may act as the directory's
+        // owner, this check assumes that the bit is set, because the owner could set the bit between this check and the
+        // mutation.
         let may_inherit = directory.mode & SETGID != 0 || self.grant.speaks_for(directory.uid);
         if may_inherit && *node != NewNode::Directory && !may_set_setgid(&self.grant, NodeKind::File, directory.gid) {
             *mode &= !SETGID;

@@ -21,18 +21,18 @@ use crate::leader::replication::replica_probe::{Probe, probe};
 use crate::namespace::condemned;
 use crate::namespace::feature_level::Feature;
 
-/// The minimum interval between two partition tables that the leader creates only for older clients. If such a client
-/// must upload blocks again, the client first waits for a newer partition table.
+/// An older client that must upload blocks again first waits for a newer partition table. The leader creates a table
+/// just for that purpose, at most once in this interval.
 const NEW_TABLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns the mutation to propose. A commit is converted to a form that this cluster can store and that has all
-/// required information.
+/// Returns the mutation to propose. A commit is converted to match the cluster's feature level: the generations of the
+/// replicas are added if the cluster deletes blocks, and removed otherwise.
 pub(in crate::service) async fn translate_commit(
     context: &Context,
     mutation: Mutation,
 ) -> Result<Mutation, ServiceError> {
     match mutation {
-        // The Raft log must not contain entries that a server of an earlier release in the group cannot read.
+        // The group may still contain servers of an earlier release, which must be able to read every Raft entry.
         Mutation::CommitStored { .. } if !context.features()?.has(Feature::BlockGc) => Ok(mutation.for_old_servers()),
         Mutation::Commit { inode, mut extents, append, minimum_size, mtime, clear_suid_sgid }
             if context.features()?.has(Feature::BlockGc) =>

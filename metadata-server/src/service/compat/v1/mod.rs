@@ -34,8 +34,8 @@ pub(in crate::service) fn heartbeat_reply(Instructions { table, tasks, register 
     ChunkControlReply::Heard { table, tasks, register }
 }
 
-/// Checks that no process runs version 0.1.0, which cannot find blocks in a per-directory pool. Once such a pool
-/// exists, the leader rejects clients of that version.
+/// Checks that no process runs version 0.1.0, because that version cannot find blocks in a directory pool. Once a
+/// directory pool exists, the leader rejects clients of version 0.1.0.
 pub(in crate::service) async fn check_absent(context: &Context, leader: &Leader) -> Result<(), ServiceError> {
     if !context.partition_table()?.folder_pools.is_empty() {
         return Ok(());

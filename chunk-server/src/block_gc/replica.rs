@@ -26,8 +26,8 @@ pub enum Step {
 }
 
 impl Replica {
-    /// Returns the step for a client's put request. An existing replica counts as newly written, so its generation is
-    /// raised to `put` if `put` is newer.
+    /// Returns the step for a client's put request. `put` is the generation of the request. An existing replica counts
+    /// as newly written: if the replica's generation is lower than `put`, the step raises it to `put`.
     pub fn put(here: Option<Self>, put: Generation) -> Step {
         match here {
             None => Step::Write(put),
@@ -38,9 +38,10 @@ impl Replica {
     }
 
     /// Returns the step for a repair that copies the block from a replica of generation `source`. The new replica gets
-    /// the generation of its source. With a newer generation, the replica would survive a pending delete request, so
-    /// repair would revive a block that is marked for deletion. If the disk already has an intact replica, its
-    /// generation is raised to `source`, because a delayed delete request could otherwise still remove the replica.
+    /// the generation of its source. A newer generation would let the replica survive a pending delete request. Repair
+    /// would then revive a block that is marked for deletion. The disk may already have an intact replica with a lower
+    /// generation than `source`. A delayed delete request could still remove that replica, so the step raises the
+    /// replica's generation to match the source.
     pub fn copy(here: Option<Self>, source: Generation) -> Step {
         Self::put(here, source)
     }

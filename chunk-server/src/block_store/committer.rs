@@ -34,7 +34,7 @@ use crate::block_gc::{Replica, Step};
 
 /// The number of bytes to preallocate at a time, so that segments are contiguous on the disk.
 const RESERVE_STEP_BYTES: u64 = 32 << 20;
-/// No space is preallocated unless more than this many bytes are free. On a nearly full disk, preallocated space would
+/// Space is preallocated only if more than this many bytes are free. On a nearly full disk, preallocated space would
 /// count as used, so the write reserve would appear smaller than it is.
 const MIN_FREE_TO_PREALLOCATE_BYTES: u64 = 8 * RESERVE_STEP_BYTES;
 /// The number of zero bytes that the committer appends after a small batch. The zeros leave space for about 60 blocks
@@ -82,7 +82,7 @@ impl Active {
     }
 }
 
-/// The outcome of storing a block, and the generation of its replica. The generation is 0 unless the replica is
+/// The outcome of storing a block, and the generation of its replica. The generation is 0 if the replica is not
 /// durable.
 pub(super) type Stored = (PutOutcome, Generation);
 

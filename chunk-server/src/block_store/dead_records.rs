@@ -44,7 +44,7 @@ impl DeadRecords {
         self.waiting.extend(records);
     }
 
-    /// Returns the number of records whose removal would become durable with a flush that starts now.
+    /// Returns the number of record removals that a flush would make durable if it started now.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }

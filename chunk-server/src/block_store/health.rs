@@ -1,5 +1,5 @@
-//! Tracks whether a disk has failed. The contents of a disk are unknown after a failed fdatasync, so the disk stays
-//! marked as failed until it has been reopened and recovered.
+//! Tracks whether a disk has failed. The contents of a disk are unknown after a failed fdatasync. The disk therefore
+//! stays marked as failed until it has been reopened and recovered.
 
 use std::sync::OnceLock;
 

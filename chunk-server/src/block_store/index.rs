@@ -112,8 +112,8 @@ impl Index {
 
     /// Raises the generation of each replica to at least the wanted value. Returns the resulting generations, with
     /// `None` for a block that has no intact replica. Also returns whether a flush is needed to make these generations
-    /// durable. A flush can be needed even if this call changed nothing, because another caller may have raised the
-    /// same replicas and not flushed the index yet.
+    /// durable. A flush can be needed even if this call changed nothing. Another caller may have raised the generations
+    /// of the same replicas without flushing the index yet.
     pub fn raise(&self, wanted: &[(BlockId, Generation)]) -> Result<(Vec<Option<Generation>>, bool), IndexError> {
         self.edit(None, |edit| {
             let generations: Result<_, _> =

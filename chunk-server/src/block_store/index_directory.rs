@@ -1,9 +1,9 @@
 //! Manages the directory of a disk's index, and replaces a damaged index.
 //!
-//! An index that cannot be opened may still be intact, because the cause may be a full disk, a lack of file descriptors
-//! or wrong file ownership. A rebuild takes as long as reading the whole disk, so an index is replaced only if it is
-//! proven to be damaged. The damaged index is kept until the new index is complete, unless the disk lacks the space for
-//! two indexes.
+//! An index that cannot be opened may still be intact. For example, the disk may be full, the process may lack file
+//! descriptors, or the files may have the wrong owner. A rebuild takes as long as reading the whole disk, so an index
+//! is replaced only if it is proven to be damaged. If the disk has space for two indexes, the damaged index is kept
+//! until the new index is complete.
 
 use std::path::{Path, PathBuf};
 
@@ -69,8 +69,8 @@ impl IndexDirectory {
     fn set_aside(&self, error: &IndexError) -> Result<(), IndexError> {
         tracing::error!(%error, folder = %self.path.display(), "rebuilding the index from the segments");
         if self.damaged.exists() {
-            // A damaged index has already been moved aside, so the index that has just failed is the unfinished
-            // replacement of that index. Delete the replacement, and keep the index that was moved aside.
+            // An earlier attempt has already moved the original index aside. The index that has just failed is
+            // therefore an unfinished replacement. Delete the replacement, and keep the index that was moved aside.
             return self.remove(&self.path);
         }
         durable_file::rename(&self.path, &self.damaged).map_err(|error| IndexError::Database(error.to_string()))

@@ -31,7 +31,7 @@ impl Leftovers {
             Vec::new()
         });
         // A record may be dead because of a recent deletion that is not durable yet. Flush the index before the records
-        // are reclaimed, because a crash could otherwise restore an index entry that points to a hole.
+        // are reclaimed. Without the flush, a crash could restore an index entry that points to a hole.
         Some(if found.is_empty() || shared.flush_index(std::time::Duration::ZERO).is_err() {
             Vec::new()
         } else {

@@ -1,5 +1,6 @@
-//! Reads a range of a block. The data is verified with the same check that the client uses, so the server detects
-//! corruption itself and never returns data that fails the check. The functions block on I/O and hold no locks.
+//! Reads a range of a block. The server verifies the data with the same check that the client uses. The server
+//! therefore detects corruption itself, and never returns data that fails the check. The functions block on I/O and
+//! hold no locks.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -52,8 +53,7 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
                 return ReadOutcome::Failed;
             }
         };
-        // Try to read even a block that is marked as damaged, because the parts of the block that were requested may be
-        // intact.
+        // Try the read even if the block is marked as damaged. The requested parts of the block may be intact.
         let error = match read_record(shared, block, &entry, offset, length) {
             Ok(Some(found)) => return found,
             Ok(None) => None,

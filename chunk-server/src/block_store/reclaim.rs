@@ -3,8 +3,8 @@
 //!
 //! A crash at any point is safe, because a record is reclaimed only after its removal from the index is durable. A hole
 //! reads as zeros. If the file system does not support holes, the dead record's header is overwritten with zeros
-//! instead. A rebuild of the index therefore does not find the record again. A hole may be extended to a page boundary,
-//! but only if the additional bytes are already zeros, so live records are never affected.
+//! instead. A rebuild of the index therefore does not find the record again. A hole may be extended to a page boundary
+//! if the additional bytes are already zeros. Live records are therefore never affected.
 //!
 //! Holes are punched on every file system that supports them. A hole counts as free space only if the file system is
 //! known to free the pages that the hole covers.
@@ -41,8 +41,8 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
-    /// Removes unreferenced segments, and punches holes over the dead records of at most `most` segments. After an
-    /// error, the disk is marked as failed, unless the cause is a full disk or a temporary lack of resources.
+    /// Removes unreferenced segments, and punches holes over the dead records of at most `most` segments. An error
+    /// marks the disk as failed. The exceptions are a full disk and a temporary lack of resources.
     pub(super) fn run(&mut self, shared: &Shared, most: usize) {
         self.attempt(shared, |own| own.try_run(shared, most));
     }
@@ -78,7 +78,7 @@ impl Reclaimer {
         }
     }
 
-    /// Returns the number of bytes that reclaiming the known dead records would free, or `None` if reclamation should
+    /// Returns how many bytes can be freed by reclaiming the known dead records. Returns `None` if reclamation should
     /// not be deferred.
     pub(super) fn deferrable(&mut self, shared: &Shared) -> Option<u64> {
         self.note(shared.index.take_dead());
@@ -170,8 +170,8 @@ impl Reclaimer {
                 [start, end].into_iter().filter(|at| at % PAGE_BYTES != 0).map(|at| at / PAGE_BYTES * PAGE_BYTES),
             );
         }
-        // Free the shared pages that now contain only zeros. Skip the pages beyond the indexed position, because the
-        // writer may be storing new records there, and a hole would destroy these records.
+        // Free the shared pages that now contain only zeros. Skip the pages beyond the indexed position. The writer may
+        // be storing new records there, and a hole would destroy these records.
         let known = shared.index.position();
         let end = if segment == known.segment { known.offset } else { u64::MAX };
         for page in edges.into_iter().filter(|page| page + PAGE_BYTES <= end) {

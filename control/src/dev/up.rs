@@ -22,7 +22,8 @@ use crate::progress::Progress;
 /// How long to wait for a killed server to release its address.
 const PORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the processes of the cluster in `data` that are not running. Creates the cluster if it does not exist.
+/// Starts the local cluster that is stored in the directory `data`. Processes that are already running are left alone.
+/// Creates the cluster if it does not exist.
 pub(crate) async fn up(data: &Path, mount: Option<&Path>, requested: RequestedSettings) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     let existing = data.join("cluster.toml").exists();

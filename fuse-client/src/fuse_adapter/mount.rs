@@ -96,8 +96,8 @@ impl Mounted {
     }
 
     /// Returns a function that makes all later requests fail. Applications can keep using their open files after a
-    /// mount is detached. Unless their requests fail, writes after the client's last flush would appear to succeed but
-    /// would never be stored.
+    /// mount is detached. Their writes must fail after the client's last flush, because the client will never store
+    /// those writes.
     pub fn request_stopper(&self) -> impl FnOnce() + Send + use<> {
         let readers = self.readers.clone();
         move || readers.dismiss()

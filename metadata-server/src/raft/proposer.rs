@@ -84,9 +84,9 @@ impl Proposer {
 }
 
 /// Returns how much of [`MAX_ENTRY_BYTES`] a command uses. An entry has a second limit: its decoded size must be within
-/// [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply a larger entry. The result
-/// reflects whichever limit the command uses more of. A command with many small integers reaches the limit on the
-/// decoded size first.
+/// [`MAX_HEADER_BYTES`], because members that run version 0.2.0 or older cannot apply a larger entry. The function
+/// therefore scales the command's decoded size by the ratio of the two limits. It then uses the scaled size or the
+/// encoded size, whichever is larger. A command with many small integers reaches the limit on the decoded size first.
 fn entry_cost(action: &Action) -> Result<usize, CodecError> {
     let decoded = codec::decoded_size(action)?.div_ceil(MAX_HEADER_BYTES / MAX_ENTRY_BYTES);
     Ok(codec::encode(action)?.len().max(decoded) + COMMAND_OVERHEAD_BYTES)

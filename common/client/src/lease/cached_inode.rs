@@ -45,7 +45,7 @@ pub(super) struct CachedInode {
     /// The server's listing of the directory. A complete listing has the same entries as `names`.
     listing: Option<Listing>,
     /// The entries of `names` in the order of their name hashes, built on demand. This order is needed after a mutation
-    /// by this client, when the names are known but their positions in the server's listing are not.
+    /// by this client. The client then knows the names, but does not know where the server lists each name.
     numbered: Option<ListingEntries>,
     /// The data version of the pages in the kernel's page cache.
     pub(super) pages_of: Option<DataVersion>,
@@ -153,8 +153,8 @@ impl CachedInode {
         listing.next_page().map(|after| (after, after + 1))
     }
 
-    /// Returns all entries, in the server's order or by name hash, if they are available without consulting other
-    /// inodes.
+    /// Returns the directory's complete listing, or `None` if this inode does not have a complete listing cached. The
+    /// entries are in the server's order if that order is known, and are sorted by name hash otherwise.
     pub(super) fn whole_listing(&self) -> Option<WholeListing> {
         let by_cookie = self.listing.as_ref().and_then(Listing::whole).cloned().map(WholeListing::ByCookie);
         by_cookie.or_else(|| self.numbered.clone().map(WholeListing::ByNameHash))

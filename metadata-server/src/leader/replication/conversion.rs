@@ -51,8 +51,8 @@ impl Worker for Conversion {
     }
 }
 
-/// Performs one step for each queued file, so that no file delays the others, and one step for the queued directories.
-/// Returns whether more work can be done immediately.
+/// Runs one round of conversion. Each queued file advances by one step, so that a large file does not delay the others.
+/// Then the queued directories advance by one step. Returns whether more work can be done immediately.
 async fn round(context: &Arc<Context>, leader: &Leader) -> Result<bool, ServiceError> {
     let (mut from, mut waits_for) = (InodeId(0), None);
     loop {

@@ -17,8 +17,8 @@ pub(crate) async fn put<F: Future<Output = Result<Vec<(PutOutcome, Generation)>,
     Answer::message(&ChunkReply::Put(stored.into_iter().map(|(outcome, _)| outcome).collect()))
 }
 
-/// Returns a request that an older leader understands and that is equivalent to `message`, or `None` if there is no
-/// such request.
+/// Converts `message` to an equivalent request that an older leader understands. Returns `None` if there is no
+/// equivalent.
 pub(crate) fn older_request(message: &ChunkControlRequest) -> Option<ChunkControlRequest> {
     match message {
         ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => Some(ChunkControlRequest::Heartbeat(heartbeat.clone())),

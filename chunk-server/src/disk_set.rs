@@ -1,5 +1,5 @@
-//! All disks of this server, and the IDs that the cluster has assigned to them. A failed disk keeps its entry in the
-//! set (`DiskSlot`) and its ID, so that the failure is reported to the cluster and the disk can be reopened later
+//! All disks of this server, and the IDs that the cluster has assigned to them. A failed disk keeps its ID and its
+//! entry in the set (`DiskSlot`). The server can therefore report the failure to the cluster and reopen the disk later
 //! ([`crate::reopening`]). A disk that is still being opened also has an entry and an ID, but serves no requests yet.
 
 use std::collections::HashMap;

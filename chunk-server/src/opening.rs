@@ -1,5 +1,5 @@
-//! Opens the disks when a server starts. A disk whose index must be rebuilt is read completely, which can take hours,
-//! so the other disks serve requests in the meantime. While no disk is open, the server extends the service manager's
+//! Opens the disks when a server starts. To rebuild an index, the server reads the whole disk, which can take hours.
+//! The other disks serve requests in the meantime. While no disk is open, the server extends the service manager's
 //! start timeout, but only as long as recovery makes progress. A start that hangs therefore still times out.
 
 use std::sync::Arc;

@@ -78,8 +78,8 @@ pub struct Recovered {
     /// The number of torn writes, which were never acknowledged. The count includes damaged records in the last batch,
     /// and stray bytes after the last record.
     pub torn: u64,
-    /// Whether new records must go to a new segment, because the last segment ends before the position that the index
-    /// has stored.
+    /// Whether new records must go to a new segment. This is necessary if the last segment ends before the position
+    /// that the index has stored.
     pub needs_new_segment: bool,
 }
 
@@ -291,8 +291,8 @@ impl<'a> Pace<'a> {
     }
 }
 
-/// Marks indexed blocks as damaged if their segment is missing, or if their record extends beyond the end of the last
-/// indexed segment. Returns the number of such blocks.
+/// Marks an indexed block as damaged in two cases: the block's segment is missing, or the block's record extends beyond
+/// the end of the last indexed segment. Returns the number of such blocks.
 fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Result<u64, RecoveryError> {
     let Position { segment: last, offset: end, .. } = index.position();
     if last == SegmentId::default() {
@@ -301,8 +301,7 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     if all.binary_search(&last).is_err() {
         return Err(RecoveryError::Gone(last));
     }
-    // A segment without live records may have been removed on purpose, so a segment counts as missing only if it has
-    // live records.
+    // A segment counts as missing only if it has live records. Any other segment may have been removed on purpose.
     let missing: HashSet<SegmentId> =
         index.usage().into_keys().filter(|segment| *segment < last && all.binary_search(segment).is_err()).collect();
     let length = segments.file(last).and_then(|file| file.length());

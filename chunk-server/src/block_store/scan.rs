@@ -85,8 +85,8 @@ pub struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Returns the record or gap at `offset`, which must be a multiple of [`RECORD_ALIGN`], or `None` at the end of the
-    /// file. A record is read and verified completely.
+    /// Returns the record or gap at `offset`, or `None` at the end of the file. `offset` must be a multiple of
+    /// [`RECORD_ALIGN`]. A record is read and verified completely.
     pub fn next(&self, offset: u64) -> Result<Option<Found>, ScanError> {
         let length = self.file.length().map_err(|error| self.io(offset, error))?;
         if offset >= length {

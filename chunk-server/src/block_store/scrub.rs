@@ -101,8 +101,8 @@ impl Scrub {
                 }
             }
             // A gap is either a hole or a record with a corrupt header, and the two cannot be distinguished here. At
-            // the end of the segment, the scrub detects corrupt headers by comparing the number of records that it
-            // found with the number that the index lists.
+            // the end of the segment, the scrub compares the number of records that it found with the number in the
+            // index. This comparison detects corrupt headers.
             Found::Gap { .. } => {}
         }
         Ok(Some(found.end() - start))

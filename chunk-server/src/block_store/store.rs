@@ -287,8 +287,8 @@ impl DiskStore {
         }
         let mut deleted = 0;
         for some in blocks.chunks(DELETES_AT_ONCE) {
-            // Load the entries into the cache first, so that the deletion does not wait for disk reads while it holds
-            // the index's lock.
+            // Load the entries into the cache first. The deletion holds the index's lock, and should not wait for disk
+            // reads during that time.
             some.iter().try_for_each(|block| self.shared.index.entry(block).map(|_| ()))?;
             deleted += self.shared.index.delete(some, condemned)?;
         }
@@ -296,8 +296,8 @@ impl DiskStore {
         Ok(deleted)
     }
 
-    /// Makes all previous deletes durable, so that a crash cannot undo them and the space of the deleted replicas can
-    /// be reclaimed. The call blocks on I/O.
+    /// Makes all previous deletes durable. Afterwards a crash cannot undo the deletes, and the space of the deleted
+    /// replicas can be reclaimed. The call blocks on I/O.
     pub fn make_deletes_durable(&self) -> Result<(), IndexError> {
         let has_threads = self.shared.options.threads == Threads::Own;
         self.shared.flush_index(if has_threads { DELETE_FLUSH_INTERVAL } else { Duration::ZERO })?;

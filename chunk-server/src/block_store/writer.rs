@@ -136,7 +136,8 @@ impl Queue {
     }
 }
 
-/// Marks the disk as failed and closes the queue if the writer's thread panics, so that no caller waits forever.
+/// Handles a panic of the writer's thread: marks the disk as failed and closes the queue, so that no caller waits
+/// forever.
 struct FailOnPanic {
     shared: Arc<Shared>,
     queue: Arc<Queue>,

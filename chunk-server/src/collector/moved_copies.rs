@@ -1,9 +1,9 @@
 //! Deletes the local replicas of partitions that have moved to other disks. Garbage collection does not delete these
-//! replicas, because the leader orders the deletion of unreferenced blocks only, and the moved blocks are still in use.
+//! replicas. It deletes only unreferenced blocks, and the moved blocks are still in use.
 //!
 //! A replica is deleted only if its partition is no longer moving and the local disk is not an owner of the partition.
-//! In addition, a majority of the owners must confirm that they have an intact, durable replica, and the replica is
-//! kept if any owner reports that it lacks the block. The partition table is locked during the final ownership check
+//! In addition, a majority of the owners must confirm that they have an intact, durable replica. If any owner reports
+//! that it lacks the block, the local replica is kept. The partition table is locked during the final ownership check
 //! and the index change ([`TableKeeper::while_newest`]). The lock is necessary because a partition can move back at any
 //! time, and the cluster then relies on the local replicas again.
 

@@ -42,9 +42,9 @@ pub enum DiskState {
 }
 
 impl DataDirectory {
-    /// Fails if a directory is on encrypted storage that is still locked, because [`Self::open`] would mistake the
-    /// directory for an empty one. A formatted disk that is not mounted is accepted, because it may have failed
-    /// permanently and the other disks must still serve. Such a disk is never formatted again.
+    /// Fails if a directory is on encrypted storage that is still locked. [`Self::open`] would wrongly treat such a
+    /// directory as empty. The check accepts a formatted disk that is not mounted. That disk may have failed
+    /// permanently, and the other disks must still serve requests. Such a disk is never formatted again.
     pub fn check_unlocked(data: &Path, disks: &[PathBuf]) -> Result<(), Locked> {
         locked_storage::check(data)?;
         // If the file cannot be read, `open` will report the error.
@@ -87,8 +87,8 @@ impl DataDirectory {
                 (disk, _) => disk?,
             });
         }
-        // If a disk has moved, record its new path. Otherwise, if the disk were later unmounted, the empty mount point
-        // at the new path would be formatted.
+        // If a disk has moved, record its new path. This protects the new path: if the disk is later unmounted, the
+        // server does not format the empty mount point.
         for (path, disk) in disks.iter().zip(&known) {
             let has_moved = |line: &DiskLine| line.uuid == disk.uuid && !disks.contains(&line.path);
             if let Some(index) = identity.disks.iter().position(has_moved) {

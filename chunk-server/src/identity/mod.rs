@@ -1,7 +1,8 @@
 //! Manages the data directory and the disk directories of a chunk server. This module checks which server each
 //! directory belongs to, and ensures that only one process uses the directory. The module formats empty directories and
-//! rejects corrupt directories. A disk that should already exist is never reformatted, because the cluster would then
-//! assume that a wiped or unmounted disk still has its blocks.
+//! rejects corrupt directories. The server never formats a known disk again, even if the disk appears empty because it
+//! was wiped or is not mounted. After such a format, the cluster would wrongly assume that the disk still has its
+//! blocks.
 //!
 //! Durability: all files are written through `durable_file`. `identity.toml` is written last, so that an interrupted
 //! format starts over.

@@ -31,8 +31,8 @@ const MAX_TASKS: usize = 4096;
 /// The minimum delay before a failed task is retried, no matter how soon the leader sends it again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The minimum interval between warnings about failed tasks. The repair of a block that no server has is retried
-/// forever, so each warning summarizes the failures since the previous warning.
+/// The minimum interval between warnings about failed tasks. If no server has a block, the repair of that block is
+/// retried forever. Each warning therefore summarizes the failures since the previous warning.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The first failure of a task is remembered for this long. The leader repeats an unfinished task every few seconds, so

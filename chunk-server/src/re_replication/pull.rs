@@ -42,8 +42,8 @@ pub(super) enum PullError {
 impl Replicator {
     /// Ensures that the disk has an intact, durable replica of the block. Returns true if the block had to be copied.
     pub(super) async fn pull(&self, task: &RepairTask) -> Result<bool, PullError> {
-        // A replica on a disk that does not own the partition may be deleted at any time, so such a replica must not
-        // count as repaired.
+        // If a disk does not own the partition, the replica on that disk may be deleted at any time. Such a replica
+        // must not count as repaired.
         let table = self.tables.current();
         if table.row_of(&task.block).is_some_and(|row| !row.owns(task.disk)) {
             return Err(PullError::NotOwner(task.disk));

@@ -131,7 +131,7 @@ impl Reporter {
         loop {
             ticks.tick().await;
             // Read the state of the disks on a blocking thread. If a disk hangs, the other tasks continue, but no
-            // heartbeat is sent, so the leader sees the server as down.
+            // heartbeat is sent. The leader then considers the server down.
             let (disks, incarnation) = (self.disks.clone(), self.introduction.incarnation);
             let table = self.tables.current();
             let gather = move || gather(&disks, node, incarnation, &table);

@@ -57,8 +57,8 @@ impl TableKeeper {
     }
 
     /// Returns a partition table with at least this epoch if such a table can be fetched quickly. Otherwise returns the
-    /// newest known table. Unlike [`Self::announced`], this method does not record that a table with this epoch exists,
-    /// because the epoch may come from a client and may be false.
+    /// newest known table. Unlike [`Self::announced`], this method does not record that a table with this epoch exists.
+    /// The epoch may come from a client, and may be false.
     pub async fn at_least(&self, epoch: TableEpoch) -> Arc<PartitionTable> {
         if self.current().epoch < epoch {
             // A timeout is not an error here. The caller checks the epoch of the returned table to see whether the
@@ -69,8 +69,8 @@ impl TableKeeper {
     }
 
     /// Runs an action that is correct only with the newest partition table. No newer table is installed or announced
-    /// until the action has finished. Returns `None` without running the action if the leader has announced a table
-    /// that this server does not have yet.
+    /// until the action has finished. The leader may have announced a table that this server does not have yet. In that
+    /// case, the function returns `None` and does not run the action.
     pub fn while_newest<T>(&self, act: impl FnOnce(&PartitionTable) -> T) -> Option<T> {
         let _judging = self.is_judging.write();
         let table = self.current();

@@ -25,8 +25,8 @@ pub(super) struct Collection {
 
 impl ChunkService {
     /// Raises the generations of the given replicas, and returns the resulting generations. The result includes a
-    /// block's generation only if the disk owns the block's partition, because a replica whose partition has moved away
-    /// may be deleted at any time.
+    /// block's generation only if the disk owns the block's partition. After a partition has moved to other disks, the
+    /// local replicas may be deleted at any time.
     pub(super) async fn held(
         &self,
         epoch: TableEpoch,

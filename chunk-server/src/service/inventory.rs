@@ -23,8 +23,8 @@ impl ChunkService {
         Answer::message(&ChunkReply::Has(held))
     }
 
-    /// Lists the blocks of a partition. Unlike `has`, it fails if the disk is unavailable, because an empty list would
-    /// wrongly suggest that the partition has no more blocks.
+    /// Lists the blocks of a partition. Unlike `has`, it fails if the disk is unavailable. An empty list would wrongly
+    /// suggest that the partition has no more blocks.
     pub(super) async fn list(
         &self,
         disk: DiskId,

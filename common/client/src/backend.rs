@@ -69,8 +69,8 @@ pub trait Backend: Send + Sync + 'static {
         PoolId::DEFAULT
     }
 
-    /// Makes a block durable in the pool that is configured for a directory, if that is possible without a long wait.
-    /// See [`ChunkClient::try_put`].
+    /// Makes a block durable in a directory's configured pool, if that is possible without a long wait. See
+    /// [`ChunkClient::try_put`].
     async fn try_put(
         &self,
         _request: RequestId,

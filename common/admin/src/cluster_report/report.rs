@@ -56,7 +56,8 @@ pub struct Report {
     /// The revoked servers, and whether the cluster admits only keys that it has recorded. The value is null if the
     /// leader is too old to report this information.
     pub access: Option<AccessView>,
-    /// The space that is reserved for writes that clients have acknowledged to applications but not yet committed.
+    /// The space that is reserved for buffered writes. Clients have acknowledged these writes to applications, but have
+    /// not committed them yet.
     pub write_reserve: Option<ReserveView>,
     /// The disk space that blocks use, or null if the leader is too old to report it.
     pub space: Option<SpaceView>,

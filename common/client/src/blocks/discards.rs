@@ -1,6 +1,6 @@
-//! Collects blocks that this client has uploaded and that no commit will ever reference, because the data was
-//! overwritten or the file was deleted before the commit. Only this client knows about these blocks, so it must report
-//! them to the cluster.
+//! Collects uploaded blocks that this client will never commit. Such a block is left over if the data is overwritten or
+//! the file is deleted before the commit. Only this client knows about these blocks, so it must report them to the
+//! cluster.
 
 use cairn_proto::block::BlockId;
 use cairn_proto::tunables::tunables;

@@ -1,7 +1,7 @@
 //! Uploads a contiguous range of bytes as a block. A block is normally uploaded once. The upload is repeated only if it
-//! failed, if the block's owners have changed, or if the block's replicas may have been deleted before the commit. Data
-//! that was already acknowledged to an application is charged to the space reservation, so that data can be stored even
-//! when the disks are full.
+//! failed, if the block's owners have changed, or if the block's replicas may have been deleted before the commit. If
+//! the client has already acknowledged a write to an application, the write is charged to the space reservation. The
+//! write can then be stored even when the disks are full.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,8 +35,8 @@ pub struct Upload {
     bytes: Bytes,
     /// Whether the bytes are sent in the commit itself instead of to chunk servers.
     inline: bool,
-    /// The space that is reserved for these bytes. The space stays reserved for as long as a task may still upload the
-    /// bytes, even if an application has already overwritten that range of the file.
+    /// The space that is reserved for these bytes. The space stays reserved while a task may still upload the bytes.
+    /// This holds even if an application has already overwritten that range of the file.
     charge: Charge,
     state: Mutex<State>,
     /// Whether a file references the block, or has referenced it.
@@ -253,7 +253,7 @@ impl Refusal {
 }
 
 /// Waits until the leader has confirmed that the session is alive. A client must not use the write reserve after its
-/// session has ended, because the leader gives that session's share of the reserve to other clients.
+/// session has ended. The leader then gives the session's share of the reserve to other clients.
 async fn until_renewed(backend: &dyn Backend) -> Result<(), ClientError> {
     let leases = backend.leases();
     let begun = leases.now();

@@ -263,9 +263,9 @@ async fn read_replica(
     };
     match got {
         GotRange::Missing => {
-            // The client reports the missing replica but logs no warning, because a replica can be missing simply
-            // because its block was just written or deleted. The leader checks for those two causes, and logs a warning
-            // if neither applies.
+            // The client reports the missing replica but logs no warning. A replica can be missing simply because the
+            // block was just written or deleted. The leader checks for those two causes, and logs a warning if neither
+            // applies.
             shared.report_damage(block, disk);
             Err(Miss::Bad(say("block is missing")))
         }

@@ -249,9 +249,9 @@ impl<'a> Put<'a> {
         Placed { table: table.epoch, missed, generation }
     }
 
-    /// Switches to the owners in `row`. If the owners have changed, all confirmations so far are discarded. A disk that
-    /// stops owning a partition may delete a block that it has confirmed, even if the disk later owns the partition
-    /// again.
+    /// Switches to the owners in `row`. If the owners have changed, all confirmations so far are discarded. When a disk
+    /// stops owning a partition, the disk may delete a block that it has already confirmed. The block may therefore be
+    /// gone even if the disk later owns the partition again.
     fn follow(&mut self, row: &PartitionRow) {
         if self.row != *row {
             self.ask_first |= !self.confirmed.is_empty();

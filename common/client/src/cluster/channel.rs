@@ -25,8 +25,8 @@ use cairn_runtime::telemetry::metric_names::MOUNT_FAILOVERS;
 /// The initial and the maximum delay after a failed attempt.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
 
-/// The client suspects that the leader is dead if the leader takes this long for a request that it normally answers
-/// immediately. The value is a tenth of the failover time, and many times the normal response time.
+/// The leader normally answers certain requests immediately. If such a request takes this long, the client suspects
+/// that the leader is dead. The value is a tenth of the failover time, and many times the normal response time.
 const SLOW_LEADER_THRESHOLD: Duration = Duration::from_millis(150);
 /// The interval between two rounds of searching for another leader, and the timeout of each request in a round.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -245,8 +245,8 @@ impl Channel {
 enum Attempt {
     Answered(MetadataReply),
     /// The attempt was abandoned for a reason unrelated to the server's health. The server must not be marked as
-    /// failed, because it may be the next leader. If the next leader were marked as failed, this client would avoid
-    /// that server for one second, and the whole cluster would wait for this client.
+    /// failed, because it may be the next leader. The client avoids a server for one second after marking it as failed.
+    /// If that server is the next leader, the whole cluster has to wait for this client.
     GivenUp(&'static str),
     Failed(TransportError),
 }

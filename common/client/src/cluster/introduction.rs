@@ -16,7 +16,7 @@ use cairn_proto::protocol::programs::Program;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports the version after each leader change for as long as the session lasts. The client detects a leader change
-/// from the lease epoch, which differs for every leadership term even if the leader's address stays the same.
+/// from the lease epoch. Every leadership term has a different epoch, even if the leader's address stays the same.
 pub(super) async fn report_periodically(session: Arc<Session>) {
     let mut told = None;
     // The first tick is immediate, so that the status shows the version as soon as the file system is mounted.

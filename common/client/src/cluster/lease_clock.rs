@@ -29,8 +29,8 @@ pub struct LeaseClock {
     /// valid.
     shared_expiry: AtomicU64,
     exclusive_expiry: AtomicU64,
-    /// The time at which the client sent the last request whose response confirmed that the session is alive. Zero
-    /// means that there has been no such response.
+    /// The send time of the last request that confirmed the session. A request confirms the session if the response
+    /// says that the session is alive. Zero means that there has been no such response.
     confirmed: AtomicU64,
 }
 
@@ -115,7 +115,7 @@ impl LeaseClock {
     /// Takes a snapshot of the expiry times, the lease epoch and the current time, in that order. The expiry times are
     /// read first, so they never belong to a newer epoch than the epoch in the snapshot. The expiry times can belong to
     /// an older epoch, but only to an epoch that was still valid when the times were read. The current time is read
-    /// last, so that a process that was suspended between the reads sees its leases as expired.
+    /// last. If the process is suspended between the reads, it therefore sees its leases as expired.
     pub fn read(&self) -> LeaseTime {
         let shared_expiry = Duration::from_nanos(self.shared_expiry.load(Ordering::SeqCst));
         let exclusive_expiry = Duration::from_nanos(self.exclusive_expiry.load(Ordering::SeqCst));

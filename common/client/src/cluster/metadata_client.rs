@@ -223,8 +223,8 @@ impl MetadataClient {
     }
 
     /// Performs a mutation without a timeout, so that its outcome is always known. The mutation is retried until a
-    /// leader responds or the session ends, even if the returned future is dropped. To apply mutations in order, the
-    /// caller must await each mutation before submitting the next.
+    /// leader responds or the session ends. Dropping the returned future does not stop the retries. To apply mutations
+    /// in order, the caller must await each mutation before submitting the next.
     pub fn submit(
         &self,
         request: RequestId,
@@ -239,9 +239,8 @@ impl MetadataClient {
             match &result {
                 Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
                 // If the mutation was rejected before it was proposed to Raft, the next mutation in this request slot
-                // can reuse the sequence number. The slot is also released if the session has ended. If the slot stayed
-                // occupied, the tasks that wait for a slot would wait forever, and would never learn that the session
-                // has ended.
+                // can reuse the sequence number. The slot is also released if the session has ended. An occupied slot
+                // would block the waiting tasks forever, and they would never learn that the session has ended.
                 Err(
                     ClientError::SessionFenced { .. }
                     | ClientError::Refused { .. }

@@ -1,6 +1,6 @@
-//! The request slots of a session, as in NFSv4.1. A slot carries one mutation at a time and numbers its mutations, so
-//! that the server can recognize a retry and does not apply the mutation twice. A slot is released only when its
-//! mutation has a definite response.
+//! The request slots of a session, as in NFSv4.1. A slot carries one mutation at a time, and gives each mutation a
+//! sequence number. The server uses that number to recognize a retry, and does not apply the mutation twice. A slot is
+//! released only when its mutation has a definite response.
 //!
 //! A mutation keeps its slot while the server waits for another client to return a lease. Returning a lease also
 //! requires mutations. If all slots of two clients were occupied by waiting mutations, neither client could return a

@@ -112,8 +112,8 @@ impl SpaceReservation {
         self.state.lock().full_since.is_some()
     }
 
-    /// Returns whether more than half of the reservation is used, in which case the client should commit the data that
-    /// it has already uploaded.
+    /// Returns whether more than half of the reservation is used. If so, the client should commit the data that it has
+    /// already uploaded.
     pub fn is_pressed(&self) -> bool {
         self.state.lock().is_pressed()
     }
@@ -142,9 +142,9 @@ impl SpaceReservation {
         matches!(self.attempt(bytes), Attempt::Charged).then(|| Charge::of(self.clone(), bytes))
     }
 
-    /// Charges `bytes` to the reservation. If the bytes do not fit, waits for other writes to be committed or for the
-    /// next keep-alive to enlarge the reservation, provided that waiting can help. Returns `None` if the bytes cannot
-    /// be buffered now. The caller is responsible for any timeout.
+    /// Charges `bytes` to the reservation. If the bytes do not fit, the function waits for space, but only if waiting
+    /// can help. Space becomes available when other writes are committed, or when the next keep-alive enlarges the
+    /// reservation. Returns `None` if the bytes cannot be buffered now. The caller is responsible for any timeout.
     pub async fn charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         let asking = tokio::time::sleep(GROWTH_TIMEOUT);
         tokio::pin!(asking);

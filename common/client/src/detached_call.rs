@@ -1,7 +1,7 @@
 //! Lets a call continue after its caller has timed out. This is the only module that keeps timed-out calls running. The
-//! application gets a reply within the timeout, but the call still runs to completion, because the cluster may have
-//! made the change and the client's state must reflect that change. The lower layers are therefore sequential code that
-//! is never cancelled. However, a call starts no further change once it has timed out ([`check_deadline`]).
+//! application gets a reply within the timeout, but the call still runs to completion. The cluster may have made the
+//! change, and the client's state must then reflect that change. The lower layers are therefore sequential code that is
+//! never cancelled. However, a call starts no further change once it has timed out ([`check_deadline`]).
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,8 +21,8 @@ tokio::task_local! {
     static DEADLINE: (Arc<AtomicBool>, Duration);
 }
 
-/// The timeout of an application's call. Time in which file data is being transferred to or from the cluster does not
-/// count, so a large file on a low-bandwidth link can take as long as it needs.
+/// The timeout of an application's call. The timeout is paused while file data is being transferred to or from the
+/// cluster. A large file on a low-bandwidth link can therefore take as long as it needs.
 #[derive(Clone)]
 pub struct Bound {
     limit: Duration,

@@ -42,8 +42,8 @@ pub struct AccessTimes {
     shared: Arc<Shared>,
     router: Arc<Router>,
     waiting_since: Mutex<Option<Instant>>,
-    /// Held while a batch is being sent, so that an older access time from the batch cannot overwrite an access time
-    /// that an application sets explicitly.
+    /// Held while a batch is being sent. An application may set an access time explicitly, and this lock prevents the
+    /// batch from overwriting that time with an older one.
     sending: tokio::sync::Mutex<()>,
     /// Whether the client has already logged a warning that the cluster does not support `strictatime`.
     has_warned: AtomicBool,
@@ -78,7 +78,7 @@ impl AccessTimes {
 
     /// Records that an application is about to read a file from the page cache. If the access time changes, this
     /// function invalidates the kernel's cached attributes. The function must be called before the client replies to
-    /// the open, because a later invalidation would make the kernel discard the reply to the application's next call.
+    /// the open. A later invalidation would make the kernel discard the reply to the application's next call.
     pub(super) fn opened_to_read(&self, handle: &FileHandle) {
         if self.handle_accessed(handle) {
             let _runtime = self.shared.runtime.enter();

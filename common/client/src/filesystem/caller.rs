@@ -11,8 +11,8 @@ pub struct Caller {
     pub uid: u32,
     /// The effective group ID.
     pub gid: u32,
-    /// The permission bits that are cleared on new inodes, unless a default access control list applies. The umask is
-    /// known only for calls that create an inode.
+    /// The permission bits that are cleared on new inodes. They are ignored if a default access control list applies.
+    /// The umask is known only for calls that create an inode.
     pub umask: u32,
     /// Whether the caller may change a file without clearing its setuid and setgid bits (CAP_FSETID).
     pub keeps_suid_sgid: bool,

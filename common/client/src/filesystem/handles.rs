@@ -80,7 +80,7 @@ impl Handles {
 
     /// Creates a file and opens it. Another client may create the same name concurrently. If the caller is root and the
     /// name refers to a regular file, this function opens the existing file. Otherwise the open needs a permission
-    /// check, so the function fails with `Stale`, which makes the kernel look up the name again.
+    /// check. The function then fails with `Stale`, which makes the kernel look up the name again.
     pub async fn create(
         &self,
         caller: Caller,
@@ -202,8 +202,8 @@ impl Handles {
             return KernelPages::Bypass;
         };
         let version = attributes.data_version;
-        // The kernel keeps its cached pages if they belong to the current data version and no other client has changed
-        // the file since the pages were read.
+        // The kernel keeps its cached pages under two conditions: the pages belong to the current data version, and no
+        // other client has changed the file since the pages were read.
         let keeps = self.shared.leases.read_cached(|cache, time| Some(cache.opened(file.inode, version, time)));
         if keeps == Some(true) { KernelPages::Keep } else { KernelPages::Renew }
     }

@@ -105,8 +105,8 @@ impl KernelWrites {
             return None;
         }
         let handle = self.handles.handle(write.handle).ok()?;
-        // A rejected write is left to `write_for_kernel`, because the pages of such a write must be dropped, and
-        // dropping pages requires waiting.
+        // A rejected write is left to `write_for_kernel`. The pages of such a write must be dropped, which requires
+        // waiting.
         let written = self
             .writer
             .try_write_to(caller, handle.file(), Place::new(write.offset, write.append), data)

@@ -115,7 +115,7 @@ impl Names {
     }
 
     /// Discards the dirty data of a file whose last name has been removed. The data is discarded only if no application
-    /// on any client has the file open, because only then can the data never be read.
+    /// on any client has the file open. This condition ensures that the data can never be read.
     fn discard_if_unused(&self, inode: InodeId) {
         let Some(file) = self.shared.files.get(inode) else { return };
         {
@@ -160,8 +160,8 @@ impl Names {
         Ok(())
     }
 
-    /// Renames an entry. A file with uncommitted data is flushed first, so that after a crash the new name has either
-    /// its old contents or all of the new contents (guarantee P3).
+    /// Renames an entry. A file with uncommitted data is flushed first. After a crash, the new name then has either its
+    /// old contents or all of the new contents (guarantee P3).
     pub async fn rename(
         &self,
         caller: Caller,

@@ -1,5 +1,6 @@
-//! Decides which calls the client may serve from memory under its grant (access rule). A call that the grant does not
-//! clearly allow goes to the metadata server, so that a denial reaches the application as the result of that call.
+//! Decides which calls the client may serve from memory under its grant (access rule). If the grant does not clearly
+//! allow a call, the client sends the call to the metadata server. The application then receives any denial as the
+//! result of that call.
 
 use cairn_proto::grant_rules::{InodeFacts, Need, limit_changes, need_to_change};
 use cairn_proto::ids::InodeId;
@@ -9,9 +10,9 @@ use super::MetadataCache;
 
 impl MetadataCache {
     /// Returns whether a lease is sufficient to open a file for reading, without registering the open with the cluster.
-    /// A lease is not sufficient if the client's grant (access rule) is limited to a directory, because another client
-    /// can move the file out of that directory at any time. After such a move, the server serves the file only to the
-    /// sessions that have registered the file as open.
+    /// A lease is not sufficient if the client's grant (access rule) is limited to a directory. Another client can move
+    /// the file out of that directory at any time. After such a move, the server serves the file only to the sessions
+    /// that have registered the file as open.
     pub(super) fn may_read_unregistered(&self, file: &Attributes) -> bool {
         let known = &self.shared.settings.grant;
         !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)

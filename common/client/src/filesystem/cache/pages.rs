@@ -211,8 +211,8 @@ impl PageCache {
     /// that another client has changed.
     pub(crate) async fn drop_pages_after_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.newest_unleased(inode) else { return };
-        // The invalidation would block on the pages of other WRITEs that are waiting for the cluster, so only the last
-        // WRITE to finish starts the invalidation.
+        // Only the last WRITE to finish starts the invalidation. An earlier invalidation would block on the pages of
+        // other WRITEs that are still waiting for the cluster.
         if !self.writes.lock().contains_key(&inode) {
             let pages = self.clone();
             let gone = Box::new(move || pages.dropped_unleased(inode, newest));

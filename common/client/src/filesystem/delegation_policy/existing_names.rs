@@ -16,15 +16,15 @@ use crate::cluster::ClientError;
 use crate::filesystem::access_pattern::AccessPattern;
 use crate::lease::{DelegatedInodes, ListingEntry};
 
-/// If a request for leases succeeded within this time, the client makes the next request without waiting for a new
-/// burst of removals or renames. The next request may also ask for more leases.
+/// For this long after a successful request for leases, the client may send the next request immediately. It does not
+/// wait for a new burst of removals or renames. The next request may also ask for more leases.
 const RECENT_SUCCESS: Duration = Duration::from_secs(1);
 /// The number of inodes in the first request for leases. The number is small because other clients may need those
 /// inodes. Later requests grow to a full batch.
 const HELD_AT_FIRST: usize = 64;
 /// The number of leases that each removal or rename adds to the budget for requesting leases. The client requests
-/// leases in the order of the directory listing, so an application that visits the entries in another order uses few of
-/// those leases. Without the budget, every call of such an application would request a whole new batch of leases and
+/// leases in the order of the directory listing. If an application visits the entries in another order, few of those
+/// leases are used. Without the budget, every call of such an application would request a whole new batch of leases and
 /// wait for the response.
 const HELD_PER_CHANGE: usize = 4;
 /// The number of directory entries that can be listed for about the cost of acquiring one lease.
@@ -142,9 +142,9 @@ impl DelegationPolicy {
         self.router.route(request, &mutation, expected_dentries, self.acquire_existing(request, &mutation)).await
     }
 
-    /// Decides whether to acquire leases before a removal or rename is sent to the cluster, so that the client can
-    /// perform the operation locally instead. Returns whether the caller should try again to perform the operation
-    /// locally.
+    /// Decides whether to acquire leases for a removal or rename. With the leases, the client can perform the operation
+    /// locally instead of sending it to the cluster. Returns whether the caller should try again to perform the
+    /// operation locally.
     async fn acquire_existing(&self, request: RequestId, mutation: &Mutation) -> bool {
         let (parent, name, to) = match mutation {
             Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => (*parent, name, None),
@@ -184,8 +184,8 @@ impl DelegationPolicy {
         let now = self.shared.leases.time().now;
         let is_wanted_elsewhere = self.cache.recent_recalls().contains(parent, now)
             || to.is_some_and(|(to, _)| self.cache.recent_recalls().contains(to, now));
-        // If the client already holds the leases on all of these inodes, something other than a missing lease prevents
-        // the local change, so requesting leases would not help.
+        // Requesting leases does not help if the client already holds the leases on all of these inodes. In that case,
+        // something else prevents the local change.
         let is_eager = self.shared.settings.holds_eagerly;
         if wanted.count() == 0 || (is_wanted_elsewhere && !is_eager) {
             return false;

@@ -132,7 +132,7 @@ impl Delegations {
         self.log.lock().held.seen(inode);
     }
 
-    /// Marks inodes as visible to other clients if the mutation renames or links them in the cluster, because the new
+    /// If the mutation renames or links inodes in the cluster, marks those inodes as visible to other clients. The new
     /// name may be in a directory that other clients use.
     pub(super) fn mark_moved_as_seen(&self, mutation: &Mutation, inodes: &[InodeId]) {
         if matches!(mutation, Mutation::Rename { .. } | Mutation::Link { .. }) {
@@ -150,8 +150,9 @@ impl Delegations {
         cache.gave_up(inode);
     }
 
-    /// Starts to release all delegations if the recalled inode is delegated, because another client that accesses one
-    /// inode is likely to access nearby inodes too. From then on, this client makes no changes under those delegations.
+    /// If the recalled inode is delegated, starts to release all delegations. When another client accesses one inode,
+    /// that client is likely to access nearby inodes too. From then on, this client makes no changes under those
+    /// delegations.
     pub(super) fn stop_logged_mutations(&self, recalled: InodeId) -> LeaseRelease<'_> {
         self.shared.leases.begin_lease_release(|| {
             let mut log = self.log.lock();

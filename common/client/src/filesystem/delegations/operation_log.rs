@@ -1,6 +1,6 @@
-//! The operation log holds the changes that this client has made locally and that the cluster has not stored yet, in
-//! the order in which applications saw them. The client sends the changes in batches, one batch at a time. The changes
-//! that survive a client crash are therefore a prefix of the changes that the client made.
+//! The operation log holds this client's local changes until the cluster has stored them. The changes are in the order
+//! in which applications saw them. The client sends the changes in batches, one batch at a time. The changes that
+//! survive a client crash are therefore a prefix of the changes that the client made.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -19,9 +19,9 @@ use crate::lease::DelegatedInodes;
 /// The size of an operation in bytes, excluding file names and file data.
 const OPERATION_BYTES: usize = 96;
 
-/// The time for which an operation is held back if no application is waiting for it, so that other operations can join
-/// the same batch. Another call that changes the same file would have to wait for the delayed operation, so such a call
-/// [ends the delay](OperationLog::hurry).
+/// How long the client delays an operation so that other operations can join the same batch. The delay applies only if
+/// no application is waiting for the operation. Another call that changes the same file would have to wait for the
+/// delayed operation, so such a call [ends the delay](OperationLog::hurry).
 const GATHER: Duration = Duration::from_millis(40);
 
 /// The channel that delivers an operation's result to the task that is waiting for the operation to be stored.
@@ -297,8 +297,8 @@ impl LogState {
         self.numbers.iter().map(|(next, end)| end - next).sum()
     }
 
-    /// Appends an operation. Returns the operation's number, and the inodes for which the new operation is the only one
-    /// that is waiting to be stored.
+    /// Appends an operation. Returns the operation's number, and those of its inodes that have no other operation
+    /// waiting to be stored.
     pub(super) fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
         self.newest += 1;
         let number = self.newest;

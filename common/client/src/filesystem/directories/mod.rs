@@ -383,7 +383,7 @@ impl Directories {
     /// Returns a directory's entries in the order of their name hashes. The caller needs this order to continue a
     /// listing from an offset that represents a name hash. When the offset was issued, no two names had the same hash.
     /// If two entries have the same hash now, the entry with the larger server cookie must have been created since
-    /// then, so the listing may omit that entry.
+    /// then. The listing may therefore omit that entry.
     async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
         if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
             return Ok(entries);

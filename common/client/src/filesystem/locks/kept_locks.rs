@@ -53,8 +53,9 @@ impl Locks {
     ) -> Result<Option<bool>, ClientError> {
         if matches!(attempt, Attempt::InTurn(_)) {
             // This request must go to the cluster, so the locally granted locks are reported first. No new local lock
-            // can be granted between the report and the request. Another lock owner could switch the file back to local
-            // locking only if that owner were the file's sole lock owner, and the caller is a lock owner too.
+            // can be granted between the report and the request. A lock owner can switch the file back to local locking
+            // only while it is the file's sole lock owner. No other owner meets that condition, because the caller is a
+            // lock owner too.
             self.report_locks(request, lock.inode).await?;
             return Ok(None);
         }
@@ -140,8 +141,8 @@ impl Locks {
                 ),
                 Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
                 // The cluster has refused a lock that this client had already granted. The application must not
-                // continue as if it held the lock, so the client ends the session, which makes the application's calls
-                // fail.
+                // continue as if it held the lock. The client therefore ends the session, which makes the application's
+                // calls fail.
                 refusal => {
                     tracing::error!(
                         %request, %inode, ?refusal,

@@ -148,9 +148,9 @@ impl Locks {
         lock: LockRequest,
         attempt: Attempt,
     ) -> Result<Option<GivenLock>, ClientError> {
-        // The locks of files that were just closed may still be in the process of being released. A request that does
-        // not wait must finish those releases first, or it would fail because of those locks. A waiting request can
-        // skip this step, because each release wakes the waiting requests.
+        // The locks of files that were just closed may still be in the process of being released. A non-blocking
+        // request must finish those releases first. Otherwise the request would conflict with the locks that are being
+        // released. A waiting request can skip this step, because each release wakes the waiting requests.
         if attempt == Attempt::Once {
             self.finish_releases(request, lock.inode, Some(&lock)).await;
         }
@@ -241,8 +241,8 @@ impl Locks {
             return Ok(());
         }
         let result = self.router.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;
-        // The range is recorded as unlocked even after an error, because an error means that the session has ended,
-        // which releases all of the session's locks.
+        // The range is recorded as unlocked even after an error. An error means that the session has ended, and an
+        // ended session holds no locks.
         owned.gone(range);
         result.map(|_| ())
     }

@@ -1,5 +1,5 @@
-//! Prefetches attributes. An application that looks up several names in a directory usually continues with the
-//! remaining names, as `find`, `git status` and `ls -l` of a large directory do. One request then fetches the
+//! Prefetches attributes. When an application looks up several names in a directory, it usually continues with the
+//! remaining names. Examples are `find`, `git status`, and `ls -l` of a large directory. One request then fetches the
 //! attributes and leases for a page of entries, and the following lookups are served from memory.
 
 use std::ops::Range;

@@ -6,9 +6,9 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 
 /// The caches of the kernel. Once an invalidation has returned, the kernel no longer uses any reply that the client
-/// sent before the invalidation began, including replies that were still in flight. An invalidation may wait for kernel
-/// locks, so the client starts invalidations only from tasks that no request is waiting for. While the pages of a file
-/// are being invalidated, the client continues to accept writes and serve reads of that file.
+/// sent before the invalidation began. This includes replies that were still in flight. An invalidation may wait for
+/// kernel locks, so the client starts invalidations only from tasks that no request is waiting for. While the pages of
+/// a file are being invalidated, the client continues to accept writes and serve reads of that file.
 #[async_trait]
 pub trait KernelCaches: Send + Sync + 'static {
     /// Invalidates the attributes and access control lists (ACLs) of an inode.
@@ -34,8 +34,8 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Returns whether the inode is currently in the kernel's cache, in which case the kernel may also have cached
     /// pages of the inode.
     async fn knows(&self, inode: InodeId) -> bool;
-    /// Returns the directory that a name refers to in the kernel's dentry cache, if the client has a record of that
-    /// dentry.
+    /// Returns the directory that a name refers to in the kernel's dentry cache. Returns `None` if the client has no
+    /// record of that dentry.
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId>;
     /// Waits until the client has received the release of every listed handle that was closed before this call. Waiting
     /// is necessary only with a real kernel, which can report a release after `close` has returned.

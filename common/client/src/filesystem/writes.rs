@@ -1,6 +1,6 @@
-//! Implements writes and appends. A write is buffered until the next flush if the client holds the exclusive lease and
-//! the write fits into the client's space reservation, which guarantees disk space for the data. Otherwise the write is
-//! uploaded and committed before it returns, and fails with ENOSPC if there is no free space.
+//! Implements writes and appends. The client buffers a write until the next flush if it holds the exclusive lease and
+//! the write fits into the space reservation. The reservation guarantees disk space for the data. Otherwise the write
+//! is uploaded and committed before it returns, and fails with ENOSPC if there is no free space.
 
 use std::sync::Arc;
 
@@ -100,8 +100,8 @@ impl Writer {
         })
     }
 
-    /// Buffers a write without waiting. Returns `None` if the write has to wait. The write request, rather than the
-    /// handle, determines whether the write appends, because `fcntl` can change O_APPEND and the writeback of a memory
+    /// Buffers a write without waiting. Returns `None` if the write has to wait. The write request determines whether
+    /// the write appends. The handle cannot tell, because `fcntl` can change O_APPEND, and the writeback of a memory
     /// mapping never appends.
     pub(super) fn try_write_to(
         &self,

@@ -1,6 +1,6 @@
 //! Tracks the items (inodes or directory entries) that this client's in-flight mutations affect. Those items are
 //! neither served from memory nor cached until the mutation ends. If two mutations overlap, the client cannot know
-//! which was applied last, so it drops the items that both mutations affect.
+//! which was applied last. The client therefore drops the items that both mutations affect.
 
 use std::collections::BTreeMap;
 

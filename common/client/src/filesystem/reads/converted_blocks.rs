@@ -17,8 +17,8 @@ use crate::extent_page::ExtentPage;
 use crate::open_files::FileState;
 use crate::open_files::extent_map::ExtentMap;
 
-/// When a read takes longer than this, the client suspects that the block has moved, and that the read is waiting for a
-/// former owner that is down or for a pool that no longer exists.
+/// When a read takes longer than this, the client suspects that the block has moved. The read may be waiting for a
+/// former owner that is down, or for a pool that no longer exists.
 const SLOW_READ: Duration = Duration::from_millis(500);
 
 impl Reader {

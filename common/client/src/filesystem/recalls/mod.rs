@@ -142,12 +142,12 @@ impl Recalls {
 
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
     async fn flush_and_release(&self, request: RequestId, inode: InodeId) {
-        // The client sends a release even if it has no record of the lease, because the response that contains the
-        // lease may still be in flight.
+        // The client sends a release even if it has no record of the lease. The response that grants the lease may
+        // still be in flight.
         //
         // Taking a reference creates the file's state if necessary, so that the state can record that the lease is
-        // ending. A concurrent open needs that record. Otherwise the open could obtain and use a new lease, and the
-        // release that is sent here would then end the new lease while the client is still using it.
+        // ending. A concurrent open needs that record. Otherwise the open could obtain a new lease. The release that is
+        // sent here would then end the new lease while the client is still using it.
         let reference = self.shared.files.reference(inode, OpenMode::Read);
         let file = reference.file();
         file.lock().exclusive_lease.recalled();

@@ -1,8 +1,9 @@
-//! Releases orphaned registrations. A registration is the cluster's record that a client has a file open, and it is
-//! orphaned if the client does not know about it. Orphaned registrations arise when another client removes a file's
-//! last name while this client is unresponsive. The leader cannot ask whether the file is open here, so the leader
-//! registers this client as a reader to protect the file. When this client is reachable again, it adopts these
-//! registrations and releases those that no application uses. Otherwise the files would remain until the session ends.
+//! Releases orphaned registrations. A registration is the cluster's record that a client has a file open. A
+//! registration is orphaned if the client does not know that the record exists. Orphaned registrations arise when
+//! another client removes a file's last name while this client is unresponsive. The leader cannot ask whether the file
+//! is open here, so the leader registers this client as a reader to protect the file. When this client is reachable
+//! again, it adopts these registrations and releases those that no application uses. Otherwise the files would remain
+//! until the session ends.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -121,8 +121,8 @@ impl Recalls {
     async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let in_flight_query = self.shared.leases.begin_query();
         let reclaimed = self.shared.backend.reclaim(RequestId::random(), inodes).await?;
-        // The attributes are merged into the state of the open files, because the old leader may have changed the
-        // allocated size of an exclusively leased file without a recall.
+        // The attributes are merged into the state of the open files. This is needed even for an exclusively leased
+        // file, because the old leader may have changed the file's allocated size without a recall.
         for fresh in &reclaimed.held {
             self.cache.observe(*fresh);
         }

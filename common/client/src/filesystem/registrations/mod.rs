@@ -53,8 +53,8 @@ impl Registrations {
         })
     }
 
-    /// Ensures, through a lease or a registration, that a file is not deleted while the reference exists. Returns the
-    /// file's attributes if this function had to read them.
+    /// Ensures that a file is not deleted while the reference exists. Either a lease or a registration protects the
+    /// file. Returns the file's attributes if this function had to read them.
     pub(super) async fn keep_open(
         self: &Arc<Self>,
         request: RequestId,
@@ -124,8 +124,8 @@ impl Registrations {
         self.open_in_cluster(request, reference.file(), mode, mutation).await
     }
 
-    /// Requests the exclusive lease on a file that is registered for writing, unless the lease is already held or was
-    /// recently refused. Returns whether writes may be buffered.
+    /// Requests the exclusive lease on a file that is registered for writing. Does nothing if the lease is already held
+    /// or was recently refused. Returns whether writes may be buffered.
     pub(super) async fn acquire_exclusive(
         self: &Arc<Self>,
         request: RequestId,

@@ -31,9 +31,9 @@ pub(super) enum Shortcut {
 pub(super) enum Follows {
     /// No logged operation has to be stored first.
     Nothing,
-    /// All logged operations except flushes and releases of files must be stored first. Without this exception,
-    /// mutations in a directory that other clients also use would wait often, because the flush or release of a
-    /// previous file is almost always pending there.
+    /// All logged operations except flushes and releases of files must be stored first. This exception avoids frequent
+    /// waits in a directory that other clients also use. In such a directory, the flush or release of a previous file
+    /// is almost always pending.
     LocalChanges,
     /// The logged operations that affect this inode must be stored first.
     Inode(InodeId),

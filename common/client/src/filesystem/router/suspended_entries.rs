@@ -1,6 +1,6 @@
-//! Suspends (temporarily stops using) the cache entries of the inodes that a mutation affects, from before the mutation
-//! is sent until its response arrives. This is necessary because other clients see the mutation as soon as the leader
-//! has applied it.
+//! Suspends (temporarily stops using) the cache entries of the inodes that a mutation affects. The suspension begins
+//! before the mutation is sent, and ends when the response arrives. This is necessary because other clients see the
+//! mutation as soon as the leader has applied it.
 
 use std::sync::Arc;
 
@@ -171,7 +171,7 @@ fn names_before(mutation: &Mutation, cache: &mut LeaseCache, time: &LeaseTime) -
 }
 
 /// Returns true if a file still has a name or has been deleted entirely. In both cases, the leader is not keeping an
-/// unlinked file for this client. If the query fails, returns false, so the client later releases a registration that
+/// unlinked file for this client. Returns false if the query fails. The client then later releases a registration that
 /// may not exist. The server ignores such a release.
 async fn has_name(backend: &dyn Backend, inode: InodeId) -> bool {
     match backend.query(RequestId::random(), Query::Attributes { inode }, false).await.map(|answer| answer.result) {

@@ -60,8 +60,8 @@ impl Updates {
     }
 
     /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
-    /// mode and size again. If the change truncates the file, even the dirty bytes beyond the new size are committed,
-    /// because another client may read them until the cluster has applied the truncation.
+    /// mode and size again. A truncation also commits the dirty bytes beyond the new size. Another client may read
+    /// those bytes until the cluster has applied the truncation.
     pub async fn set_attributes(
         &self,
         caller: Caller,

@@ -340,8 +340,8 @@ impl Writeback {
         if let Some((pool, _)) = known.filter(|(_, since)| since.elapsed() < POOL_TTL) {
             return pool;
         }
-        // The cluster may not know the file or its directory yet, because their creation may still be in the operation
-        // log. The request therefore also lists the ancestors.
+        // The cluster may not know the file or its directory yet. The operations that create them may still be in the
+        // operation log. The request therefore also lists the ancestors.
         let (mut inodes, made_in) = (vec![file.inode], file.lock().made_in);
         if let Some(directory) = made_in {
             inodes.extend(self.shared.leases.lock().ancestors(directory).take(MAX_POOL_OF_INODES - 1));

@@ -68,7 +68,7 @@ impl Writeback {
 
     /// Flushes a file before a rename or link, so that the new name is never stored before the data. For a small amount
     /// of data, this function waits only until the data is in the operation log. For data in blocks, it waits for the
-    /// commit, because the server may reject the commit until the blocks are uploaded again.
+    /// commit. The server may reject the commit and require the client to upload the blocks again.
     pub(crate) async fn flush_ahead(
         self: &Arc<Self>,
         request: RequestId,

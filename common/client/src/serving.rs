@@ -26,8 +26,7 @@ impl Serving {
     }
 
     /// Returns the `Filesystem` for a call that needs the cluster. If the session may have ended, waits until there is
-    /// a usable session, because the call would fail now but can succeed on a new session. The caller must apply a
-    /// timeout.
+    /// a usable session. The call would fail now, but can succeed on a new session. The caller must apply a timeout.
     pub async fn ready(&self) -> Arc<Filesystem> {
         loop {
             let core = self.core();

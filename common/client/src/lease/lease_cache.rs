@@ -7,8 +7,8 @@
 //! - Since the request was sent, the inode has not been recalled, and no mutation of it by this client has completed.
 //! - No mutation of the inode by this client is in flight.
 //!
-//! The client serves a cached entry until the leases expire, except while one of its own mutations of the inode is in
-//! flight. A recall drops the entry.
+//! The client serves a cached entry until the leases expire. It does not serve the entry while it has a mutation of the
+//! inode in flight. A recall drops the entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Range};
@@ -357,8 +357,8 @@ impl LeaseCache {
         }
     }
 
-    /// Returns all entries of a directory, if all entries are known. If the server's cookies are not known, the entries
-    /// get name hashes as cookies, provided that there are at most `most` entries.
+    /// Returns all entries of a directory, if all entries are known. If the server's cookies are not known, name hashes
+    /// serve as the cookies. This is done only for a directory with at most `most` entries.
     pub fn whole_listing(&mut self, directory: InodeId, most: usize, time: &LeaseTime) -> Option<WholeListing> {
         let cached = self.read_cached(directory, time)?;
         if let Some(whole) = cached.whole_listing() {
@@ -448,7 +448,8 @@ impl LeaseCache {
         cached.pages_of.replace(version) == Some(version)
     }
 
-    /// Returns a directory and its ancestors, as far as they are cached, even if their leases are not valid.
+    /// Returns a directory and its ancestors, as far as they are cached. The result includes inodes without a valid
+    /// lease.
     pub fn ancestors(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
         std::iter::successors(Some(directory), |at| self.inodes.get(at)?.parent.filter(|parent| parent != at))
     }
@@ -588,8 +589,8 @@ impl LeaseCache {
         surplus.iter().take(limit).copied().filter(|inode| acls.remove(inode)).collect()
     }
 
-    /// Returns up to `limit` evicted inodes for which the kernel no longer caches anything, so that the caller can
-    /// return their leases to the leader. Nothing is cached for these inodes until [`Self::returned`] is called.
+    /// Returns up to `limit` evicted inodes for which the kernel no longer caches anything. The caller can return the
+    /// leases on these inodes to the leader. Nothing is cached for these inodes until [`Self::returned`] is called.
     pub fn take_surplus(&mut self, limit: usize, now: Duration) -> Vec<InodeId> {
         let mut taken = Vec::new();
         while let Some(inode) = self.surplus.front().copied() {

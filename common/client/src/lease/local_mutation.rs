@@ -69,8 +69,8 @@ pub enum NameEffect {
 }
 
 impl MutationScope {
-    /// Returns the items that a mutation affects. Names are resolved through `cache` even if the leases are not valid,
-    /// because resolving a name to the wrong inode costs at most one extra message.
+    /// Returns the items that a mutation affects. Names are resolved through `cache` even if the leases are not valid.
+    /// Resolving a name to the wrong inode costs at most one extra message.
     pub fn of(mutation: &Mutation, cache: &LeaseCache) -> Self {
         let mut scope = Self::default();
         match mutation {
@@ -240,8 +240,8 @@ impl LeaseCache {
         }
     }
 
-    /// Returns whether this client has an in-flight mutation of the inode with effects that the client cannot predict,
-    /// even if it holds the exclusive lease.
+    /// Returns whether this client has an unpredictable mutation of the inode in flight. The client cannot predict the
+    /// effects of such a mutation even if it holds the exclusive lease.
     pub fn has_unpredicted_mutation(&self, inode: InodeId) -> bool {
         self.unpredicted.contains(&inode)
     }
@@ -278,8 +278,8 @@ impl LeaseCache {
         }
         for effect in names {
             let effect = match effect {
-                // Another mutation may have made the old name refer to a different inode before the rename, so the
-                // client cannot know which inode was moved.
+                // The client cannot know which inode was moved. Before the rename, another mutation may have made the
+                // old name refer to a different inode.
                 NameEffect::Moved { from, to, .. }
                     if contested.names.contains(&from) || self.requests.was_recalled(&mutation.request, from.0) =>
                 {

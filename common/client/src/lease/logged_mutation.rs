@@ -292,8 +292,8 @@ impl Draft<'_> {
             self.removed(new_parent, replaced.kind)?;
             self.drop_name(replaced)?;
         }
-        // A file with several hard links is renamed locally only within its directory, because the client relies on all
-        // names of such a file being in one directory.
+        // If a file has several hard links, the client renames it locally only within the same directory. The client
+        // relies on all names of such a file being in one directory.
         let mut settled = self.known(moved).filter(|known| parent == new_parent || known.links == 1)?;
         self.removed(parent, kind)?;
         self.added(new_parent, kind)?;

@@ -2,9 +2,9 @@
 //! receives the time as a [`LeaseTime`](crate::cluster::LeaseTime), sends no messages, and keeps every table bounded.
 //! The state is small enough for a model checker to clone.
 //!
-//! Every result that this module serves was true at some point between the application's request and the reply, even if
-//! messages are delayed, duplicated or reordered. This guarantee requires that the leader follows its side of the rules
-//! in `docs/design/leases.md`.
+//! Every result that this module serves was true at some point between the application's request and the reply. This
+//! holds even if messages are delayed, duplicated or reordered. This guarantee requires that the leader follows its
+//! side of the rules in `docs/design/leases.md`.
 
 mod cached_inode;
 mod delegations;

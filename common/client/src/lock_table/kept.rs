@@ -185,7 +185,7 @@ impl Using {
     }
 
     /// Records the result of the query that [`Self::begin_asking`] started. If the file has no locks (`is_alone`), this
-    /// client manages the file's locks from now on, unless the lease was recalled in the meantime.
+    /// client manages the file's locks from now on. The result is ignored if the lease was recalled during the query.
     pub fn asked(&self, is_alone: bool) {
         let mut files = self.table.files.lock();
         if let Some(file) = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Asked) {

@@ -1,5 +1,5 @@
-//! Tracks the locks that applications hold through this client. With this table, the client knows which locks a close
-//! must release, and needs no request for a close or an unlock that releases nothing. A lock is granted either by the
+//! Tracks the locks that applications hold through this client. This table tells the client which locks a close must
+//! release. If a close or an unlock releases nothing, the client sends no request. A lock is granted either by the
 //! cluster or by this client ([`kept`]). The lock changes of one owner are made sequentially, so the table matches the
 //! cluster's state.
 
@@ -195,8 +195,8 @@ impl Using {
         held.spans.iter().filter(|span| span.range.overlaps(range)).map(cut).collect()
     }
 
-    /// Returns the number of additional locked ranges that the owner has after locking a range, or after unlocking the
-    /// range if `set` is `None`.
+    /// Returns how many locked ranges the owner gains through a change. The change locks a range, or unlocks the range
+    /// if `set` is `None`.
     fn growth(&self, range: LockRange, set: Option<(bool, u32)>) -> usize {
         let held = self.locks.held.lock();
         lock_spans::replace(&held.spans, range, set).len().saturating_sub(held.spans.len())

@@ -49,8 +49,8 @@ pub struct DirtyMap {
 enum Segment {
     /// Bytes that can still be extended or overwritten.
     Open(BytesMut),
-    /// Bytes that are being stored, or are already stored, inline in the metadata because an application synced them.
-    /// Such data may be split over many inline extents, so the next flush turns these bytes into blocks.
+    /// Bytes that are stored inline in the metadata because an application synced them. Storing them may still be in
+    /// progress. Such data may be split over many inline extents, so the next flush turns these bytes into blocks.
     Synced { bytes: BytesMut, is_stored: bool },
     /// A slice of an upload. `is_synced` means that the bytes were previously `Synced`.
     Frozen { bytes: Bytes, block_offset: u32, upload: Arc<Upload>, is_synced: bool },
@@ -447,7 +447,7 @@ impl DirtyMap {
     }
 
     /// Returns up to `limit` extents that can be committed now. The extents are the stored runs that begin at the first
-    /// dirty byte, so that a new file size never becomes visible before the data that it covers (guarantee P3).
+    /// dirty byte. A new file size therefore never becomes visible before the data that it covers (guarantee P3).
     pub fn committable(&self, limit: usize) -> (Vec<NewExtent>, Vec<Committing>) {
         self.stored_prefix()
             .take(limit)
@@ -459,8 +459,8 @@ impl DirtyMap {
     }
 
     /// Returns all ranges that belong to uploads, whether or not the uploads are complete. A flush must commit all of
-    /// these ranges, even those that are overwritten before the commit, because the newer bytes become durable only
-    /// later.
+    /// these ranges. This includes ranges that are overwritten before the commit, because the newer bytes become
+    /// durable only later.
     pub fn frozen(&self) -> Vec<Committing> {
         let part = |(start, segment): (&u64, &Segment)| match segment {
             Segment::Frozen { bytes, block_offset, upload, .. } => Some(Committing {

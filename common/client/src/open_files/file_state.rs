@@ -81,7 +81,7 @@ pub struct FileInner {
     accessed: Option<Timestamp>,
     /// The time of the oldest buffered change.
     pub dirty_since: Option<Instant>,
-    /// The time at which the last dirty block was started, provided that all writes since that time were appends.
+    /// The time at which the last dirty block was started. It is set only if all writes since that time were appends.
     pub last_block_since: Option<Instant>,
     /// The modification time that applications see as a result of the newest buffered write. The field is reset to
     /// `None` when an application sets the modification time explicitly after that write and the cluster has stored the
@@ -294,8 +294,8 @@ impl FileInner {
     }
 
     /// Returns the dirty bytes that applications see within `[from, to)`. Without the exclusive lease, applications see
-    /// no dirty bytes. If dirty bytes were visible without the lease, an application on this client could see an
-    /// uncommitted write that a later read on another client does not see.
+    /// no dirty bytes. Dirty bytes must not be visible without the lease. An application on this client could see an
+    /// uncommitted write, and a later read on another client could miss the same write.
     pub fn shown_bytes(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         if self.exclusive_lease.owns_memory() { self.dirty.snapshot(from, to) } else { Vec::new() }
     }

@@ -22,8 +22,8 @@ pub enum KernelPages {
     /// The kernel drops the cached pages, and then caches pages again as they are read or written.
     Renew,
     /// Every read and write goes to the client, and only memory mappings use the page cache. This mode is used when
-    /// another client is also using the file. The client assumes such use if the file's lease was recalled shortly
-    /// before the open, or if the client opens the file for writing without the exclusive lease. A mount with
+    /// another client is also using the file. The client assumes such use in two cases: the file's lease was recalled
+    /// shortly before the open, or the client opens the file for writing without the exclusive lease. A mount with
     /// `strictatime` uses this mode for all files.
     ///
     /// The page cache would cause two problems for shared files. The kernel requests the file's length before a cached

@@ -134,8 +134,8 @@ impl OpenReference {
         &self.file
     }
 
-    /// Returns whether the file's last name was removed, and its buffered data discarded, before this reference was
-    /// taken. A caller that found the file by that name must repeat the lookup.
+    /// Returns whether this reference was taken too late: the file's last name had already been removed, and the
+    /// buffered data had been discarded. A caller that found the file by that name must repeat the lookup.
     pub fn came_too_late(&self) -> bool {
         self.file.lock().discarded.is_some()
     }

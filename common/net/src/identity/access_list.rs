@@ -109,7 +109,7 @@ impl AccessList {
         }
         let is_plausible = match self.policy {
             RecordPolicy::RevocationsOnly => true,
-            // The key has no record, so admit it only if its holder could have joined normally with a token. That
+            // The key has no record. Admit the key only if the peer could have joined normally with a token. That
             // requires two things. The name must have no records, because a new member never gets a revoked name. A
             // client must also have a grant, because every version of Cairn gives a grant to each client that joins.
             RecordPolicy::NotRecorded | RecordPolicy::FirstUse => {

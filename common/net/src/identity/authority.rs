@@ -1,5 +1,5 @@
-//! The certificate authority (CA) of a cluster. The key of the root CA can issue any identity, so this key is written
-//! with mode 0600, stays with the administrator, and is never loaded by a server. Metadata servers may have an
+//! The certificate authority (CA) of a cluster. The key of the root CA can issue any identity. This key is therefore
+//! written with mode 0600, stays with the administrator, and is never loaded by a server. Metadata servers may have an
 //! intermediate CA, the *joining CA*, which issues certificates to machines that join with a token. A function that
 //! writes a file returns only after the file is durable.
 
@@ -82,10 +82,9 @@ impl Authority {
         Self::create(cluster, authority_params(cluster, &cluster_name(cluster), 1, validity)?, None)
     }
 
-    /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate. A machine whose join
-    /// token identifies (pins) the current CA can therefore also verify servers whose certificates come from the new
-    /// CA. Existing members ignore the current CA's signature on the new CA, and trust only the CAs in their own CA
-    /// file.
+    /// Creates the next root CA of the cluster. The current CA signs the new CA's certificate. A join token identifies
+    /// (pins) the current CA. A machine with such a token can therefore also verify certificates from the new CA.
+    /// Existing members ignore the current CA's signature on the new CA, and trust only the CAs in their own CA file.
     pub fn successor(&self) -> Result<Self, IdentityError> {
         let params = authority_params(self.cluster, &cluster_name(self.cluster), 1, Validity::AUTHORITY)?;
         Self::create(self.cluster, params, Some(self))

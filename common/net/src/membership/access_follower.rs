@@ -1,8 +1,8 @@
 //! Keeps the access list of a process up to date. The leader holds a request open until the list changes, so a
 //! revocation arrives within one round trip.
 //!
-//! A metadata server that is not the leader returns its list only if that list is newer than the caller's. A process
-//! that was disconnected can therefore learn a new leader's key from another metadata server.
+//! A metadata server other than the leader returns its access list only if the caller has an older list. A process that
+//! was disconnected can therefore learn a new leader's key from another metadata server.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -173,8 +173,8 @@ impl Follower {
                 Err(TransportError::TooOld { .. }) => AccessList::default(),
                 Ok(_) | Err(_) => return false,
             };
-        // Older servers do not report a lineage (`AccessVersion::lineage`, which increases when the cluster is restored
-        // or recovered), so keep the lineage of the current list.
+        // Older servers do not report a lineage, so keep the lineage of the current list. The lineage
+        // (`AccessVersion::lineage`) increases when the cluster is restored or recovered.
         let list = list.with_lineage(self.gate.list().version().lineage);
         if list.version() != self.gate.list().version() {
             self.gate.install(Arc::new(list));

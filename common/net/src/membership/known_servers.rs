@@ -1,8 +1,8 @@
 //! The metadata servers that a process knows: those in its configuration, and those in the leader's latest list.
 //!
 //! The configuration files are not updated when metadata servers are added, moved or removed. The leader's list is
-//! therefore saved in a file, so that a restarted process finds the cluster even if none of the configured servers
-//! exists any more.
+//! therefore saved in a file. With that file, a restarted process finds the cluster even if all configured servers are
+//! gone.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

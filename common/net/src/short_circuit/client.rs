@@ -1,5 +1,5 @@
 //! The client side of short-circuit reads. The client requests file descriptors from the chunk servers on this machine.
-//! It keeps the descriptors only briefly, because a file that a server has deleted occupies space until the last
+//! It keeps the descriptors only briefly. When a server deletes a file, the file occupies space until the last
 //! descriptor is closed.
 
 use std::collections::HashMap;
@@ -95,7 +95,7 @@ impl LocalBlocks {
         self.server(server).may_be_here()
     }
 
-    /// Connects to the replicas' servers that are on this machine, unless they are already connected.
+    /// Connects to the servers on this machine that store the replicas. Existing connections are kept.
     pub async fn connect(&self, replicas: &[Replica]) {
         let connect = |address| async move { self.server(address).connect(&self.connector, address).await };
         join_all(replicas.iter().map(|(_, address)| connect(*address))).await;

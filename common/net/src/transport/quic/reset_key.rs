@@ -3,8 +3,8 @@
 //! responds with a reset that the client can verify. The client then reconnects immediately instead of waiting for the
 //! idle timeout. The MAC is a keyed BLAKE3 hash.
 //!
-//! Stateless resets also require connection IDs to be plain random numbers. The default IDs of quinn are signed with a
-//! key that changes at each start, so a restarted server would ignore packets that carry the old IDs.
+//! Stateless resets also require connection IDs to be plain random numbers. By default, quinn signs the IDs with a key
+//! that changes at each start. A restarted server would then ignore packets that carry the old IDs.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The server side of the QUIC transport. Every peer must present a certificate of the cluster, unless the handler
 //! admits guests. Every request is checked against the peer's role before it reaches the handler (guarantee P8). Once
-//! started, a handler runs to completion even if the caller disconnects or times out, and only the response is dropped.
+//! started, a handler runs to completion. If the caller disconnects or times out, only the response is dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The UDP socket of an endpoint. The socket uses large buffers and limits batches of packets to a size that Linux
-//! accepts. A client's connected socket also reports "port unreachable" errors, so that a killed server is detected
-//! within one round trip instead of after an idle timeout. The connection (`Link`) that owns the socket decides how to
-//! react.
+//! accepts. A client's connected socket also reports "port unreachable" errors. The client therefore detects a killed
+//! server within one round trip, without waiting for an idle timeout. The connection (`Link`) that owns the socket
+//! decides how to react.
 
 use std::fmt;
 use std::future::Future;

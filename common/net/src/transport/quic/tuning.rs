@@ -29,8 +29,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 /// buffer.
 const LOOPBACK_INITIAL_WINDOW_BYTES: usize = 1 << 20;
 /// The initial congestion window on a network, in bytes. A small value is enough, because the window doubles with each
-/// round trip. A large value would be harmful, because several connections start at once and a low-bandwidth link drops
-/// the packets that do not fit into its queue.
+/// round trip. A large value would be harmful. Several connections start at once, and a low-bandwidth link drops
+/// packets when its queue is full.
 const NETWORK_INITIAL_WINDOW_BYTES: usize = 64 << 10;
 
 /// The configurable QUIC parameters. The defaults are the values that performed best in measurements.
@@ -43,7 +43,7 @@ pub struct Tuning {
     /// a smaller path MTU costs only a few lost probes.
     pub network_mtu_bytes: u16,
     /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB. Linux rejects a larger
-    /// batch, and the packets would be lost silently, because quinn-udp treats a rejected batch as sent.
+    /// batch. The packets would then be lost silently, because quinn-udp treats a rejected batch as sent.
     pub segmentation_offload: bool,
     /// The timeout of a handshake, on both the client and the server.
     pub connect_timeout: Duration,

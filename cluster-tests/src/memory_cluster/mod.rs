@@ -77,6 +77,8 @@ pub struct MemoryCluster {
     pub puts: AtomicU32,
     /// Answers have no more entries of a directory than this. At first a few, so that those make several pages.
     pub listed_at_once: AtomicU32,
+    /// The maximum number of extents in an answer. It is small at first, so that few extents fill several pages.
+    pub extents_at_once: AtomicU32,
 }
 
 impl MemoryCluster {
@@ -104,6 +106,7 @@ impl MemoryCluster {
             speaks_only_v2: AtomicBool::new(false),
             puts: AtomicU32::new(0),
             listed_at_once: AtomicU32::new(3),
+            extents_at_once: AtomicU32::new(3),
         })
     }
 
@@ -141,6 +144,11 @@ impl MemoryCluster {
     /// Queries that have arrived so far.
     pub fn queries(&self) -> u64 {
         self.traffic.queries()
+    }
+
+    /// Returns the number of extents that the leader has read for queries so far.
+    pub fn queried_extents(&self) -> u64 {
+        self.traffic.extents()
     }
 
     /// Opens that mounts have registered so far.

@@ -24,8 +24,6 @@ use parking_lot::Mutex;
 
 use super::MemoryCluster;
 
-/// Answers have no more extents than this, so that a few make several pages.
-const PAGE: usize = 3;
 /// Space that programs are shown.
 const DISK_BYTES: u64 = 1 << 40;
 
@@ -36,6 +34,7 @@ pub(super) struct Traffic {
     /// Files whose exclusive leases are recalled, by session and ticket.
     exclusive_recalls: Mutex<BTreeMap<(SessionId, u64), InodeId>>,
     queries: AtomicU64,
+    extents: AtomicU64,
     opens: AtomicU64,
     lock_changes: AtomicU64,
 }
@@ -52,6 +51,10 @@ impl Traffic {
 
     pub(super) fn queries(&self) -> u64 {
         self.queries.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn extents(&self) -> u64 {
+        self.extents.load(Ordering::SeqCst)
     }
 
     pub(super) fn opens(&self) -> u64 {
@@ -200,6 +203,9 @@ impl MemoryCluster {
                 }
                 _ => {}
             },
+            (_, MetadataReply::Answered { answer: Ok(QueryResult::Extents { extents, .. }), .. }) => {
+                self.traffic.extents.fetch_add(extents.len() as u64, Ordering::SeqCst);
+            }
             (MetadataRequest::PollEvents { session, .. }, MetadataReply::Events(events)) => {
                 for event in events {
                     let SessionEvent::Recall { inode, ticket, exclusive, .. } = event;
@@ -214,6 +220,7 @@ impl MemoryCluster {
 
     /// Takes out of an answer what the test keeps from mounts.
     fn change(&self, message: &MetadataRequest, reply: &mut MetadataReply, has_leases: bool) {
+        let page = self.extents_at_once.load(Ordering::SeqCst) as usize;
         match reply {
             MetadataReply::KeptAlive { reserve, .. } => {
                 let MetadataRequest::KeepAlive { reserve: report, .. } = message else { return };
@@ -222,10 +229,10 @@ impl MemoryCluster {
                 *reserve = Some(ReserveShare { granted: report.wanted.min(most), full });
             }
             MetadataReply::Answered { answer: Ok(QueryResult::Extents { extents, complete_to, .. }), .. }
-                if extents.len() > PAGE =>
+                if extents.len() > page =>
             {
-                extents.truncate(PAGE);
-                *complete_to = extents[PAGE - 1].end();
+                extents.truncate(page);
+                *complete_to = extents[page - 1].end();
             }
             // No chunk server reports a disk.
             MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } => {

@@ -22,18 +22,17 @@ pub struct AllExtents(Vec<Extent>);
 
 impl ExtentPage {
     /// Returns the page in `result`. Returns `None` if `result` is not a response to a query for extents, or if the
-    /// page covers an empty range.
+    /// page covers no part of the requested range.
     pub fn of(query: &Query, result: &QueryResult) -> Option<Self> {
-        let (Query::Extents { from, to, .. }, QueryResult::Extents { extents, complete_to, size, data_version }) =
-            (query, result)
-        else {
-            return None;
-        };
+        let (Query::Extents { from, to, .. } | Query::SomeExtents { from, to, .. }) = query else { return None };
+        let QueryResult::Extents { extents, complete_to, size, data_version } = result else { return None };
         // The server sets `complete_to` to `u64::MAX` when it has reached the end of the requested range, even if the
         // file continues. The covered range must therefore be limited to the requested range.
-        let covered = *from..*complete_to.min(to);
-        let extents = extents.iter().filter_map(|extent| extent.slice(covered.start, covered.end)).collect();
-        (!covered.is_empty()).then_some(Self { version: *data_version, file_size: *size, covered, extents })
+        let end = *complete_to.min(to);
+        // The first extent may begin before the requested range. The page keeps that part, which saves later queries.
+        let start = extents.first().map_or(*from, |first| first.offset.min(*from));
+        let extents = extents.iter().filter_map(|extent| extent.slice(start, end)).collect();
+        (*from < end).then_some(Self { version: *data_version, file_size: *size, covered: start..end, extents })
     }
 
     /// Returns the version of the file that the page describes.
@@ -96,10 +95,11 @@ mod tests {
     }
 
     #[test]
-    fn a_page_covers_what_was_both_requested_and_returned() {
+    fn a_page_begins_with_its_first_extent_and_ends_with_the_request_or_the_response() {
         assert_eq!(page((5, 100), u64::MAX, 500).covered(), 5..100);
         assert_eq!(page((5, 100), 40, 500).covered(), 5..40);
         let cut = page((15, 25), u64::MAX, 500);
-        assert_eq!(cut.extents().iter().map(|extent| (extent.offset, extent.end())).collect::<Vec<_>>(), [(15, 25)]);
+        assert_eq!(cut.extents().iter().map(|extent| (extent.offset, extent.end())).collect::<Vec<_>>(), [(10, 25)]);
+        assert_eq!(cut.covered(), 10..25);
     }
 }

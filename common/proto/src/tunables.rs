@@ -106,9 +106,12 @@ tunables! {
     synced_inline_bytes: u64 = 16 << 10, small 16..=4096;
     /// Extents are queried in windows of this length, in bytes.
     extent_window_bytes: u64 = 256 << 20, small 64..=8192;
+    /// The number of extents that a random read or seek fetches in addition to those that it needs.
+    spare_extents: usize = 32, small 0..=3;
     /// The maximum number of extents of one file in the lease cache.
     cached_extents: usize = 32, small 1..=8;
-    /// The maximum number of extents that are cached for one open file. Beyond this limit, extents are queried again.
+    /// The maximum number of extents that are cached for one open file. Inline data and the bounds of the cached ranges
+    /// also count toward this limit.
     open_file_extents: usize = 65_536, small 1..=16;
     /// The maximum amount of inline file data in the lease cache, in bytes.
     cached_inline_bytes: usize = 64 << 20, small 16..=4096;

@@ -262,9 +262,10 @@ fn told(query: &Query, answer: &Result<QueryResult, FsError>) -> BTreeSet<InodeI
     let mut told = BTreeSet::new();
     match query {
         Query::Lookup { parent, .. } => told.insert(*parent),
-        Query::Attributes { inode } | Query::Extents { inode, .. } | Query::ReadDirectory { inode, .. } => {
-            told.insert(*inode)
-        }
+        Query::Attributes { inode }
+        | Query::Extents { inode, .. }
+        | Query::SomeExtents { inode, .. }
+        | Query::ReadDirectory { inode, .. } => told.insert(*inode),
         _ => return told,
     };
     if let Ok(QueryResult::Attributes(attributes)) = answer {

@@ -81,7 +81,8 @@ impl Step<'_> {
     }
 }
 
-/// Reads the file in pieces through a new handle, and checks that SEEK_DATA skips no data.
+/// Reads the file in pieces through a new handle, and checks that SEEK_DATA skips no data and that SEEK_HOLE stops
+/// at no data.
 async fn compare(filesystem: &Arc<Filesystem>, inode: InodeId, model: &[u8], piece: usize) {
     let handle = filesystem.open(caller(), inode, read_only()).await.expect("open");
     let file = filesystem.handle(handle).expect("open");
@@ -93,6 +94,11 @@ async fn compare(filesystem: &Arc<Filesystem>, inode: InodeId, model: &[u8], pie
             found => found.expect("seek") as usize,
         };
         assert!(model[offset..data].iter().all(|byte| *byte == 0), "there is data between {offset} and {data}");
+        if offset < model.len() {
+            let hole = filesystem.seek(RequestId::random(), &file, offset as u64, false).await.expect("seek") as usize;
+            assert!(hole == model.len() || model[hole] == 0, "there is data at {hole}");
+            assert_ne!(hole == offset, data == offset, "{offset} is either data or a hole");
+        }
     }
     filesystem.release(handle);
 }

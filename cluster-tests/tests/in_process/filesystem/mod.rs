@@ -3,6 +3,7 @@
 
 mod access_times;
 mod defects;
+mod extent_costs;
 mod extent_limits;
 mod kept_locks;
 mod leases;

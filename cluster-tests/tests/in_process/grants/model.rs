@@ -179,7 +179,9 @@ impl Model {
             | Query::ReadLink { inode }
             | Query::Xattrs { inode }
             | Query::Parent { inode } => self.stat(*inode),
-            Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } => self.read(*inode),
+            Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } | Query::SomeExtents { inode, .. } => {
+                self.read(*inode)
+            }
             Query::Xattr { inode, name } if name.starts_with(b"user.") => self.read(*inode),
             Query::Xattr { inode, name } if name.starts_with(b"trusted.") => {
                 self.about(*inode, |node| self.is_root() && (!self.is_away(node) || node.open == Some(OpenMode::Write)))

@@ -151,6 +151,7 @@ pub(super) fn queries(Site { directory, file: inode }: Site, session: SessionId)
         Query::ReadLink { inode },
         Query::ReadDirectory { inode: directory, after: 0, up_to: u64::MAX, limit: 10, attributes: true },
         Query::Extents { inode, from: 0, to: 10 },
+        Query::SomeExtents { inode, from: 0, to: 10, needed_to: 1, spare: 1 },
         Query::Xattrs { inode },
         Query::Statfs,
         Query::Parent { inode: directory },

@@ -1,7 +1,7 @@
 //! Falls back to older requests when a server runs an earlier version of Cairn. The transport fails with `TooOld`
 //! instead of sending a request that the server does not support. The functions here then send the older equivalent and
 //! convert the response, so their callers handle only current messages. Servers that speak the protocol `cairn/2` need
-//! only the fallback for `Rights`. All other fallbacks are for servers that speak `cairn/1`.
+//! only the fallbacks for `Grant` and `SomeExtents`. All other fallbacks are for servers that speak `cairn/1`.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use cairn_net::transport::TransportError;
 use cairn_proto::ids::{Generation, TableEpoch};
 use cairn_proto::protocol::access::{Grant, KnownGrant};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcome};
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
 
 use super::error::{ClientError, mismatched_outcomes};
 
@@ -24,6 +24,9 @@ pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>
             Err(error @ ClientError::TooOld { .. }) => match message {
                 MetadataRequest::WholeTable { known } => message = MetadataRequest::PartitionTable { known },
                 MetadataRequest::Grant { session } => message = MetadataRequest::Rights { session },
+                MetadataRequest::Query { session, query: Query::SomeExtents { inode, from, to, .. }, lease } => {
+                    message = MetadataRequest::Query { session, query: Query::Extents { inode, from, to }, lease };
+                }
                 // This leader does not support grants (access rules), so the client has all rights.
                 MetadataRequest::Rights { .. } => return Ok(MetadataReply::Grant(KnownGrant::ALL)),
                 _ => return Err(error),

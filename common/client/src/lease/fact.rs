@@ -134,7 +134,7 @@ impl Fact {
                 let page = Self::Page { inode: *inode, after: *after, entries: entries.clone(), end };
                 std::iter::once(page).chain(attributes).collect()
             }
-            (Query::Extents { inode, .. }, Ok(result)) => {
+            (Query::Extents { inode, .. } | Query::SomeExtents { inode, .. }, Ok(result)) => {
                 let fact = |page: ExtentPage| {
                     Some(Self::Extents { inode: *inode, version: page.version(), extents: page.into_all()? })
                 };

@@ -1,11 +1,13 @@
 //! Caches the extents of a file that have been queried so far. All cached extents belong to one data version, and a
-//! lookup for any other version finds nothing. This module performs no I/O.
+//! lookup for any other version finds nothing. The cost of a call depends on the extents that the call returns, passes
+//! or replaces, and only logarithmically on the size of the cache. This module performs no I/O.
 
 use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
 
-use cairn_proto::extent::Extent;
+use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::DataVersion;
-use cairn_proto::tunables::tunables;
+use cairn_proto::tunables::{EXTENT_OVERHEAD_BYTES, tunables};
 
 use crate::extent_page::{AllExtents, ExtentPage};
 
@@ -13,20 +15,92 @@ use crate::extent_page::{AllExtents, ExtentPage};
 #[derive(Debug, Default)]
 pub struct ExtentMap {
     version: DataVersion,
+    /// The extents by offset. Each extent lies within one covered range.
     extents: BTreeMap<u64, Extent>,
-    /// The disjoint ranges whose extents are known, as a map from start to end.
+    /// The ranges whose extents are known, as a map from start to end. The ranges neither overlap nor touch.
     covered: BTreeMap<u64, u64>,
+    /// The sum of [`weight`] over all extents.
+    extents_weight: usize,
+    /// The offset at which the next eviction begins.
+    hand: u64,
+    /// The ranges that the last SEEK_HOLE (index 0) and the last SEEK_DATA (index 1) skipped. Without these ranges,
+    /// every SEEK_HOLE in a fragmented file without holes would walk to the end of the file.
+    skipped: [Range<u64>; 2],
+}
+
+/// Returns how much an extent counts toward the limit `open_file_extents`.
+fn weight(extent: &Extent) -> usize {
+    match &extent.content {
+        ExtentContent::Inline(bytes) => 1 + bytes.len() / EXTENT_OVERHEAD_BYTES,
+        ExtentContent::Block(_) | ExtentContent::Unwritten => 1,
+    }
+}
+
+/// Searches `range` for the first offset that contains data or, if `data` is false, that lies in a hole. `extents` must
+/// be exactly the extents that overlap the range. Returns `Break` with the offset, or `Continue` with the end of the
+/// range if there is no such offset.
+pub fn seek_among<'e>(
+    extents: impl IntoIterator<Item = &'e Extent>,
+    range: Range<u64>,
+    data: bool,
+) -> ControlFlow<u64, u64> {
+    let mut at = range.start;
+    for extent in extents.into_iter().filter(|extent| !matches!(extent.content, ExtentContent::Unwritten)) {
+        if data {
+            return ControlFlow::Break(extent.offset.max(at));
+        }
+        if extent.offset > at {
+            break;
+        }
+        at = extent.end();
+    }
+    if !data && at < range.end { ControlFlow::Break(at) } else { ControlFlow::Continue(range.end) }
 }
 
 impl ExtentMap {
     /// Returns the extents within `[from, to)`, clipped to that range, if the whole range is known for `version`.
     pub fn lookup(&self, version: DataVersion, from: u64, to: u64) -> Option<Vec<Extent>> {
-        if version != self.version || self.covered_to(from) < to {
+        (version == self.version && self.covered_to(from) >= to)
+            .then(|| self.first_known(version, from, to, usize::MAX))
+    }
+
+    /// Returns at most `most` extents from the start of `[from, to)`, clipped to that range. The list ends at the first
+    /// offset that is not known for `version`.
+    pub fn first_known(&self, version: DataVersion, from: u64, to: u64, most: usize) -> Vec<Extent> {
+        let to = if version == self.version { to.min(self.covered_to(from)) } else { from };
+        self.overlapping(from, to).filter_map(|extent| extent.slice(from, to)).take(most).collect()
+    }
+
+    /// Works like [`seek_among`] on the known range that begins at `from`. Returns `None` if that offset is not known
+    /// for `version`.
+    pub fn seek(&self, version: DataVersion, from: u64, data: bool) -> Option<ControlFlow<u64, u64>> {
+        if version != self.version {
             return None;
         }
-        let first = self.extents.range(..from).next_back();
-        let parts = first.into_iter().chain(self.extents.range(from..to));
-        Some(parts.filter_map(|(_, extent)| extent.slice(from, to)).collect())
+        let skipped = &self.skipped[usize::from(data)];
+        if skipped.contains(&from) {
+            return Some(ControlFlow::Break(skipped.end));
+        }
+        let to = self.covered_to(from);
+        let to = if from < skipped.start { to.min(skipped.start) } else { to };
+        (from < to).then(|| seek_among(self.overlapping(from, to), from..to, data))
+    }
+
+    /// Records that a seek from the start of `skipped` has stopped at its end.
+    pub fn sought(&mut self, version: DataVersion, skipped: Range<u64>, data: bool) {
+        let last = &mut self.skipped[usize::from(data)];
+        let is_known = last.start <= skipped.start && last.end == skipped.end;
+        if version == self.version && !skipped.is_empty() && !is_known {
+            *last = skipped;
+        }
+    }
+
+    /// Returns how many spare extents a query that begins at `from` should request. Sequential access leaves a known
+    /// range that reaches `from`, so the number grows with the extents in that range.
+    pub fn spare_for(&self, version: DataVersion, from: u64) -> usize {
+        let run = self.covered.range(..=from).next_back().filter(|(_, end)| version == self.version && **end >= from);
+        let passed = |start: u64| self.extents.range(start..from).take(tunables().extents_per_message).count();
+        run.map_or(0, |(start, _)| passed(*start)).max(tunables().spare_extents)
     }
 
     /// Returns all extents of the file, if all extents are known for `version` and their number does not exceed `most`.
@@ -39,6 +113,11 @@ impl ExtentMap {
             Some((_, end)) if *end > from => *end,
             _ => from,
         }
+    }
+
+    fn overlapping(&self, from: u64, to: u64) -> impl Iterator<Item = &Extent> {
+        let first = self.extents.range(..from).next_back().filter(|(_, extent)| extent.end() > from);
+        first.into_iter().chain(self.extents.range(from..to.max(from))).map(|(_, extent)| extent)
     }
 
     /// Stores the extents of a part of the file.
@@ -55,14 +134,15 @@ impl ExtentMap {
         if version < self.version {
             return;
         }
-        if version > self.version || self.extents.len() + extents.len() > tunables().open_file_extents {
+        if version > self.version {
             *self = Self { version, ..Self::default() };
         }
-        // An extent that spans the boundary between two responses appears in both responses. Each response supplies
-        // only its own part of the extent.
+        // The response replaces everything in its range, because responses may divide the same bytes into different
+        // extents. Eviction comes before the insertion, so that the new extents stay cached even if they alone exceed
+        // the limit.
         self.cut(from, to);
-        let parts = extents.iter().filter_map(|extent| extent.slice(from, to));
-        self.extents.extend(parts.map(|extent| (extent.offset, extent)));
+        self.make_room(extents.iter().map(weight).sum::<usize>() + 1);
+        extents.iter().filter_map(|extent| extent.slice(from, to)).for_each(|extent| self.put(extent));
         self.cover(from, to);
     }
 
@@ -73,31 +153,59 @@ impl ExtentMap {
             return;
         }
         self.version = after;
+        self.skipped = Default::default();
         for extent in extents {
             let (from, to) = (extent.offset, extent.end());
             self.cut(from, to);
-            self.extents.insert(from, extent);
+            self.put(extent);
             self.cover(from, to);
         }
-        if self.extents.len() > tunables().open_file_extents {
-            *self = Self { version: after, ..Self::default() };
+        self.make_room(0);
+    }
+
+    /// Returns how much the whole cache counts toward the limit `open_file_extents`.
+    fn total_weight(&self) -> usize {
+        self.extents_weight + self.covered.len()
+    }
+
+    /// Evicts one extent or one range without extents at a time, until entries with the weight `needed` fit. Eviction
+    /// sweeps through the file in ascending order, and then starts again at the beginning.
+    fn make_room(&mut self, needed: usize) {
+        while !self.covered.is_empty() && self.total_weight() + needed > tunables().open_file_extents {
+            let around = self.covered.range(..=self.hand).next_back().filter(|(_, end)| **end > self.hand);
+            let Some((&start, &end)) = around.or_else(|| self.covered.range(self.hand..).next()) else {
+                self.hand = 0;
+                continue;
+            };
+            let from = start.max(self.hand);
+            let to = self.overlapping(from, end).next().map_or(end, Extent::end);
+            self.cut(from, to);
+            self.covered.remove(&start);
+            self.covered.extend([(start, from), (to, end)].into_iter().filter(|(start, end)| start < end));
+            self.hand = to;
         }
+    }
+
+    /// Adds an extent in a range that has no cached extent.
+    fn put(&mut self, extent: Extent) {
+        self.extents_weight += weight(&extent);
+        self.extents.insert(extent.offset, extent);
     }
 
     /// Removes the range `[from, to)` from the cached extents.
     fn cut(&mut self, from: u64, to: u64) {
-        let first = self.extents.range(..from).next_back().filter(|(_, extent)| extent.end() > from);
-        let starts = first.into_iter().chain(self.extents.range(from..to)).map(|(start, _)| *start);
-        for start in starts.collect::<Vec<_>>() {
+        let starts: Vec<u64> = self.overlapping(from, to).map(|extent| extent.offset).collect();
+        for start in starts {
             let Some(old) = self.extents.remove(&start) else { continue };
-            let rest = [old.slice(0, from), old.slice(to, u64::MAX)];
-            self.extents.extend(rest.into_iter().flatten().map(|extent| (extent.offset, extent)));
+            self.extents_weight -= weight(&old);
+            [old.slice(0, from), old.slice(to, u64::MAX)].into_iter().flatten().for_each(|rest| self.put(rest));
         }
     }
 
     fn cover(&mut self, from: u64, to: u64) {
         let (mut start, mut end) = (from, to);
-        let touching: Vec<u64> = self.covered.range(..=end).filter(|(_, e)| **e >= start).map(|(s, _)| *s).collect();
+        let before = self.covered.range(..=to).rev();
+        let touching: Vec<u64> = before.take_while(|(_, end)| **end >= from).map(|(start, _)| *start).collect();
         for other in touching {
             if let Some(other_end) = self.covered.remove(&other) {
                 start = start.min(other);
@@ -110,12 +218,120 @@ impl ExtentMap {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::extent::ExtentContent;
+    use cairn_proto::tunables::Tunables;
+    use proptest::prelude::*;
 
     use super::*;
 
     fn hole(offset: u64, length: u64) -> Extent {
         Extent { offset, length, content: ExtentContent::Unwritten }
+    }
+
+    const VERSION: DataVersion = DataVersion(1);
+
+    fn inline(offset: u64, bytes: &[u8]) -> Extent {
+        Extent { offset, length: bytes.len() as u64, content: ExtentContent::Inline(bytes.to_vec().into()) }
+    }
+
+    /// Divides `[from, to)` of a file into extents of at most `longest` bytes. Zeros are holes or unwritten extents.
+    fn divided(file: &[u8], (from, to): (usize, usize), longest: usize) -> Vec<Extent> {
+        let runs = file[from..to].chunk_by(|one, next| (*one == 0) == (*next == 0));
+        let (mut at, mut extents) = (from as u64, Vec::new());
+        for piece in runs.flat_map(|run| run.chunks(longest)) {
+            if piece[0] != 0 {
+                extents.push(inline(at, piece));
+            } else if at.is_multiple_of(2) {
+                extents.push(hole(at, piece.len() as u64));
+            }
+            at += piece.len() as u64;
+        }
+        extents
+    }
+
+    proptest! {
+        /// Every step caches a page with its own extent boundaries, commits, or seeks.
+        #[test]
+        fn the_cache_agrees_with_the_file_and_keeps_its_limit(
+            mut file in prop::collection::vec(prop_oneof![1 => Just(0u8), 5 => 1u8..], 80),
+            limit in 1usize..60,
+            steps in prop::collection::vec((0u8..6, 0usize..60, 1usize..=20, 1usize..8), 1..40),
+        ) {
+            Tunables { open_file_extents: limit, ..Tunables::PRODUCTION }.install();
+            let (mut map, mut version) = (ExtentMap::default(), VERSION);
+            let seek = |file: &[u8], at: usize, data: bool| {
+                (at..file.len()).find(|at| (file[*at] != 0) == data).unwrap_or(file.len()) as u64
+            };
+            let mut allowed = limit;
+            for (kind, from, length, longest) in steps {
+                let to = from + length;
+                match kind {
+                    0 => {
+                        file[from..to].fill(longest as u8);
+                        map.committed(version, DataVersion(version.0 + 1), divided(&file, (from, to), longest));
+                        version.0 += 1;
+                    }
+                    1 | 2 => map.sought(version, from as u64..seek(&file, from, kind == 1), kind == 1),
+                    _ => {
+                        let page = divided(&file, (from, to), longest);
+                        map.insert(version, from as u64, to as u64, &page);
+                        allowed = limit.max(page.len() + 1);
+                        prop_assert_eq!(map.lookup(version, from as u64, to as u64), Some(page));
+                    }
+                }
+                prop_assert_eq!(map.extents_weight, map.extents.len());
+                prop_assert!(map.total_weight() <= allowed);
+                for at in 0..file.len() {
+                    if let Some(known) = map.lookup(version, at as u64, at as u64 + 1) {
+                        let data = known.into_iter().filter(|extent| extent.content != ExtentContent::Unwritten);
+                        let expected = (file[at] != 0).then(|| inline(at as u64, &file[at..=at]));
+                        prop_assert_eq!(Vec::from_iter(data), Vec::from_iter(expected));
+                    }
+                    for data in [false, true] {
+                        let expected = seek(&file, at, data);
+                        match map.seek(version, at as u64, data) {
+                            Some(ControlFlow::Break(found)) => prop_assert_eq!(found, expected),
+                            Some(ControlFlow::Continue(next)) => prop_assert!((at as u64) < next && next <= expected),
+                            None => {}
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn eviction_removes_only_as_much_as_necessary() {
+        Tunables { open_file_extents: 100, ..Tunables::PRODUCTION }.install();
+        let known_of_300 = |page: fn(u64) -> Vec<Extent>| {
+            let mut map = ExtentMap::default();
+            let starts = || (0..300).map(|number| number * 10_000);
+            starts().for_each(|from| map.insert(VERSION, from, from + 5000, &page(from)));
+            starts().filter(|from| map.lookup(VERSION, *from, from + 5000).is_some()).count()
+        };
+        assert_eq!(known_of_300(|_| Vec::new()), 100, "a range without extents counts");
+        assert_eq!(known_of_300(|from| vec![hole(from, 5000)]), 50);
+        assert_eq!(known_of_300(|from| vec![inline(from, &[1; 8 * EXTENT_OVERHEAD_BYTES])]), 10, "inline data counts");
+    }
+
+    #[test]
+    fn only_a_query_that_continues_a_known_range_requests_many_spare_extents() {
+        let (few, most) = (tunables().spare_extents, tunables().extents_per_message);
+        let mut map = ExtentMap::default();
+        let extents: Vec<Extent> = (0..5000).map(|offset| hole(offset, 1)).collect();
+        map.insert(VERSION, 0, 5000, &extents);
+        assert_eq!([1, 100, 5000, 5001].map(|from| map.spare_for(VERSION, from)), [few, 100, most, few]);
+        assert_eq!(map.spare_for(DataVersion(2), 5000), few);
+    }
+
+    #[test]
+    fn the_first_known_extents_end_at_the_count_or_at_an_unknown_offset() {
+        let mut map = ExtentMap::default();
+        map.insert(VERSION, 0, 20, &[hole(0, 10), hole(10, 10)]);
+        map.insert(VERSION, 30, 40, &[hole(30, 10)]);
+        assert_eq!(map.first_known(VERSION, 5, 40, 1), [hole(5, 5)]);
+        assert_eq!(map.first_known(VERSION, 5, 40, 9), [hole(5, 5), hole(10, 10)]);
+        assert!(map.first_known(VERSION, 15, 12, 9).is_empty());
+        assert!(map.first_known(DataVersion(2), 5, 40, 9).is_empty());
     }
 
     #[test]

@@ -328,6 +328,21 @@ pub enum Query {
         /// The maximum number of inodes to return.
         limit: u32,
     },
+    // The following variants were added in cairn/3.
+    /// Like `Extents`, but the response ends early, after `spare` extents that the client does not need yet. Response:
+    /// `Extents`.
+    SomeExtents {
+        /// The file.
+        inode: InodeId,
+        /// The start offset, inclusive.
+        from: u64,
+        /// The end offset, exclusive.
+        to: u64,
+        /// The end of the range that the client needs now.
+        needed_to: u64,
+        /// The maximum number of returned extents that begin at or after `needed_to`.
+        spare: u32,
+    },
 }
 
 /// An entry of a directory.
@@ -366,6 +381,7 @@ impl Query {
             | Self::ReadLink { inode }
             | Self::ReadDirectory { inode, .. }
             | Self::Extents { inode, .. }
+            | Self::SomeExtents { inode, .. }
             | Self::Xattr { inode, .. }
             | Self::Xattrs { inode }
             | Self::Parent { inode } => Some(*inode),
@@ -565,6 +581,7 @@ impl Versioned for MetadataRequest {
     fn wire_version(&self) -> WireVersion {
         match self {
             Self::Mutate { mutation, .. } => mutation.wire_version(),
+            Self::Query { query: Query::SomeExtents { .. }, .. } => WireVersion::V3,
             Self::Discard { .. }
             | Self::StillSending { .. }
             | Self::Distances { .. }

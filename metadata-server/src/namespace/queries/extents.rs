@@ -12,17 +12,27 @@ use crate::namespace::file_map;
 use crate::namespace::read;
 use crate::storage::ReadView;
 
-pub(super) fn extents(view: &dyn ReadView, id: InodeId, range: (u64, u64)) -> Result<QueryResult, Fault> {
+/// Returns the first page of extents in `range`. At most `spare` of these extents begin at or after `needed_to`.
+pub(super) fn extents(
+    view: &dyn ReadView,
+    id: InodeId,
+    range: (u64, u64),
+    needed_to: u64,
+    mut spare: u32,
+) -> Result<QueryResult, Fault> {
     let inode = read::file(view, id)?;
     let (mut extents, mut inline, mut complete_to) = (Vec::new(), 0, u64::MAX);
     file_map::visit(view, id, &inode, range, &mut |extent| {
         if let ExtentContent::Inline(bytes) = &extent.content {
             inline += bytes.len();
         }
-        if extents.len() == tunables().extents_per_message || inline > tunables().extent_page_inline_bytes {
+        let is_full = extents.len() == tunables().extents_per_message || inline > tunables().extent_page_inline_bytes;
+        let is_spare = extent.offset >= needed_to;
+        if is_full || (is_spare && spare == 0) {
             complete_to = extent.offset;
             return ControlFlow::Break(());
         }
+        spare -= u32::from(is_spare);
         extents.push(extent);
         ControlFlow::Continue(())
     })?;

@@ -26,7 +26,10 @@ pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryR
             view,
             &Page { inode: *inode, after: *after, up_to: *up_to, limit: *limit, attributes: *attributes },
         ),
-        Query::Extents { inode, from, to } => extents::extents(view, *inode, (*from, *to)),
+        Query::Extents { inode, from, to } => extents::extents(view, *inode, (*from, *to), *to, 0),
+        Query::SomeExtents { inode, from, to, needed_to, spare } => {
+            extents::extents(view, *inode, (*from, *to), *needed_to, *spare)
+        }
         Query::Xattr { inode, name } => xattrs::value(view, *inode, name),
         Query::Xattrs { inode } => xattrs::names(view, *inode),
         Query::Statfs => statfs(view),

@@ -241,6 +241,8 @@ pub(super) fn query() -> impl Strategy<Value = Query> {
             Query::ReadDirectory { inode, after, up_to, limit, attributes }
         }),
         (inode(), number(), number()).prop_map(|(inode, from, to)| Query::Extents { inode, from, to }),
+        (inode(), number(), number(), number(), word())
+            .prop_map(|(inode, from, to, needed_to, spare)| Query::SomeExtents { inode, from, to, needed_to, spare }),
         (inode(), text()).prop_map(|(inode, name)| Query::Xattr { inode, name }),
         inode().prop_map(|inode| Query::Xattrs { inode }),
         Just(Query::Statfs),

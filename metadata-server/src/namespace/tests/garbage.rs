@@ -153,6 +153,25 @@ fn truncated_again_before_the_garbage_is_collected() {
 }
 
 #[test]
+fn a_page_has_all_needed_extents_and_a_limited_number_of_spare_ones() {
+    let (machine, _, inode) = with_file();
+    let page = |needed_to, spare| match machine.ask(Query::SomeExtents {
+        inode,
+        from: LENGTH + 1,
+        to: u64::MAX,
+        needed_to,
+        spare,
+    }) {
+        Ok(QueryResult::Extents { extents, complete_to, .. }) => (extents.len(), complete_to),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(page(5 * LENGTH, 0), (4, 5 * LENGTH));
+    assert_eq!(page(5 * LENGTH + 1, 0), (5, 6 * LENGTH));
+    assert_eq!(page(5 * LENGTH, 14), (18, 19 * LENGTH));
+    assert_eq!(page(5 * LENGTH, 15), (19, u64::MAX));
+}
+
+#[test]
 fn many_extents_come_in_pages() {
     let mut machine = Machine::new();
     let session = machine.open_session();

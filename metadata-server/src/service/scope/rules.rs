@@ -63,7 +63,9 @@ impl Check<'_> {
     fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
         let (inode, need) = match query {
             Query::Lookup { parent, .. } => (parent, Need::Search),
-            Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } => (inode, Need::Read),
+            Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } | Query::SomeExtents { inode, .. } => {
+                (inode, Need::Read)
+            }
             Query::Xattr { inode, name } => (inode, need_to_read_xattr(name)),
             // The client must not see anything above the granted directory, so that directory is reported as its own
             // parent.

@@ -2,6 +2,7 @@
 //! client's dirty bytes on the result.
 
 mod converted_blocks;
+mod extents;
 mod seek;
 
 use std::sync::Arc;
@@ -9,7 +10,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{DataVersion, RequestId};
-use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
 use futures::future::try_join_all;
 
@@ -22,7 +22,6 @@ use super::writeback::Writeback;
 use crate::backend::unexpected;
 use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
-use crate::extent_page::ExtentPage;
 use crate::open_files::{FileHandle, FileState};
 
 /// Reads that end at or before this offset may be served without considering read-ahead.
@@ -160,61 +159,6 @@ impl Reader {
         try_join_all(fetches).await.map(|_| ())
     }
 
-    /// Returns the extents within `[from, to)`, clipped to that range. The extents belong to `version` or to a newer
-    /// data version.
-    async fn extents(
-        &self,
-        request: RequestId,
-        file: &Arc<FileState>,
-        version: Option<DataVersion>,
-        (from, to): (u64, u64),
-    ) -> Result<Vec<Extent>, ClientError> {
-        let (mut found, mut at) = (Vec::new(), from);
-        while at < to {
-            let (extents, complete_to) = self.extents_page(request, file, version, (at, to)).await?;
-            found.extend(extents);
-            at = complete_to;
-        }
-        Ok(found)
-    }
-
-    /// Returns the first extents of a range, as many as fit into one response. Also returns the offset up to which the
-    /// list of extents is complete. That offset is greater than `from` and at most `to`.
-    async fn extents_page(
-        &self,
-        request: RequestId,
-        file: &Arc<FileState>,
-        version: Option<DataVersion>,
-        (from, to): (u64, u64),
-    ) -> Result<(Vec<Extent>, u64), ClientError> {
-        if let Some(version) = version
-            && let Some(extents) = self.known_extents(file, version, from, to)
-        {
-            return Ok((extents, to));
-        }
-        let until = to.max((from / tunables().extent_window_bytes + 1) * tunables().extent_window_bytes);
-        let query = Query::Extents { inode: file.inode, from, to: until };
-        let result = self.router.query(request, query.clone()).await?;
-        let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
-        let end = page.covered().end.min(to);
-        let found = page.extents().iter().filter_map(|extent| extent.slice(from, end)).collect();
-        let mut inner = file.lock();
-        inner.saw_bytes(page.version(), page.file_size());
-        inner.extents.insert_page(&page);
-        Ok((found, end))
-    }
-
-    /// Returns the extents within `[from, to)` from memory, or `None` if they are not cached.
-    fn known_extents(&self, file: &FileState, version: DataVersion, from: u64, to: u64) -> Option<Vec<Extent>> {
-        let mut inner = file.lock();
-        if let Some(extents) = inner.extents.lookup(version, from, to) {
-            return Some(extents);
-        }
-        let all = self.shared.leases.read_cached(|cache, time| cache.extents(file.inode, version, time))?;
-        inner.extents.insert_all(version, &all);
-        inner.extents.lookup(version, from, to)
-    }
-
     /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.
     pub fn try_read(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
         let file = handle.file();
@@ -253,9 +197,9 @@ impl Reader {
             let inner = file.lock();
             let to = (from + span).min(inner.remote_size());
             let Some(version) = inner.version() else { return };
-            if from >= to { None } else { inner.extents.lookup(version, from, to) }
+            inner.extents.first_known(version, from, to, self.shared.settings.read_ahead_blocks as usize + 1)
         };
-        for extent in extents.into_iter().flatten().take(self.shared.settings.read_ahead_blocks as usize + 1) {
+        for extent in extents {
             if let ExtentContent::Block(reference) = extent.content {
                 self.blocks.fetch_ahead(request, reference);
             }

@@ -1,13 +1,15 @@
 //! Implements lseek(2) with SEEK_DATA and SEEK_HOLE. Dirty bytes are committed first, so that the extents describe the
 //! whole file.
 
-use cairn_proto::extent::ExtentContent;
+use std::ops::ControlFlow;
+
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::FsError;
 
 use super::Reader;
 use crate::cluster::ClientError;
 use crate::open_files::FileHandle;
+use crate::open_files::extent_map::seek_among;
 
 impl Reader {
     /// Returns the first offset at or after `offset` that contains data. If `data` is false, returns the first such
@@ -25,24 +27,25 @@ impl Reader {
         if offset >= attributes.size {
             return Err(FsError::NoSuchOffset.into());
         }
-        let mut at = offset;
-        while at < attributes.size {
-            let range = (at, attributes.size);
-            let (extents, to) = self.extents_page(request, file, Some(attributes.data_version), range).await?;
-            for extent in extents.iter().filter(|extent| !matches!(extent.content, ExtentContent::Unwritten)) {
-                if data {
-                    return Ok(extent.offset.max(at));
+        let (version, size) = (attributes.data_version, attributes.size);
+        let (mut at, mut is_one_version) = (offset, true);
+        let found = loop {
+            let step = match self.search_memory(file, version, |map| map.seek(version, at, data)) {
+                Some(step) => step,
+                None => {
+                    let page = self.fetch_extents(request, file, (at, at + 1), size).await?;
+                    is_one_version &= page.version() == version;
+                    seek_among(page.extents(), at..page.covered().end, data)
                 }
-                if extent.offset > at {
-                    return Ok(at);
-                }
-                at = extent.end();
+            };
+            match step {
+                ControlFlow::Continue(next) if next < size => at = next,
+                ControlFlow::Continue(end) | ControlFlow::Break(end) => break end.min(size),
             }
-            if !data && at < to {
-                return Ok(at);
-            }
-            at = to;
+        };
+        if is_one_version {
+            file.lock().extents.sought(version, offset..found, data);
         }
-        if data { Err(FsError::NoSuchOffset.into()) } else { Ok(attributes.size) }
+        if data && found == size { Err(FsError::NoSuchOffset.into()) } else { Ok(found) }
     }
 }

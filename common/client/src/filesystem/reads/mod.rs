@@ -193,16 +193,14 @@ impl Reader {
     /// Starts to fetch the blocks that follow `from`, as far as their extents are known.
     fn read_ahead(&self, request: RequestId, file: &Arc<FileState>, from: u64) {
         let span = u64::from(self.shared.settings.read_ahead_blocks) * tunables().block_bytes;
-        let extents = {
+        let blocks = {
             let inner = file.lock();
             let to = (from + span).min(inner.remote_size());
             let Some(version) = inner.version() else { return };
-            inner.extents.first_known(version, from, to, self.shared.settings.read_ahead_blocks as usize + 1)
+            inner.extents.first_blocks(version, from, to, self.shared.settings.read_ahead_blocks as usize + 1)
         };
-        for extent in extents {
-            if let ExtentContent::Block(reference) = extent.content {
-                self.blocks.fetch_ahead(request, reference);
-            }
+        for reference in blocks {
+            self.blocks.fetch_ahead(request, reference);
         }
     }
 }

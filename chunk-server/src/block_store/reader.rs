@@ -81,8 +81,9 @@ pub(super) fn read(shared: &Shared, block: &BlockId, offset: u32, length: u32) -
     ReadOutcome::Failed
 }
 
-/// Returns the location of an intact replica and its segment file, so that another process can read the block. Returns
-/// `None` if no intact replica can be provided. A normal read through the server then reports the exact reason.
+/// Returns the segment file that contains an intact replica, and the replica's location. Another process can use them
+/// to read the block. Returns `None` if no intact replica can be provided. A normal read through the server then
+/// reports the exact reason.
 pub(super) fn find(shared: &Shared, block: &BlockId) -> Option<(Record, OwnedFd)> {
     let entry = shared.index.entry(block).ok().flatten().filter(|entry| !entry.damaged)?;
     let Encoding::Plain = entry.encoding;

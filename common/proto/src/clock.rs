@@ -1,5 +1,5 @@
-//! The [`Clock`] trait, which lets a simulation control time, and the hybrid logical clock (Kulkarni et al., "Logical
-//! Physical Clocks", 2014) that provides the timestamps for the leader's decisions.
+//! Defines the [`Clock`] trait, which lets a simulation control time. Also defines the hybrid logical clock (Kulkarni
+//! et al., "Logical Physical Clocks", 2014), which provides the timestamps for the leader's decisions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -114,9 +114,9 @@ const LED_AHEAD_NANOS: i128 = 10 * TOLERANCE_NANOS;
 /// the time advances with the monotonic clock, so a jump of the wall clock has no effect.
 ///
 /// If most members have wrong clocks, the hybrid clock can still move far into the future. After the clocks have been
-/// corrected, the hybrid clock stands still until the time that the members agree on catches up. The exception is that
-/// the hybrid clock can be allowed to step back immediately, provided that the order of mutations does not depend on
-/// timestamps ([`Self::let_return`]).
+/// corrected, the hybrid clock stands still until the time that the members agree on catches up. There is one
+/// exception: [`Self::let_return`] allows the hybrid clock to step back immediately. This requires that the order of
+/// mutations does not depend on timestamps.
 pub struct HybridClock {
     clock: Arc<dyn Clock>,
     state: Mutex<HybridState>,
@@ -173,8 +173,8 @@ impl HybridClock {
         Self { clock, state: Mutex::default() }
     }
 
-    /// Returns the next timestamp. It is greater than every timestamp that was returned or observed before, unless the
-    /// clock steps back to the agreed time.
+    /// Returns the next timestamp. It is normally greater than every timestamp that was returned or observed before.
+    /// The exception is when the clock steps back to the agreed time.
     pub fn now(&self) -> Timestamp {
         let mut state = self.state.lock();
         let right = self.right_time(&state);

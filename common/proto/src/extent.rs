@@ -66,8 +66,8 @@ pub struct BlockReference {
     pub block_length: u32,
 }
 
-/// An extent that a client commits. It also lists the disks that should store the extent's block but do not have it
-/// yet, so that the cluster can repair those replicas.
+/// An extent that a client commits. It also lists the owners of the extent's block that do not have the block yet. The
+/// cluster uses this list to repair the missing replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewExtent {
     /// The extent. For an append, its offset is relative to the end of the file.
@@ -75,8 +75,8 @@ pub struct NewExtent {
     /// The disks that own the block's partition but did not confirm that the block is durable. The disks that did
     /// confirm form a write quorum.
     pub missed: Vec<DiskId>,
-    /// If the extent references a block, the epoch of the partition table under which the block reached its write
-    /// quorum. The commit is rejected with `FsError::PutAgain` if the block's partition has gained owners since that
-    /// epoch.
+    /// The epoch of the partition table under which the block reached its write quorum. It applies only to an extent
+    /// that references a block. The commit is rejected with `FsError::PutAgain` if the block's partition has gained
+    /// owners since that epoch.
     pub table: TableEpoch,
 }

@@ -2,8 +2,8 @@
 //! metadata servers enforce these rules. A client also applies the rules before it serves a call from its cache.
 //! Otherwise the client could acknowledge an operation that the servers would later reject or alter.
 //!
-//! A client may act as any user or group that its grant covers, so the client has the combined permissions of all these
-//! users and groups.
+//! A client may act as any user or group that its grant covers. The client therefore has the combined permissions of
+//! all these users and groups.
 
 use crate::mode::{CAPABILITY_XATTR, SETGID, after_write};
 use crate::posix_acl::{AclTag, PosixAcl};

@@ -50,8 +50,8 @@ pub const DEFAULT_REPLICAS: u8 = 3;
 pub const MAX_REPLICAS: u8 = 8;
 
 /// A session expires when its client has been unresponsive for this long. The session's locks, open files and space
-/// reservation are then released. The timeout must exceed [`EXCLUSIVE_LEASE`], because otherwise a client could still
-/// write after its session has expired.
+/// reservation are then released. The timeout must exceed [`EXCLUSIVE_LEASE`]. With a shorter timeout, a client could
+/// still write after its session has expired.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a client renews its session and its leases.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);

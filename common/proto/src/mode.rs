@@ -12,8 +12,7 @@ pub const CAPABILITY_XATTR: &[u8] = b"security.capability";
 const GROUP_EXECUTE: u32 = 0o0010;
 
 /// Returns the mode of a regular file after a write by a process without CAP_FSETID. The setuid bit is cleared. The
-/// setgid bit is cleared only if the file is group-executable, because on other files that bit indicates mandatory
-/// locking.
+/// setgid bit is cleared only if the file is group-executable. On other files, that bit indicates mandatory locking.
 pub fn after_write(mode: u32) -> u32 {
     let sgid = if mode & GROUP_EXECUTE != 0 { SETGID } else { 0 };
     mode & !(SETUID | sgid)

@@ -61,7 +61,8 @@ pub fn seek_among<'e>(
 }
 
 impl ExtentMap {
-    /// Returns the extents within `[from, to)`, clipped to that range, if the whole range is known for `version`.
+    /// Returns the extents within `[from, to)`, clipped to that range. Returns `None` if part of the range is not known
+    /// for `version`.
     pub fn lookup(&self, version: DataVersion, from: u64, to: u64) -> Option<Vec<Extent>> {
         let is_known = version == self.version && self.covered_to(from) >= to;
         is_known.then(|| self.overlapping(from, to).filter_map(|extent| extent.slice(from, to)).collect())

@@ -53,8 +53,8 @@ pub enum AdminRequest {
     /// Returns the leases that the leader has recorded (leader only). Response: `Leases`.
     Leases(LeasesOf),
     /// Forcibly ends a session (leader only). The leader stops renewing the session's leases and waits until they
-    /// expire, which takes at most the duration of an exclusive lease. The leader then releases the session's open
-    /// files and exclusive leases. Response: `Done`, or `Invalid` if there is no such session.
+    /// expire. The wait lasts at most as long as an exclusive lease. The leader then releases the session's open files
+    /// and exclusive leases. Response: `Done`, or `Invalid` if there is no such session.
     EvictSession {
         /// The session.
         session: SessionId,
@@ -144,8 +144,8 @@ pub enum AdminRequest {
         name: String,
     },
     /// Adds a formatted, empty metadata server to the Raft group (leader only). The server becomes a learner, catches
-    /// up, and then becomes a voter. Response: `Done`, or `Unavailable` if the server has not caught up in time, in
-    /// which case the caller should retry.
+    /// up, and then becomes a voter. Response: `Done`, or `Unavailable` if the server has not caught up in time. The
+    /// caller should retry after `Unavailable`.
     AddMetadata {
         /// The new member. Its ID must never have been used.
         new: MetadataMember,
@@ -231,15 +231,16 @@ pub enum AdminRequest {
         /// The key's certificate was signed by the joining CA.
         has_joined: bool,
     },
-    /// Stops admitting unknown keys on first use (leader only). Afterwards, a certificate that the joining CA signed is
-    /// admitted only if the cluster has recorded its key. Response: `Done`.
+    /// Stops admitting unknown keys on first use (leader only). Afterwards, the cluster admits a certificate from the
+    /// joining CA only if the certificate's key has been recorded. Response: `Done`.
     RequireKeyRecords,
     /// Returns the revoked servers and the policy of the access list (leader only). Response: `AccessStatus`.
     AccessStatus,
     /// Returns what the repair of missing replicas is waiting for (leader only). Response: `RepairOutlook`.
     RepairOutlook,
     /// Stops waiting for chunk servers that are down, so that other servers take over their partitions (leader only).
-    /// Response: `RepairStarted`, or `Invalid` if a listed server is unknown or up, or if too few other servers are up.
+    /// Response: `RepairStarted`. The request fails with `Invalid` if a listed server is unknown or up, or if too few
+    /// other servers are up.
     StartRepair {
         /// The names of the servers. An empty list means all servers that are down.
         servers: Vec<String>,

@@ -1,5 +1,5 @@
-//! Reports the directories that have their own replication factor, and the progress of converting their files to that
-//! replication factor. The messages are part of the `Admin` service.
+//! Reports the directories that have their own replication factor. Also reports how far the files in these directories
+//! have been converted. The messages are part of the `Admin` service.
 
 use serde::{Deserialize, Serialize};
 

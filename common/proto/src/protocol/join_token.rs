@@ -1,5 +1,5 @@
 //! The token that lets a machine join a cluster. A token is one line of text. It contains the addresses of the metadata
-//! servers, a secret, and a hash of the CA's certificate, which the machine uses to authenticate the servers. The
+//! servers, a secret, and a hash of the CA's certificate. The machine uses the hash to authenticate the servers. The
 //! metadata servers store a hash of the secret, but not the secret itself.
 
 use std::fmt;

@@ -217,8 +217,8 @@ pub enum MetadataRequest {
     PoolOf {
         /// The session.
         session: SessionId,
-        /// The file, followed by its ancestor directories. The leader finds the first inode in this list whose position
-        /// in the directory tree it knows, and returns the pool for that inode.
+        /// The file, followed by its ancestor directories. The leader may not know where each of these inodes is in the
+        /// directory tree. It returns the pool for the first inode that it can locate.
         inodes: Vec<InodeId>,
     },
     // The following variants were added in cairn/3.

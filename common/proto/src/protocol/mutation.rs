@@ -191,8 +191,8 @@ pub enum Mutation {
     },
     /// Sets or removes an access control list (ACL). A new access ACL also updates the mode. The ACL itself is not
     /// stored if the mode alone can express the same permissions. Result: `Attributes`. The mutation fails with
-    /// `Invalid` or `TooBig` if the value is not a valid ACL, with `AccessDenied` for a default ACL on anything but a
-    /// directory, and with `NotSupported` for a symlink.
+    /// `Invalid` or `TooBig` if the value is not a valid ACL. It fails with `AccessDenied` if it sets a default ACL on
+    /// anything but a directory, and with `NotSupported` if the inode is a symlink.
     SetAcl {
         /// The inode.
         inode: InodeId,
@@ -261,16 +261,16 @@ pub enum Mutation {
         range: LockRange,
     },
     /// Records that applications have read these inodes. Access times advance according to Linux's `relatime` rule
-    /// ([`Attributes::access_is_due`]) and never move backwards. Nothing else changes and no lease is recalled, so
-    /// other clients may show the old access times until their cached attributes expire. Result: `Done`, even for
+    /// ([`Attributes::access_is_due`]) and never move backwards. Nothing else changes and no lease is recalled. Other
+    /// clients may therefore show the old access times until the cached attributes expire. Result: `Done`, even for
     /// inodes that no longer exist.
     Accessed {
         /// Up to `MAX_LEASES_PER_MESSAGE` inodes with their access times. The times are capped as in `Commit`.
         accesses: Vec<(InodeId, Timestamp)>,
     },
-    /// Creates and opens a file without a name, as O_TMPFILE does. The file is deleted when its last open is released,
-    /// unless it has been linked by then. Result: `Node`. It fails with `NotFound` or `NotDirectory` if `parent` is
-    /// missing or is not a directory.
+    /// Creates and opens a file without a name, as O_TMPFILE does. If the file has not been linked into a directory, it
+    /// is deleted when its last open is released. Result: `Node`. It fails with `NotFound` or `NotDirectory` if
+    /// `parent` is missing or is not a directory.
     CreateUnnamed {
         /// The directory whose default access control list and setgid bit apply.
         parent: InodeId,
@@ -530,8 +530,8 @@ pub enum MutationResult {
     Ranged {
         /// New attributes of the file that changed.
         attributes: Attributes,
-        /// The number of bytes processed. If the range has more than `MAX_EXTENTS_PER_MESSAGE` extents, this number is
-        /// less than the requested length, and the client must send another request for the rest.
+        /// The number of bytes processed. This number is less than the requested length if the range has more than
+        /// `MAX_EXTENTS_PER_MESSAGE` extents. The client must then send another request for the rest.
         done: u64,
     },
     /// Another owner holds a conflicting lock.

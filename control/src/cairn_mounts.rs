@@ -9,8 +9,8 @@ use rustix::fs::{major, minor};
 
 use crate::error::ControlError;
 
-/// Returns the device of a path or, if the path does not exist, of its nearest existing ancestor. All subvolumes of a
-/// btrfs file system count as the same device.
+/// Returns the device of a path. If the path does not exist, returns the device of the nearest existing ancestor. All
+/// subvolumes of a btrfs file system count as the same device.
 pub(crate) fn device_of(path: &Path) -> Option<u64> {
     path.ancestors().find_map(|path| BackingDevice::of(path).ok()).map(|found| found.number())
 }

@@ -66,8 +66,8 @@ impl Setup {
     }
 }
 
-/// Writes the files, creates the directories and formats a metadata server's data directory, unless an earlier run of
-/// the command has completed these steps.
+/// Writes the files, creates the directories and formats a metadata server's data directory. Does nothing if an earlier
+/// run of the command has completed these steps.
 pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result<Vec<OwnProgram>, ControlError> {
     let setup = pending.plan();
     // An earlier run may already have started the metadata server. A server that has run must never be formatted again

@@ -224,8 +224,8 @@ async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), 
 }
 
 /// Adds this machine's new metadata server to the group, using the server's own certificate. The addresses in an
-/// existing configuration may all be outdated, so the function also contacts the metadata servers that the leader
-/// listed in its response.
+/// existing configuration may all be outdated. The function therefore also contacts the metadata servers that are
+/// listed in the leader's response.
 async fn join_group(config: &NodeConfig, metadata: &[SocketAddr], new: MetadataMember) -> Result<(), ControlError> {
     let others = metadata.iter().filter(|server| !config.metadata.contains(server));
     let client = connect(&config.identity, config.metadata.iter().chain(others).copied().collect())?;

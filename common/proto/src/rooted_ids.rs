@@ -31,7 +31,7 @@ pub fn with_root<T>(folder: InodeId, work: impl FnOnce() -> T) -> T {
     with(if folder == InodeId::ROOT { Exchange::Nothing } else { Exchange::Granted(folder.0) }, work)
 }
 
-/// Runs `work`, which encodes or decodes messages in a client that has chosen the given directory as its root.
+/// Runs `work` with the given directory as the client's root. `work` encodes or decodes the client's messages.
 pub fn with_chosen_root<T>(folder: InodeId, work: impl FnOnce() -> T) -> T {
     with(if folder == InodeId::ROOT { Exchange::Nothing } else { Exchange::Chosen(folder.0) }, work)
 }

@@ -5,8 +5,8 @@
 //! starts from the beginning and relies on nothing from the failed attempt. Large or append-only files (the Raft log,
 //! segments) have their own writers, which use [`sync_directory`].
 //!
-//! A process that was killed may leave a file whose new content is in the page cache but not on disk. Code that acts on
-//! what an earlier process wrote, such as an identity or a vote, must read it with [`read_settled`].
+//! A process that was killed may leave a file whose new content is in the page cache but not on disk. Use
+//! [`read_settled`] before acting on a file that an earlier process wrote, such as an identity or a vote.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -177,7 +177,8 @@ pub fn create_directory(path: &Path) -> Result<(), DurableFileError> {
         // This user has no access to the parent directory. The user therefore cannot have created the directory, and
         // does not need to sync the parent.
         Err(error) if existed && error.source.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        // The parent is synced even if the directory existed, because its creator may have died before syncing.
+        // The parent is synced even if the directory existed. The process that created the directory may have died
+        // before syncing.
         synced => synced,
     }
 }

@@ -1,5 +1,5 @@
 //! Waits for a server's listen address to become available. During boot, services may start before the network is
-//! configured, and binding would then fail even though the configuration is correct.
+//! configured. Binding then fails even though the configuration is correct.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

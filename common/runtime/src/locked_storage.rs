@@ -155,7 +155,7 @@ fn lacks_key(directory: &File) -> io::Result<bool> {
 }
 
 fn check_mounted(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
-    // A directory that has entries is already in use at this path, so it counts as mounted regardless of what fstab
+    // A non-empty directory is already in use at this path. It therefore counts as mounted, regardless of what fstab
     // says.
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Ok(());
@@ -198,8 +198,8 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
 }
 
 /// Returns whether a file system is mounted at `point`. The function compares the device numbers of `point` and its
-/// parent. The mount table would be misleading: systemd bind-mounts each writable directory of a unit onto itself, so
-/// the table lists such a directory even if its file system is not mounted.
+/// parent. The mount table is misleading here, because systemd bind-mounts each writable directory of a unit onto
+/// itself. The table therefore lists such a directory even if the intended file system is not mounted.
 fn is_mounted(point: &Path) -> bool {
     match (fs::metadata(point), fs::metadata(point.join(".."))) {
         (Ok(own), Ok(parent)) => own.dev() != parent.dev(),

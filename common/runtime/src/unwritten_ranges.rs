@@ -48,7 +48,7 @@ struct Map {
 
 /// Makes the unwritten ranges of a file read as zeros. The caller must have synced the file and dropped its cached
 /// pages. Only ranges that are both unallocated and unreadable are changed. An allocated range is left unchanged even
-/// if it is unreadable, because the failure is in the disk itself and the range may become readable again.
+/// if it is unreadable. In that case the disk itself has failed, and the range may become readable again.
 pub(crate) fn clear(file: &File) -> io::Result<()> {
     let is_unreadable = |at| file.read_at(&mut [0], at).is_err_and(|error| error.raw_os_error() == Some(libc::EIO));
     for range in without_place(file).into_iter().filter(|range| is_unreadable(range.start)) {

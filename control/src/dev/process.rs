@@ -1,6 +1,6 @@
 //! Starts and stops the processes of a local cluster. Each process runs detached in its own session and is tracked by a
-//! PID file. Because PIDs are reused, a recorded PID is trusted only if the command line of that process contains the
-//! path of this cluster's configuration file.
+//! PID file. PIDs are reused, so a recorded PID may belong to an unrelated process. The PID is trusted only if the
+//! process's command line contains the path of this cluster's configuration file.
 
 use std::fs::{self, File};
 use std::io;
@@ -48,8 +48,8 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     let second = log.try_clone().doing("open", &log_path)?;
     let mut command = Command::new(program);
     command.arg("--config").arg(layout.config(name)).args(arguments);
-    // Disable backtraces for errors, because a backtrace would push the error message out of the last log lines that
-    // are shown to the user. Backtraces for panics are not affected.
+    // Disable backtraces for errors. The user sees only the last lines of the log, and a backtrace would push the error
+    // message out of those lines. Backtraces for panics are not affected.
     command.env("RUST_LIB_BACKTRACE", "0");
     command.current_dir("/").stdin(Stdio::null()).stdout(log).stderr(second);
     // SAFETY: setsid is async-signal-safe and touches no memory of this process.

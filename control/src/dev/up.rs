@@ -146,8 +146,8 @@ pub(crate) fn start_server(
     Ok(())
 }
 
-/// Waits until an address is free. A killed server holds its address while any of its threads is blocked on disk I/O,
-/// even though the process appears to have exited.
+/// Waits until an address is free. A killed server may still hold its address after the process appears to have exited.
+/// This happens while any of the server's threads is blocked on disk I/O.
 fn wait_until_free(address: std::net::SocketAddr) -> std::io::Result<()> {
     let started = Instant::now();
     loop {

@@ -65,8 +65,8 @@ const SPLIT_CRATES: [(&str, &[&str]); 2] = [
     ("cairn_mount", &["cairn_client"]),
 ];
 
-/// Extends a log filter. For each directive that names a crate in [`SPLIT_CRATES`], the same directive is added for the
-/// crates that now contain that crate's code. The added directives come first, so the original directives override
+/// Extends a log filter. If a directive names a crate in [`SPLIT_CRATES`], the function repeats the directive for each
+/// crate that was split off from the named crate. The added directives come first, so the original directives override
 /// them.
 fn with_split_crates(filter: &str) -> String {
     let mut extended = String::new();

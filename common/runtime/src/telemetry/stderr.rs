@@ -1,6 +1,6 @@
 //! Writes log output to standard error. If standard error is connected to the journal, every line starts with a
-//! priority prefix such as `<3>`, which the journal removes and stores as the line's priority (sd-daemon(3)). The
-//! journal's native protocol is not used, because `journalctl` hides the fields of native entries by default.
+//! priority prefix such as `<3>`. The journal removes the prefix and stores it as the line's priority (sd-daemon(3)).
+//! The journal's native protocol is not used, because `journalctl` hides the fields of native entries by default.
 
 use std::fmt::Display;
 use std::io::{self, Write};

@@ -1,5 +1,5 @@
-//! The certificate names that a cluster knows. A command that restricts a certificate first checks that the given name
-//! is known, because restricting a mistyped name would succeed without any effect.
+//! The certificate names that a cluster knows. Before a command restricts a certificate, it checks that the given name
+//! is known. Without the check, restricting a mistyped name would succeed but have no effect.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -61,8 +61,8 @@ pub(crate) struct NameCheck {
 }
 
 impl NameCheck {
-    /// Fails unless the cluster knows a certificate with this role and name, or such a certificate exists locally. The
-    /// local search covers the directory of the administrator's own certificate and its `authority` subdirectory.
+    /// Checks that a certificate with this role and name exists, either in the cluster's records or on this machine.
+    /// The local search covers the directory of the administrator's own certificate and its `authority` subdirectory.
     pub(crate) async fn check(&self, client: &AdminClient, role: Role, name: &str) -> Result<(), ControlError> {
         if self.unused || client.certificate_directory().is_some_and(|directory| is_issued_in(directory, role, name)) {
             return Ok(());

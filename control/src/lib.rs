@@ -210,8 +210,8 @@ fn restrict_umask() {
     umask(umask(others_write).difference(Mode::RWXU) | others_write);
 }
 
-/// Rejects a token that was given in place of a name or a path, because the token would then be stored or printed. For
-/// `join`, the function removes the token from the process list.
+/// Rejects a token that was given in place of a name or a path. Names and paths are stored or printed, which would
+/// expose the token. For `join`, the function removes the token from the process list.
 fn check_token(line: &CommandLine, command: &Command) -> Result<(), ControlError> {
     match (line.token(), command) {
         (None, _) | (_, Command::Token(tokens::TokenCommand::Remove { .. })) => Ok(()),

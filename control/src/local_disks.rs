@@ -81,8 +81,8 @@ pub(crate) async fn run_add(arguments: &AddArguments) -> Result<(), ControlError
         durable_file::create_directory(directory)?;
         copy_owner(directory, owner, false)?;
     }
-    // Update the unit first, so that the server never starts with a configured disk that the unit does not let it write
-    // to.
+    // Update the unit before the configuration. The server then never starts with a disk that the unit does not allow
+    // it to write to.
     unit.allow_disks(&disks)?;
     unit.restart_after(|| write(&file, &text, &config, &disks))?;
     output::line(match unit.restarts() {

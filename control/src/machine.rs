@@ -132,9 +132,9 @@ impl Machine {
     }
 
     /// Returns the files that must not exist before a program is installed. The list is empty for a metadata server
-    /// that already has a configuration, because the server's old certificate and key may exist and are replaced.
-    /// Replacing them is safe, because the server's data directory is empty, and the leader does not let a server join
-    /// under a name that is still in the metadata group.
+    /// that already has a configuration. That server's old certificate and key may exist, and they are replaced.
+    /// Replacing them is safe for two reasons. The server's data directory is empty, and the leader does not let a
+    /// server join under the name of a current member.
     pub(crate) fn new_files(&self, program: &OwnProgram) -> Vec<PathBuf> {
         if program.is_kept && program.role == Role::Metadata {
             return Vec::new();
@@ -200,8 +200,8 @@ impl Machine {
         self.config_dir.join(format!("{name}.{ending}"))
     }
 
-    /// Returns the address from `--address`. Without that option, returns the source address of the route to `towards`,
-    /// or of the default route if `towards` is `None`.
+    /// Returns the address from `--address`. Without that option, returns the source address of the route to `towards`.
+    /// If `towards` is `None`, the default route is used.
     pub(crate) fn own_address(&self, towards: Option<SocketAddr>) -> Result<IpAddr, ControlError> {
         if let Some(address) = self.address {
             return Ok(address);

@@ -114,8 +114,8 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
         Ok(())
     }
 
-    /// Removes the list of files from the record, so that a resumed run does not write the files again and overwrite
-    /// later edits.
+    /// Removes the list of files from the record. A resumed run then does not write the files again, so later edits to
+    /// them are preserved.
     pub(crate) fn mark_installed(&mut self) -> Result<(), ControlError> {
         self.content.files.clear();
         self.store()

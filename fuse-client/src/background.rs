@@ -46,9 +46,10 @@ impl Waiting {
         if !is_awaited {
             return Ok(Self(None));
         }
-        // The client asks the kernel to send it SIGTERM if the parent exits, so that the mount cannot appear after the
-        // parent has stopped waiting. The client stays in the parent's process group until the file system is mounted,
-        // because the kernel lets only that process group access a mount point that systemd's automounter manages.
+        // The client asks the kernel for a SIGTERM when the parent exits. The mount therefore cannot appear after the
+        // parent has stopped waiting. The client stays in the parent's process group until the file system is mounted.
+        // If systemd's automounter manages the mount point, the kernel lets only that process group access the mount
+        // point.
         set_parent_process_death_signal(Some(Signal::TERM))?;
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let nowhere = File::options().write(true).open("/dev/null")?;

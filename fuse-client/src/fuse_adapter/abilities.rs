@@ -93,8 +93,8 @@ impl Abilities {
     /// Returns whether reads and writes through this handle bypass the page cache.
     pub(super) fn goes_past_pages(self, handle: &FileHandle) -> bool {
         // On a kernel older than Linux 6.6, a file that bypasses the page cache cannot have shared mappings. A handle
-        // that appends bypasses the page cache anyway, because writing at the correct end of the file is more important
-        // than supporting shared mappings.
+        // that appends bypasses the page cache anyway. Writing at the correct end of the file is more important than
+        // supporting shared mappings.
         handle.pages == KernelPages::Bypass && (self.maps_past_pages || handle.opened_to_append())
     }
 

@@ -1,6 +1,6 @@
 //! Handles the requests for attributes, which are GETATTR and STATX. STATX also returns the birth time. This module
-//! also supports `open_by_handle_at` and NFS servers, which can present a file handle for an inode that is no longer in
-//! the kernel's cache.
+//! also supports `open_by_handle_at` and NFS servers. Both can present a file handle after the kernel has dropped the
+//! inode from its cache.
 
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -103,8 +103,9 @@ impl FuseAdapter {
         });
     }
 
-    /// Handles a lookup of `.` or `..`. The kernel looks up `.` to resolve a file handle whose inode is no longer
-    /// cached, even if the inode is not a directory. The kernel looks up `..` to find the parent directory.
+    /// Handles a lookup of `.` or `..`. If the inode of a file handle is no longer cached, the kernel resolves the
+    /// handle by looking up `.`. It does so even if the inode is not a directory. The kernel looks up `..` to find the
+    /// parent directory.
     pub(super) fn look_up_handle(&self, request: &Request, ino: INodeNo, dots: &OsStr, reply: ReplyEntry) {
         let (serving, caller, ttls) = (self.serving.clone(), caller(request), self.cache_ttls());
         let goes_up = dots == "..";

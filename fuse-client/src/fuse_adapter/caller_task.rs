@@ -6,8 +6,8 @@
 //! from `flock`, but fuser drops that flag. The kernel can also send an INTERRUPT request when a caller receives a
 //! signal, but fuser rejects such requests.
 //!
-//! The client cannot inspect a caller that is in an unrelated PID namespace, or whose /proc files the client is not
-//! allowed to read.
+//! The client cannot inspect a caller in an unrelated PID namespace. It also needs permission to read the caller's
+//! /proc files.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -134,9 +134,9 @@ impl CallerTask {
 
     /// Returns whether a pending signal interrupts the thread's call. A signal that is directed at the thread
     /// interrupts the call, and fatal signals are directed at every thread. A signal for the whole process goes to the
-    /// main thread unless the main thread blocks that signal. A thread that is not the main thread counts as
-    /// interrupted by such a signal only if every other thread blocks the signal. The reason is that the kernel
-    /// delivers the signal to one thread only, and the remaining threads must continue to wait.
+    /// main thread unless the main thread blocks that signal. Any other thread counts as interrupted by such a signal
+    /// only if all remaining threads block the signal. The reason is that the kernel delivers the signal to one thread
+    /// only, and the remaining threads must continue to wait.
     fn has_signal(self) -> bool {
         let Some(signals) = self.signals() else { return false };
         let taken = !signals.blocked;

@@ -43,8 +43,8 @@ impl DirectoryDentries {
         }
     }
 
-    /// Returns the directory that the name refers to in the kernel's cache, if the response for that name is still
-    /// recorded.
+    /// Returns the directory that the name refers to in the kernel's cache. Returns `None` if the response for that
+    /// name is no longer recorded.
     pub(super) fn get(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.newest.lock().directories.get(&(parent, name.clone())).map(|(directory, _)| *directory)
     }

@@ -1,5 +1,5 @@
-//! Runs a request with a timeout, metrics and logging. A request that can be served from memory is handled on the
-//! thread that read the request, because a handoff to the async runtime and back takes longer than most requests.
+//! Runs a request with a timeout, metrics and logging. If a request can be served from memory, the thread that read the
+//! request also handles it. A handoff to the async runtime and back takes longer than most requests.
 
 use std::future::Future;
 use std::time::Instant;

@@ -26,7 +26,8 @@ pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
 /// The delays after which a notification is repeated if the inode is not in the kernel's cache. The repetition is
 /// needed because a response that is still in flight may add the inode to the cache. The kernel has normally processed
 /// such a response after these delays. If the client sent a response about the inode very recently, it keeps repeating
-/// the notification after the last delay, until that response is assumed to have taken effect ([`RecentReplies`]).
+/// the notification after the last delay. It stops once that response is assumed to have taken effect
+/// ([`RecentReplies`]).
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
 /// The maximum time between reading the state of the leases and recording a response in `recent_replies`. This time
 /// must be less than the sum of `RETRY_DELAYS`.
@@ -151,8 +152,8 @@ impl Kernel {
         self.names.get().is_some_and(|names| names.put(moment, to, cached))
     }
 
-    /// Invalidates a cached entry that a rename is about to move out of the directory `from`, because the entry must
-    /// not stay cached under its new name.
+    /// Invalidates a cached entry before a rename moves it out of the directory `from`. The entry must not stay cached
+    /// under its new name.
     pub(super) fn forget_moved_name(&self, cached: NameTtl, from: InodeId, to: (InodeId, &Name)) {
         let (Some(names), Some(notifier)) = (self.names.get(), self.notifier()) else { return };
         let readers = names.forget_moved(from, to.0, cached);

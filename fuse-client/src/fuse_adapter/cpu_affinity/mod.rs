@@ -47,8 +47,9 @@ const MANY: u32 = 32;
 /// The pinning continues only while few requests come from another application thread or have to wait. At most one in
 /// every `OTHERS` requests may be of these two kinds.
 const OTHERS: u32 = 8;
-/// A fixed allowance per interval, on top of the share that `OTHERS` allows, for requests that come from another thread
-/// or have to wait. Such requests occur when one process exits and the next process needs data that is not cached yet.
+/// A fixed allowance per interval for requests that come from another thread or have to wait. It is added to the share
+/// that `OTHERS` allows. Such requests occur when one process exits and the next process needs data that is not cached
+/// yet.
 const OTHERS_AT_FIRST: u32 = 2;
 
 /// Tracks the incoming requests and the FUSE threads that serve them.
@@ -60,8 +61,8 @@ pub(super) struct CpuAffinity {
     streak: AtomicU32,
     /// The number of requests since the last check.
     requests: AtomicU32,
-    /// The number of requests since the last check that came from a different thread than the previous request, or that
-    /// had to wait.
+    /// Counts two kinds of requests since the last check: requests that came from a different thread than the previous
+    /// request, and requests that had to wait.
     others: AtomicU32,
     /// The background thread that does the pinning. It sleeps until a single application thread sends enough
     /// consecutive requests.

@@ -14,8 +14,8 @@ pub struct Placement {
 impl Placement {
     /// Returns the placement of the calling thread.
     pub fn of_this_thread() -> Self {
-        // Leaving `SCHED_IDLE` requires CAP_SYS_NICE or a suitable resource limit, so the client first tests on a
-        // temporary thread whether it can enter and leave that policy.
+        // Leaving `SCHED_IDLE` requires CAP_SYS_NICE or a suitable resource limit. The client therefore first uses a
+        // temporary thread to test that it can enter and leave that policy.
         let trial = std::thread::Builder::new().spawn(|| {
             is_ordinary()
                 && set_policy(None, libc::SCHED_IDLE).and_then(|()| set_policy(None, libc::SCHED_OTHER)).is_ok()

@@ -251,8 +251,8 @@ async fn wait_for_the_end(mounted: &Mounted) -> anyhow::Result<End> {
 async fn end_mount(mounted: Mounted, end: End) -> Option<String> {
     match end {
         End::Signal => {
-            // The unmount runs on a separate thread, because the call may block until the kernel has written its dirty
-            // pages to this client, which must keep serving those writes.
+            // The unmount runs on a separate thread. The call may block until the kernel has written its dirty pages,
+            // and this client must keep serving those writes.
             let unmount = tokio::task::spawn_blocking(move || mounted.unmount());
             if tokio::time::timeout(UNMOUNT_TIMEOUT, unmount).await.is_err() {
                 tracing::warn!("the kernel has not completed the unmount yet");

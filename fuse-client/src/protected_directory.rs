@@ -60,7 +60,7 @@ fn boot_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-/// Resolves a path without a request to the file system that is mounted there, which may be dead.
+/// Resolves a path without sending a request to the file system that is mounted there. That file system may be dead.
 fn real_path(path: &Path) -> io::Result<PathBuf> {
     let opened = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
@@ -70,9 +70,9 @@ fn has_dead_mount(path: &Path) -> io::Result<bool> {
     let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
         return Ok(false);
     };
-    // A mount also counts as dead if its client is stuck while exiting. Such a process has an empty command line. A
-    // killed client cannot finish exiting while one of its threads waits for a request that the client itself should
-    // have answered. The mount then hangs until a forced unmount.
+    // A mount also counts as dead if its client is stuck while exiting. Such a process has an empty command line. One
+    // of a client's threads may be waiting for a response from the client itself. If the client is killed, that thread
+    // prevents the process from exiting. The mount then hangs until a forced unmount.
     let command_line = Server::find(mount.user, &mount.device).and_then(|client| client.command_line());
     let is_exiting = command_line.is_some_and(|line| line.is_empty());
     Ok(is_exiting || matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED)))

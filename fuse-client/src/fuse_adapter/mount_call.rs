@@ -53,8 +53,8 @@ pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> 
     Session::new(adapter, path, &config)
 }
 
-/// Calls mount(2) directly. The flags must be set in this call, because a later remount would not affect the copies of
-/// the mount in other mount namespaces.
+/// Calls mount(2) directly. The flags must be set in this call. Other mount namespaces may have copies of the mount,
+/// and a later remount would not affect those copies.
 fn mount_directly(
     adapter: Guarded,
     path: &Path,

@@ -3,11 +3,11 @@
 //! executables and overlays that use the entries continue to work.
 //!
 //! The notification that expires an entry waits for the directory's lock in the kernel. A create or rename in that
-//! directory holds the lock until the client responds, and that response may in turn have to wait until another client
+//! directory holds the lock until the client responds. That response may in turn have to wait until another client
 //! releases a recalled lease. To avoid a deadlock, a recall never waits for this notification.
 //!
 //! Instead, the client invalidates the directory's attributes, which needs no lock. The kernel then sends a GETATTR
-//! before resolving the next path through the directory, and the client delays that GETATTR until the entries have been
+//! before resolving the next path through the directory. The client delays that GETATTR until the entries have been
 //! invalidated. The process that sent the GETATTR may itself hold the directory's lock, and thereby block the
 //! invalidation. The client therefore delays the GETATTR at most until the TTL of the entries has expired.
 

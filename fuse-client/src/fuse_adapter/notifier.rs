@@ -1,10 +1,10 @@
 //! Invalidates the kernel's caches by writing notifications to a duplicate of fuser's descriptor. The client does not
 //! use fuser for this, because fuser does not report whether the inode was in the kernel's cache.
 //!
-//! Attributes are invalidated on the calling thread, because that invalidation never waits for a kernel lock that a
-//! request to this mount holds. The invalidation of pages and directory entries can block, for example on a page that
-//! is being read or written back, or on a listing or a create. Dedicated threads therefore write those notifications,
-//! and the caller awaits the result.
+//! Attributes are invalidated on the calling thread. This is safe because requests to this mount never hold a kernel
+//! lock that this invalidation needs. The invalidation of pages and directory entries can block, for example on a page
+//! that is being read or written back, or on a listing or a create. Dedicated threads therefore write those
+//! notifications, and the caller awaits the result.
 //!
 //! Linux 6.18 treats a response that is in flight during a notification as follows:
 //!
@@ -60,11 +60,11 @@ const DIRECTORY_THREADS: usize = 8;
 /// The interval between checks of another thread's state.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 
-/// A special value for the variable that otherwise holds the ID of the thread that sends a notification. It means that
-/// the notification has not started.
+/// A special value for the variable that normally holds the ID of the notifying thread. It means that the notification
+/// has not started.
 const NOBODY: u32 = 0;
-/// A special value for the variable that otherwise holds the ID of the thread that sends a notification. It means that
-/// the notification is complete.
+/// A special value for the variable that normally holds the ID of the notifying thread. It means that the notification
+/// is complete.
 const DONE: u32 = u32::MAX;
 
 /// The result of a notification about an inode.

@@ -46,7 +46,7 @@ impl Reader {
     }
 
     /// Returns whether the thread is sleeping or its state is unknown. A thread does not sleep between reading a
-    /// request and starting to handle it, so a sleeping thread has no request that it has yet to start.
+    /// request and starting to handle it. A sleeping thread has therefore started every request that it has read.
     fn sleeps(&self) -> bool {
         let mut line = [0; 64];
         let Some(Ok(length)) = self.stat.as_ref().map(|stat| stat.read_at(&mut line, 0)) else { return true };

@@ -765,8 +765,8 @@ impl FuseAdapter {
     }
 
     /// Returns the caller of a write. The kernel flags writes by callers that lack CAP_FSETID. Before Linux 5.11, the
-    /// kernel flags only direct writes. For other writes, such a kernel clears the setuid and setgid bits itself, but
-    /// only if its cached attributes show that the bits are set. On those kernels, the client therefore preserves the
+    /// kernel flags only direct writes. For other writes, such a kernel clears the setuid and setgid bits itself. It
+    /// does so only if the bits are set in its cached attributes. On those kernels, the client therefore preserves the
     /// bits only for writes by root.
     fn writer(&self, request: &Request, flags: WriteFlags) -> Caller {
         let caller = caller(request);

@@ -56,8 +56,8 @@ impl UnmountGuard {
         !self.holds.lock().is_empty()
     }
 
-    /// Stores all changes. The client keeps the mount busy, so that it cannot be unmounted, until the changes are
-    /// stored or the process `pid` exits.
+    /// Stores all changes. The client keeps the mount busy until the changes are stored or the process `pid` exits. A
+    /// busy mount cannot be unmounted.
     pub(super) async fn store(self: &Arc<Self>, core: &Arc<Filesystem>, pid: u32) -> Result<(), ClientError> {
         if core.has_unstored() {
             // One unmount sends several requests, and only the first request gets the long timeout.

@@ -34,8 +34,8 @@ pub fn may_refer(
         Some(condemned) => put >= condemned,
         // The block has no deletion record. If a file references the block, the block is safe: the commit that added
         // the reference checked the block, and a referenced block is never marked for deletion. An unreferenced block
-        // is safe only if it was stored in generation `floor` or later, because older replicas may have been deleted
-        // under a record that no longer exists.
+        // is safe only if it was stored in generation `floor` or later. Older replicas may have been deleted, and the
+        // record of that deletion may no longer exist.
         None => is_referenced || put >= watermark.floor,
     };
     if stays { Verdict::Accept } else { Verdict::PutAgain { generation: watermark.generation } }

@@ -10,15 +10,14 @@ use cairn_proto::ids::Generation;
 pub struct Watermark {
     /// The newest generation. The leader sends it to all chunk servers.
     pub generation: Generation,
-    /// A replica that was stored in a generation below this value may have been deleted even if its block has no
-    /// deletion record.
+    /// Replicas from generations below this value may have been deleted, even if the block has no deletion record.
     pub floor: Generation,
 }
 
 impl Watermark {
     /// Marks a block for deletion by beginning a new generation. `is_referenced` must say whether a file references the
     /// block *when the command is applied*. Returns the generation for the block's deletion record: replicas from older
-    /// generations will be deleted. Returns None if a file references the block, which happens if the block gained a
+    /// generations will be deleted. Returns None if a file references the block. This happens if the block gained a
     /// reference after the leader chose it for deletion.
     pub fn condemn(&mut self, is_referenced: bool) -> Option<Generation> {
         if is_referenced {

@@ -50,7 +50,7 @@ impl Access {
             Some(grant) => grant,
             None => {
                 // The lock is held while the grant is read from the state. Otherwise a concurrent change of the grant
-                // could clear the cache after the read, and this call would then insert the outdated grant.
+                // could clear the cache after the read. This call would then insert the outdated grant.
                 let mut grants = self.grants.write();
                 let grant = access::grant_of(&*context.group.view(), certificate).map_err(broken)?;
                 if grants.len() >= MAX_CACHED_ENTRIES {

@@ -85,9 +85,9 @@ impl SecondGroup {
         });
     }
 
-    /// Waits until a chunk server has reported its lineage, but only at the start of a leader's term. Without this
-    /// wait, a client that connects before the chunk servers could read this group's outdated namespace although the
-    /// cluster has since been restored from a backup.
+    /// Waits until a chunk server has reported its lineage, but only at the start of a leader's term. The cluster may
+    /// have been restored from a backup, which makes this group's namespace outdated. Without this wait, a client could
+    /// connect before the chunk servers and read the outdated namespace.
     pub(crate) async fn wait_for_first_lineage(&self) {
         let mut lineages = self.lineages.subscribe();
         let shown = lineages.wait_for(|lineages| !lineages.is_empty());

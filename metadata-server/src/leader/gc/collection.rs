@@ -14,8 +14,8 @@ use tokio::sync::Notify;
 use super::condemned_batches::CondemnedBatches;
 use crate::leader::replication::chunk_server_registry::Server;
 
-/// The maximum number of discarded blocks (blocks that a client has stored but will never commit) that are kept in
-/// memory. Blocks beyond this limit are found later by the periodic inventory of the disks.
+/// The maximum number of discarded blocks that are kept in memory. A discarded block is a block that a client has
+/// stored but will never commit. Blocks beyond this limit are found later by the periodic inventory of the disks.
 const DISCARDS_MAX: usize = 262_144;
 /// The window over which the rate of reclaimed space is averaged, and the interval between samples.
 const RATE_SPAN: Duration = Duration::from_secs(10);

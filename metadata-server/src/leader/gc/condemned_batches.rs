@@ -54,7 +54,8 @@ struct Batch {
     targets: Option<BTreeMap<DiskId, Vec<BlockId>>>,
     /// The time at which the deletes were last sent to each disk.
     sent: BTreeMap<DiskId, Duration>,
-    /// The disks that have confirmed the deletion, each with the run ID that the disk's server had at that time.
+    /// The disks that have confirmed the deletion. For each disk, the entry includes the run ID of the disk's server at
+    /// the time of the confirmation.
     confirmed: BTreeMap<DiskId, Run>,
     /// The disks that the leader did not wait for.
     skipped: BTreeSet<DiskId>,

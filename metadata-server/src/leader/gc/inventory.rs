@@ -248,7 +248,7 @@ pub(crate) async fn page(
 pub(crate) struct Differences {
     /// The unreferenced blocks, except those that a deletion in progress will remove.
     pub(crate) orphans: Vec<BlockId>,
-    /// The referenced blocks that are assigned to the disk, but whose replicas on the disk are missing or damaged.
+    /// The referenced blocks that the disk should have, but that are missing or damaged on the disk.
     pub(crate) missing: Vec<BlockId>,
 }
 

@@ -37,8 +37,8 @@ pub struct ServiceTimings {
     pub table_spread: Duration,
     /// The time after which an unfinished repair task is sent again.
     pub repair_retry: Duration,
-    /// If a chunk server sends no report for this long, other servers take over its partitions, provided that enough
-    /// other servers exist.
+    /// If a chunk server sends no report for this long, other servers take over its partitions. This requires that
+    /// enough other servers exist.
     pub chunk_lost: Duration,
     /// The interval at which each disk is compared with the blocks that files reference.
     pub inventory_interval: Duration,

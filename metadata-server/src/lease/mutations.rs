@@ -50,8 +50,8 @@ impl LeaseTable {
         self.mutation_fences.get(&inode).copied().unwrap_or(0) > u32::from(own)
     }
 
-    /// Returns whether a session other than `session` has, or may have, the file open without holding a lease on the
-    /// file.
+    /// Returns whether a session other than `session` has the file open, or may have it open. Only sessions without a
+    /// lease on the file are considered.
     pub fn is_open_elsewhere(&self, session: SessionId, inode: InodeId) -> bool {
         self.holders.on(inode).any(|(holder, on)| holder != session && on.open)
     }
@@ -123,9 +123,8 @@ impl LeaseTable {
         for session in holders {
             let own = session == change.sender;
             // If the session that sent the mutation holds the exclusive lease, that lease is not recalled. Instead, the
-            // session stops using its cache entry during the mutation. A recall would cause a deadlock: to complete the
-            // recall, the session must commit its buffered data, but those commits would themselves wait for the
-            // recall.
+            // session stops using its cache entry during the mutation. A recall would cause a deadlock. The session
+            // must commit its buffered data to complete the recall, but those commits would wait for the recall.
             if own && (need.suspended || !need.change || need.exclusive == Some(session)) {
                 continue;
             }

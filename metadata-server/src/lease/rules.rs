@@ -12,8 +12,8 @@ pub struct LeaseRules {
     pub shared: Duration,
     /// The time for which a client may use exclusive leases after it sent its last keep-alive.
     pub exclusive: Duration,
-    /// The maximum time for which a client can delay the recall of an exclusive lease by reporting that it is still
-    /// sending file data. During this time, the client keeps its exclusive leases even if none of the data arrives.
+    /// A client can delay the recall of an exclusive lease by reporting that it is still sending file data. This is the
+    /// maximum delay. During this time, the client keeps its exclusive leases even if none of the data arrives.
     pub sending: Duration,
     /// If a client does not acknowledge a shared recall within this time, the leader stops renewing the client's
     /// leases. The leases then expire even though the client still sends keep-alives.

@@ -79,8 +79,8 @@ impl Session {
     pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules) -> Duration {
         self.checked_in = true;
         self.expiry = self.expiry.max(received + LeaseRules::counted(rules.shared));
-        // If the session makes no progress on a recall, its exclusive leases are extended only up to the time at which
-        // the leader may evict the session.
+        // The leader may evict a session that makes no progress on a recall. The session's exclusive leases are
+        // extended only up to the earliest time of that eviction.
         let limit = self.stuck_since().map(|since| (since + rules.exclusive).saturating_sub(received));
         let exclusive = limit.map_or(rules.exclusive, |limit| limit.min(rules.exclusive));
         self.exclusive_expiry = self.exclusive_expiry.max(received + LeaseRules::counted(exclusive));

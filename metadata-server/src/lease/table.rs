@@ -151,8 +151,8 @@ impl LeaseTable {
         self.outputs.insert(Output::Notify(session));
     }
 
-    /// Handles a keep-alive that arrived at `received` and carries `epoch`. The caller must have confirmed that the
-    /// session exists in the replicated state, and that this server was still the leader after the keep-alive arrived.
+    /// Handles a keep-alive that arrived at `received` and carries `epoch`. The caller must have confirmed two facts:
+    /// the session exists in the replicated state, and this server was still the leader after the keep-alive arrived.
     pub fn keep_alive(
         &mut self,
         session: SessionId,
@@ -224,9 +224,9 @@ impl LeaseTable {
     }
 
     /// Grants the session shared leases on the inodes. The caller must call this function before it reads the data for
-    /// the response. Returns the inodes on which no lease was granted. No lease is granted if a pending mutation blocks
-    /// leases on the inode, if the inode's leases keep moving between clients, if the session's lease on the inode is
-    /// being recalled, or if the session has too many leases.
+    /// the response. Returns the inodes on which no lease was granted. No lease is granted while a pending mutation
+    /// blocks leases on the inode, or while the session's lease on the inode is being recalled. A lease is also refused
+    /// if the inode's leases keep moving between clients, or if the session has too many leases.
     pub fn grant(&mut self, session: SessionId, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
         let is_rejected = |inode: &&InodeId| !self.try_grant(session, **inode, now);
         inodes.iter().filter(is_rejected).copied().collect()

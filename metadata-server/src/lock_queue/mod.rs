@@ -3,8 +3,8 @@
 //! arrival order. When a waiter's turn comes, the waiter has priority over other requests for a short time.
 //!
 //! A request is delayed only by a lock that is held, or by a waiter that currently has its turn. A request never waits
-//! behind a waiter that is itself blocked by a lock, because the queue could then create a deadlock that the
-//! applications did not cause.
+//! behind a waiter that is itself blocked by a lock. Such a wait could create a deadlock that the applications did not
+//! cause.
 
 mod deadlock;
 #[cfg(test)]

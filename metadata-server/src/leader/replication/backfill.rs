@@ -87,8 +87,8 @@ impl Backfill {
         Ok(true)
     }
 
-    /// Returns the moving partitions that are fully queued: each of their blocks is either on the new owners already or
-    /// in the repair queue.
+    /// Returns the moving partitions that are fully queued. In a fully queued partition, every block is either on the
+    /// new owners already or in the repair queue.
     pub(crate) fn queued(&self) -> BTreeSet<PartitionId> {
         self.moves.iter().filter(|(_, m)| m.entries.is_some()).map(|(partition, _)| *partition).collect()
     }
@@ -251,8 +251,8 @@ impl Owners {
 
     /// Returns whether the move must wait because finishing it now would lose a replica. This is the case if the move
     /// drops a working owner while a destination disk is unresponsive. The move then waits until that disk returns, or
-    /// is considered lost and replaced. There is one exception: if the working current owners are fewer than a write
-    /// quorum, the move does not wait, because the partition is unwritable until the move finishes.
+    /// is considered lost and replaced. There is one exception: the move does not wait if too few current owners work
+    /// to form a write quorum. In that case, the partition is unwritable until the move finishes.
     pub(crate) fn would_lose_replicas(&self, row: &PartitionRow) -> bool {
         let is_living = |disk: &DiskId| self.living.contains(disk);
         let drops_live_owner = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));

@@ -72,7 +72,8 @@ impl Server {
         now.saturating_sub(self.last_contact().unwrap_or(self.since))
     }
 
-    /// Returns how much longer the server keeps its partitions if it stays unresponsive, or None if the wait is over.
+    /// Returns the time that remains until an unresponsive server loses its partitions. Returns None if that time has
+    /// passed.
     pub(crate) fn wait_left(&self, lost: Duration, now: Duration) -> Option<Duration> {
         lost.checked_sub(self.silence(now)).filter(|_| !self.is_declared_lost)
     }

@@ -2,8 +2,8 @@
 //! reports the remaining time, and lets an administrator end the wait.
 //!
 //! Ending the wait early has the same effect on placement as letting the wait expire. Nothing is deleted. If the server
-//! returns, it keeps each replica until the block's new owners have the block, and it supplies the blocks that no other
-//! server has. The leader also waits before it lets a server register from another address. This module does not
+//! returns, it keeps each replica until the block's new owners have the block. It also supplies the blocks that no
+//! other server has. The leader also waits before it lets a server register from another address. This module does not
 //! shorten that second wait.
 
 use std::time::Duration;

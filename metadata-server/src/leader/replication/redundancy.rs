@@ -1,6 +1,7 @@
-//! Counts the replicas of blocks. An owner of a block is assumed to have a replica if the disk is reported as working,
-//! unless the repair queue lists that replica as missing or damaged. If all owners of a partition are working, reading
-//! the repair queue is enough. If an owner is missing, every referenced block of the partition must be visited.
+//! Counts the replicas of blocks. The count assumes that every owner of a block has a replica if the owner is reported
+//! as working. It then subtracts the replicas that the repair queue lists as missing or damaged. If all owners of a
+//! partition are working, reading the repair queue is enough. If an owner is missing, every referenced block of the
+//! partition must be visited.
 //!
 //! Each request starts a new count, which runs in the background, page by page. The count first waits for a new report
 //! from every server, so that the result reflects what an administrator has just done to a disk.
@@ -35,8 +36,8 @@ const PAGE: usize = 8192;
 /// The latest count, and the inputs for the next one.
 pub(crate) struct ReplicaCounter {
     replicas: u8,
-    /// A table epoch, and the moving partitions in that table that are fully queued: each of their blocks is either on
-    /// the new owners already or in the repair queue.
+    /// A table epoch, and that table's moving partitions that are fully queued. In a fully queued partition, every
+    /// block is either on the new owners already or in the repair queue.
     queued: Mutex<(TableEpoch, BTreeSet<PartitionId>)>,
     /// The time of the last request for a count.
     requested: Mutex<Duration>,
@@ -62,8 +63,8 @@ impl ReplicaCounter {
         }
     }
 
-    /// Records the moving partitions that are fully queued: each of their blocks is either on the new owners already or
-    /// in the repair queue.
+    /// Records the moving partitions that are fully queued. In a fully queued partition, every block is either on the
+    /// new owners already or in the repair queue.
     pub(crate) fn queued(&self, epoch: TableEpoch, partitions: BTreeSet<PartitionId>) {
         *self.queued.lock() = (epoch, partitions);
     }
@@ -169,8 +170,8 @@ pub(crate) struct DiskView {
     pub(crate) replicas: u8,
     /// The disks that are reported as working.
     pub(crate) present: BTreeSet<DiskId>,
-    /// The moving partitions that are fully queued: each of their blocks is either on the new owners already or in the
-    /// repair queue.
+    /// The moving partitions that are fully queued. In a fully queued partition, every block is either on the new
+    /// owners already or in the repair queue.
     pub(crate) queued: BTreeSet<PartitionId>,
 }
 

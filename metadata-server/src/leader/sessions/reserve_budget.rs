@@ -28,8 +28,8 @@ impl Worker for ReserveBudget {
         if let Some(live) = leader.chunk_servers.reserves(timeout, is_in_table, context.clock.monotonic()) {
             let input = (table.epoch, Reserves::of(&live));
             if self.computed_for.as_ref() != Some(&input) {
-                // Only the default pool counts, because clients fall back to the default pool if a directory's own pool
-                // has no free space.
+                // Only the default pool counts. If a directory's own pool has no free space, clients fall back to the
+                // default pool.
                 leader.reserve.set_budget(input.1.budget(&table.rows));
                 self.computed_for = Some(input);
             }

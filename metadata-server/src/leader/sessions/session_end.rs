@@ -15,9 +15,9 @@ use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 
-/// The timeout of a session that appears to be abandoned because its client was restarted and has opened a newer
-/// session. If the old client process is in fact still running, it renews the session within this time. If the process
-/// is gone, this time is long enough for the session's shared leases to expire.
+/// The timeout of a session that appears to be abandoned. A session appears abandoned if its client was restarted and
+/// has opened a newer session. If the old client process is in fact still running, it renews the session within this
+/// time. If the process is gone, this time is long enough for the session's shared leases to expire.
 const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
 /// The number of expiry checks between two synchronizations of the in-memory sessions with the replicated state.
 const CHECKS_PER_SYNC: u64 = 5;

@@ -8,7 +8,7 @@ use cairn_proto::protocol::ServiceError;
 use crate::leader::leadership::Term;
 
 /// Work that the leader repeats throughout its term. When the term ends, the worker is dropped, even in the middle of a
-/// run, so the next leader must be able to repeat any part of the work.
+/// run. The next leader must therefore be able to repeat any part of the work.
 ///
 /// `T` is the state that the work needs. Only the runner's tests use a type other than [`Term`].
 pub(crate) trait Worker<T = Term>: Send {

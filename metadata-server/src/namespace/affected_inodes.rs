@@ -1,6 +1,6 @@
 //! Collects the inodes that a command changes or returns while the command is applied. Every existing inode that the
-//! command changes must have a mutation fence (a marker that blocks new leases), so that no client can still be serving
-//! that inode from its cache.
+//! command changes must have a mutation fence (a marker that blocks new leases). The fence ensures that no client is
+//! still serving that inode from its cache.
 
 use std::collections::BTreeSet;
 
@@ -33,8 +33,8 @@ impl AffectedInodes {
     }
 
     /// Rejects the command if it changes an inode that has no mutation fence, or affects an inode on which another
-    /// session holds the exclusive lease. A command may remove a file's last link only if `has_openers` is true, which
-    /// means that the leader has determined which sessions have the file open.
+    /// session holds the exclusive lease. A command may remove a file's last link only if `has_openers` is true. That
+    /// flag means that the leader has determined which sessions have the file open.
     pub(super) fn check(&self, view: &dyn ReadView, session: SessionId, has_openers: bool) -> Result<(), Fault> {
         let changes = || self.changed.iter().filter(|inode| !self.created.contains(inode)).copied();
         let mut refused: BTreeSet<InodeId> = changes().filter(|inode| !self.fenced.contains(inode)).collect();

@@ -270,8 +270,8 @@ pub fn delegated_directory(
     Ok(None)
 }
 
-/// If an inode number is reserved but the inode has not been sent to the leader yet, returns the session that reserved
-/// the number. This function scans all sessions, which is acceptable because applications rarely ask for such an inode.
+/// Returns the session that reserved an inode number. This applies only while the inode has not been sent to the
+/// leader. This function scans all sessions, which is acceptable because applications rarely ask for such an inode.
 pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
     let mut found = None;
     read::scan(view, keys::table_range(Table::ReservedInodes, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {

@@ -116,8 +116,8 @@ pub fn blocks_of_batch(view: &dyn ReadView, generation: Generation) -> Result<Ve
     Ok(blocks)
 }
 
-/// Returns the minimum generation that a replica must have to count as repaired, or `None` if the replica is not in the
-/// repair queue.
+/// Returns the minimum generation that a replica needs in order to count as repaired. Returns `None` if the replica is
+/// not in the repair queue.
 pub fn wanted(view: &dyn ReadView, block: &BlockId, disk: DiskId) -> Result<Option<Generation>, StorageError> {
     Ok(read::plain::<Repair>(view, &keys::repair(block, disk))?.map(|entry| entry.wanted))
 }

@@ -1,8 +1,8 @@
 //! The deterministic state machine. `apply` changes the state and `answer` reads it. Each operation has its own file.
 //!
-//! Nothing in this module uses tokio, a clock, randomness, hash map order, or any I/O other than [`ReadView`] and
-//! [`Transaction`], so the same commands produce the same bytes on every server. The module provides no durability
-//! itself. The engine commits each transaction together with the applied index.
+//! The same commands produce the same bytes on every server. To ensure this, the module does not use tokio, a clock,
+//! randomness or hash map order, and performs I/O only through [`ReadView`] and [`Transaction`]. The module provides no
+//! durability itself. The engine commits each transaction together with the applied index.
 
 pub mod access;
 pub mod access_list;

@@ -35,8 +35,8 @@ pub struct AffectedInode {
 pub fn plan(view: &dyn ReadView, mutation: &Mutation) -> Result<Vec<AffectedInode>, StorageError> {
     let mut plan = Plan { view, affected: Vec::new(), known: BTreeMap::new(), is_batch: false };
     match mutation {
-        // The holder of the exclusive lease may have locks on the file that are not reported to the cluster yet, so
-        // that lease must be recalled.
+        // The exclusive lease must be recalled, because the holder may have locks on the file that it has not reported
+        // to the cluster yet.
         Mutation::SetLock { lock, .. } => plan.show(lock.inode, false)?,
         _ if ops::needs_mutation_fence(mutation) => {
             plan.mutation(mutation)?;

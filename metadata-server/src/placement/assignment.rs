@@ -60,8 +60,8 @@ impl Assignment {
         Self { tree, rows, disk_load, node_load, domain_load, numbers: Vec::new(), numbers_of: None }
     }
 
-    /// Keeps each previous owner of a partition in its position, if the disk still exists and the placement rules allow
-    /// the disk there.
+    /// Keeps each previous owner of a partition in the same position in the list of owners. The disk must still exist,
+    /// and the placement rules must allow the disk in that position.
     fn keep(&mut self, old: &[Vec<DiskId>]) {
         let index: BTreeMap<DiskId, usize> =
             self.tree.leaves.iter().enumerate().map(|(index, leaf)| (leaf.id, index)).collect();

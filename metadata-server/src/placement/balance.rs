@@ -82,8 +82,8 @@ impl Assignment {
         moved
     }
 
-    /// Finds the most loaded owner of the partition that can give its replica to `disk`, and returns that owner's
-    /// position in the list of owners.
+    /// Looks at the partition's owners that can give their replica to `disk`, and picks the most loaded of them.
+    /// Returns that owner's position in the list of owners.
     fn donor(&self, row: u32, disk: usize, beyond_share: bool) -> Option<usize> {
         let owners = &self.rows[row as usize];
         let spare = |owner: usize| {

@@ -61,8 +61,8 @@ pub fn plan(
     plan
 }
 
-/// Returns the disks that a partition should end up on. If one of these disks is gone, a current owner that was about
-/// to leave the partition takes its place, because that owner already has the blocks.
+/// Returns the disks that a partition should end up on. If one of these disks is gone, it is replaced by a current
+/// owner that was about to leave the partition. That owner already has the blocks.
 fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let goal = if row.next.is_empty() { &row.current } else { &row.next };
     let mut spare = row.current.iter().copied().filter(|disk| present.contains(disk) && !goal.contains(disk));

@@ -1,6 +1,6 @@
 //! Records in `acquaintances.toml` the peers with which this server has exchanged entries and votes. A member that has
-//! lost its data cannot tell that it ever had data. Its peers know from their records that the member had data, and
-//! they tell the member when it contacts them at startup ([`super::admission`]).
+//! lost its data cannot tell that it ever had data. The member's peers know from their records that it had data. When
+//! the member contacts the peers at startup, they report this ([`super::admission`]).
 //!
 //! A peer is recorded on stable storage before its first vote or acknowledgement is counted, and before this server
 //! accepts the peer as a leader or votes for the peer. The length of each peer's Raft log is recorded only

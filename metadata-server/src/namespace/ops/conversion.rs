@@ -60,8 +60,8 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
         return Ok(());
     }
     // While queued directories are being scanned, the inode is queued even if both directories have the same pool. The
-    // entry may have moved from a place that the scan has not reached to a place that the scan has already passed, and
-    // the scan would then miss the entry.
+    // scan could miss the entry, because the entry may have moved from the unscanned part to the part that is already
+    // scanned.
     if folder_pools::pool_of(view, from)? != folder_pools::pool_of(view, to)?
         || read::any(view, keys::conversions(true))?
     {
@@ -169,8 +169,8 @@ pub(crate) fn convert_files(
     Ok(())
 }
 
-/// Returns a reference to the copy of the extent's block in `pool`. Returns `None` unless that copy is stored and
-/// passes the same checks as a block in a commit.
+/// Returns a reference to the copy of the extent's block in `pool`. Returns `None` if that copy is not stored, or if
+/// the copy fails the checks that apply to a block in a commit.
 fn in_pool(
     state: &mut State<'_, '_>,
     owners: &mut Owners,

@@ -63,7 +63,7 @@ pub(crate) fn allocate_metadata_node(state: &mut State<'_, '_>) -> Result<Metada
     state.next(Counter::LastMetadataNode, LAST_FOUNDING_NODE).map(MetadataNodeId)
 }
 
-/// Raises the feature level. A server that does not support the new level stops here, because it could otherwise apply
+/// Raises the feature level. A server that does not support the new level stops here. If it continued, it could apply
 /// later Raft entries differently from the other members. The function does nothing before the cluster is initialized.
 pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Result<(), StorageError> {
     feature_level::check(level)?;

@@ -1,5 +1,5 @@
 //! Applies a client's mutation exactly once. Each mutation names one of its session's request slots. The slot stores
-//! the sequence number and the result of its last mutation, even if the result is an error, and a retry receives that
+//! the sequence number and the result of its last mutation, even if the result is an error. A retry receives that
 //! stored result.
 
 use bytes::Bytes;
@@ -216,9 +216,9 @@ pub(crate) fn perform(
     }
 }
 
-/// Applies a batch of mutations that a client has already performed locally, in their original order and with the
-/// timestamps that applications have seen. The whole batch is one transaction. Every mutation is expected to succeed. A
-/// mutation that fails changes nothing and is listed in the result.
+/// Applies a batch of mutations that a client has already performed locally. The mutations keep their original order,
+/// and the timestamps that applications have seen. The whole batch is one transaction. Every mutation is expected to
+/// succeed. A mutation that fails changes nothing and is listed in the result.
 fn batch(
     state: &mut State<'_, '_>,
     session: SessionId,

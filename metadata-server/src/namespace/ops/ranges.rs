@@ -47,8 +47,8 @@ pub(super) fn allocate(
         return Err(FsError::Invalid.into());
     }
     let keep_size = keep_size || mode == AllocateMode::Punch;
-    // If the file size must not change, the allocation stops at the end of the file, because no extent may lie beyond
-    // it.
+    // If the file size must not change, the allocation stops at the end of the file. No extent may lie beyond the end
+    // of a file.
     let to = if keep_size { end.min(inode.size) } else { end };
     let mut done = range.length;
     if range.offset < to {

@@ -47,7 +47,7 @@ impl Owners {
 
     /// Returns whether a block that was written using the table epoch `table` is on a write quorum of its owners.
     /// Returns false if the block's pool was removed. Also returns false if the block's partition has gained owners
-    /// since that epoch, because the new owners might never receive the block (`docs/design/placement.md`).
+    /// since that epoch. The new owners might never receive the block (`docs/design/placement.md`).
     pub(super) fn have_block(
         &mut self,
         state: &mut State<'_, '_>,
@@ -102,9 +102,9 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
     let mut owners = Owners::default();
     for (block, disk) in damaged {
         owners.note_missing(state, block, *disk)?;
-        // No file references the block, but a commit that references it may still be in flight, so the replica is
-        // queued anyway. The block is also recorded as unreferenced, so that garbage collection deletes the block if no
-        // commit arrives.
+        // No file references the block, but a commit that references it may still be in flight. The replica is
+        // therefore queued anyway. The block is also recorded as unreferenced, so that garbage collection deletes the
+        // block if no commit arrives.
         if state.features()?.has(Feature::BlockGc) && !read::any(state.view(), keys::backrefs_of(block))? {
             state.put(keys::unreferenced(block), &Marker);
         }

@@ -11,9 +11,9 @@ use crate::namespace::records::{ChunkNode, Marker, Weight};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
-/// Sets a placement weight. The weight's record also stores the number of partitions at that time, which is the
-/// starting point for showing the progress of draining. Setting the same weight again keeps that number, so a caller
-/// can repeat the request without resetting the progress.
+/// Sets a placement weight. The weight's record also stores the number of partitions at that time. The progress of
+/// draining is shown relative to that number. Setting the same weight again keeps that number, so a caller can repeat
+/// the request without resetting the progress.
 pub(crate) fn set_weight(
     state: &mut State<'_, '_>,
     of: &Weighed,

@@ -39,8 +39,8 @@ const SLOW_PERMILLE: u32 = 500;
 /// Every change needs a round trip from the leader to the nearest majority. If that round trip is shorter than this
 /// time, latency never causes a leadership transfer.
 const FAR: Duration = Duration::from_millis(3);
-/// A transfer is worthwhile if the leader's round-trip time to a majority is more than this many times as long as that
-/// of another server.
+/// A transfer is worthwhile if another server can reach a majority much faster than the leader can. The ratio of the
+/// two round-trip times must exceed this factor.
 const WORSE: u32 = 3;
 /// The minimum latency that a transfer must save. An application waits for two round trips: from its client to the
 /// leader, and from the leader to a majority. A transfer is worthwhile if it shortens the sum of the two round trips by

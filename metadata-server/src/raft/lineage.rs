@@ -28,8 +28,8 @@ pub(super) fn first_term_after(lineage: u64) -> u64 {
     lineage.saturating_add(1).saturating_mul(TERMS)
 }
 
-/// Returns the error message for a server that finds that the metadata server `successor` belongs to a group that was
-/// restored or recovered later.
+/// Returns the error message for a server whose group has been superseded. `successor` is a metadata server of the
+/// newer group, which was restored or recovered later.
 pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
     format!(
         "this metadata server was superseded: the cluster was restored or recovered without it, and {successor} \

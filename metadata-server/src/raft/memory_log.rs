@@ -152,8 +152,8 @@ impl LogDisk {
             if commands.iter().any(|command| command.time == stamp) {
                 return true;
             }
-            // Timestamps increase along the log, so if this entry is older than `stamp`, no earlier entry can contain
-            // the command.
+            // Timestamps increase along the log. If this entry is older than `stamp`, no earlier entry can contain the
+            // command.
             if commands.iter().all(|command| command.time < stamp) {
                 return false;
             }

@@ -27,10 +27,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Announces this server's address until the group has recorded it. A server can listen at an address other than the
-/// recorded address without having moved, for example if it listens on all addresses or is behind address translation.
-/// The server therefore counts as moved only if `configured` contains the new address and does not contain the recorded
-/// address.
+/// Announces this server's address until the group has recorded it. A server may listen at an address other than the
+/// recorded address even though it has not moved. For example, the server may listen on all addresses, or may be behind
+/// address translation. The server therefore counts as moved only if `configured` contains the new address and does not
+/// contain the recorded address.
 pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured: Vec<SocketAddr>) {
     let MetadataMember { node, address, .. } = network.own;
     let mut said = None;

@@ -2,9 +2,9 @@
 //! proposals, up to 1 MiB, and each proposal receives the next timestamp of the hybrid clock. One entry and one log
 //! sync therefore serve many callers.
 //!
-//! Timestamps increase along the Raft log. A leader proposes only after it has applied an entry of its own term, so its
-//! clock has already advanced past all timestamps in earlier entries. A proposal is valid only in the term in which the
-//! leader timestamped it.
+//! Timestamps increase along the Raft log. A leader proposes only after it has applied an entry of its own term. By
+//! then, the leader's clock has advanced past all timestamps in earlier entries. A proposal is valid only in the term
+//! in which the leader timestamped it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,13 +1,13 @@
-//! Linearizable reads. While the leader lease is valid (see [`super::leader_lease`]), a read proceeds immediately: no
+//! Linearizable reads. While the leader lease is valid (see [`super::leader_lease`]), a read proceeds immediately. No
 //! other server can have changed anything, and this leader has applied everything that it acknowledged. Otherwise the
 //! read uses ReadIndex (Raft dissertation, section 6.4). The leader notes its commit index, sends a round of heartbeats
 //! to confirm with a majority that it is still the leader, and waits until that index is applied. The round also starts
 //! a new lease. A view taken afterwards shows everything that was committed before the call.
 //!
 //! Calls that arrive during a round of heartbeats share the next round, so many reads need only one round. A lease that
-//! is in use is renewed shortly before it expires, so that readers do not have to wait. If the process is paused
-//! between the leadership check and the read, the read is still linearizable, because the view shows a state that was
-//! current at some point during the call.
+//! is in use is renewed shortly before it expires, so that readers do not have to wait. The read is linearizable even
+//! if the process is paused between the leadership check and the read. The view still shows a state that was current at
+//! some point during the call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

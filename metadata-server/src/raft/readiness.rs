@@ -12,8 +12,8 @@ use super::types::TypeConfig;
 
 /// A follower has lost contact with its leader if it receives no message for this many election timeouts.
 const MISSED_ELECTION_TIMEOUTS: u32 = 3;
-/// A follower counts as caught up if, within this time, it applies everything that was committed when the check began.
-/// The delay is allowed because a follower of a busy leader is always slightly behind.
+/// A follower has this much time to catch up. It has caught up once it has applied everything that was committed when
+/// the check began. The delay is allowed because a follower of a busy leader is always slightly behind.
 const CATCH_UP: Duration = Duration::from_secs(1);
 
 /// Checks the readiness of a leader. `is_serving` is true if it has applied an entry of its own term.

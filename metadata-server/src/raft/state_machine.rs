@@ -104,8 +104,8 @@ impl StateMachine {
         }
         self.clock.observe(applied.time);
         let changes = tx.into_changes();
-        // The view is dropped before the commit. An engine must preserve the data that an open view shows, so the
-        // in-memory engine would copy the whole state if the view were still open.
+        // The view is dropped before the commit. An engine must preserve the data that an open view shows. With the
+        // view still open, the in-memory engine would have to copy the whole state.
         drop(view);
         // The commit counts as waiting for the disk, because the engine stalls writes when its disk cannot keep up.
         let waiting = self.store.disk_wait().begin();

@@ -116,8 +116,8 @@ impl StateStore {
         if !directory.is_dir() {
             return Err(io::Error::other(format!("CURRENT refers to {}, which is missing", directory.display())));
         }
-        // Make sure that the state that a previous process flushed has reached the disk, because the Raft log is purged
-        // up to the flushed position.
+        // A previous process may have flushed the state. Make sure that this flush has reached the disk, because the
+        // Raft log is purged up to the flushed position.
         page_cache::settle_folder(&directory)?;
         let engine = open(&directory).map_err(io::Error::other)?;
         let snapshot = newest_snapshot(&snapshots)?;

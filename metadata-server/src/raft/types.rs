@@ -62,8 +62,8 @@ impl Default for Member {
 /// that run version 0.2.0 or older write entries that exceed that limit.
 const MAX_DECODED_ENTRY_BYTES: usize = 16 * MAX_ENTRY_BYTES;
 
-/// The commands of one entry. The proposer encodes them once, and they are decoded only when they are applied, so the
-/// log and the network only copy bytes.
+/// The commands of one entry. The proposer encodes them once, and they are decoded only when they are applied. The log
+/// and the network therefore only copy bytes.
 #[derive(Clone)]
 pub struct CommandBatch {
     encoded: Bytes,

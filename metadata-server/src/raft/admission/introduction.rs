@@ -156,7 +156,7 @@ impl Introduction {
             if self.stop_if_superseded(gate, &answers).await {
                 return;
             }
-            // The last log index is read after the responses have arrived, so that the index covers every entry that
+            // The last log index is read after the responses have arrived. The index therefore covers every entry that
             // this server has acknowledged since it started.
             let Ok(last) = self.raft.last_index().await else { return };
             let ahead = answers.values().find(|said| said.held.is_some_and(|held| held > last.unwrap_or(0)));

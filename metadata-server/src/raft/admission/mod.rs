@@ -1,7 +1,7 @@
-//! Keeps a server out of its Raft group until the server can participate safely. A server whose data was wiped or
-//! replaced by an older copy has forgotten which entries it acknowledged and how it voted. Only the server's peers can
-//! detect this. Every server therefore introduces itself to its peers when it starts ([`introduction`]). A server
-//! without Raft state neither votes nor acknowledges entries until the [`rules`] admit it.
+//! Keeps a server out of its Raft group until the server can participate safely. If a server's data was wiped or
+//! replaced by an older copy, the server has forgotten its votes and the entries that it acknowledged. Only the
+//! server's peers can detect this. Every server therefore introduces itself to its peers when it starts
+//! ([`introduction`]). A server without Raft state neither votes nor acknowledges entries until the [`rules`] admit it.
 
 mod agreement;
 mod introduction;
@@ -106,8 +106,8 @@ impl Gate {
         }
     }
 
-    /// Excludes this server from the group permanently, unless the server has already begun to participate. Returns
-    /// whether the server is excluded.
+    /// Excludes this server from the group permanently. Does nothing if the server has already begun to participate.
+    /// Returns whether the server is excluded.
     fn refuse(&self) -> bool {
         let mut state = self.0.lock();
         let shut = !matches!(*state, State::Open);

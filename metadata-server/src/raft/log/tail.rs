@@ -10,8 +10,8 @@ use crate::raft::types::Entry;
 
 /// The maximum total size of the entries that stay in memory after they are written.
 const KEEP_BYTES: usize = 32 << 20;
-/// The maximum number of entries that stay in memory after they are written. A limit on the size alone is not enough,
-/// because a small entry, once decoded, uses several times as much memory as its commands.
+/// The maximum number of entries that stay in memory after they are written. A limit on the size alone is not enough.
+/// After decoding, a small entry uses several times as much memory as the commands in it.
 const KEEP_ENTRIES: usize = 4096;
 /// The approximate size of an entry without its commands.
 const ENTRY_OVERHEAD_BYTES: usize = 128;

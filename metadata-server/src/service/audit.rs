@@ -51,11 +51,12 @@ impl Audited {
         let (result, is_confirmed) = match outcome {
             Ok(Outcome::Mutated { result, remembered, .. }) => {
                 let is_new = trail.seen.insert(&self.stamp);
-                // `remembered` means that the state machine treated this request as a retry, and returned the stored
-                // result of the first request with the same session, slot and sequence number. If this server proposed
-                // that first request, nothing is logged again. Otherwise a previous leader proposed the first request,
-                // and may have crashed before writing to the audit log. This server then logs the change, but marks it
-                // as unconfirmed, because the first request may have contained a different mutation.
+                // `remembered` means that the state machine treated this request as a retry. An earlier request had the
+                // same session, slot and sequence number, and the state machine returned that request's stored result.
+                // If this server proposed that first request, nothing is logged again. Otherwise a previous leader
+                // proposed the first request, and may have crashed before writing to the audit log. This server then
+                // logs the change, but marks it as unconfirmed, because the first request may have contained a
+                // different mutation.
                 if result.is_err() || (*remembered && !is_new) {
                     return;
                 }

@@ -92,8 +92,8 @@ async fn join(
     programs: Vec<(Role, String, Vec<u8>)>,
 ) -> Result<Joined, ServiceError> {
     let own = context.joining_authority()?;
-    // The token is checked once before the lock is taken, so that a request without a valid token does not make other
-    // requests wait for the lock.
+    // The token is checked once before the lock is taken. A request without a valid token therefore never takes the
+    // lock, and cannot delay other requests.
     usable(context, secret).await?;
     let _changing = leader.keys.lock.lock().await;
     let terms = usable(context, secret).await?;

@@ -1,7 +1,7 @@
 //! A `flock` or OFD lock must be released when its open file is closed. However, the kernel notifies the client only
-//! after the application's `close` has returned, so the lock can briefly outlive the file. Before the leader reports
-//! such a lock as a conflict, the leader therefore asks the client that holds the lock to finish any unlocking that is
-//! in progress.
+//! after the application's `close` has returned, so the lock can briefly outlive the file. The leader therefore does
+//! not report such a lock as a conflict immediately. It first asks the lock's client to finish any unlocking that is in
+//! progress.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -280,10 +280,10 @@ fn answer(
     let mut held = Vec::with_capacity(granted.len());
     for inode in granted {
         // Another client may have acquired the exclusive lease since the mutation was applied. In that case, the
-        // response must not include a lease on this inode. The check uses the replicated state, because the lease table
-        // does not track exclusive leases, and the other client's mutation fence has already been removed. The sender's
-        // shared lease still stays in the lease table, because the sender may receive the same lease in the response to
-        // another request.
+        // response must not include a lease on this inode. The check uses the replicated state. The lease table cannot
+        // help: it does not track exclusive leases, and the other client's mutation fence has already been removed. The
+        // sender's shared lease still stays in the lease table, because the sender may receive the same lease in the
+        // response to another request.
         if cluster::exclusive_holder(&*view, inode)?.is_some_and(|holder| holder != session) {
             continue;
         }
@@ -300,15 +300,15 @@ fn answer(
     ) = &mut result
     {
         // A retry receives the stored result of the first attempt. That result may report an exclusive lease that has
-        // since been recalled, so the lease is reported only if the session still holds it.
+        // since been recalled. The response therefore includes the lease only if the session still holds it.
         *exclusive = *exclusive && cluster::exclusive_holder(&*view, attributes.inode)? == Some(session);
     }
     let sequence = cluster::commit_sequence(&*view)?;
     Ok(MetadataReply::Mutated { result, effects: ChangeEffects { sequence, changed, held, generation: epoch } })
 }
 
-/// Returns the inodes that a batch changed but on which the sending client receives no lease. An inode gets no lease if
-/// other clients need the inode, or if the inode was deleted.
+/// Returns the changed inodes of a batch on which the sending client receives no lease. An inode gets no lease if other
+/// clients need the inode, or if the inode was deleted.
 ///
 /// No other client can have acquired an exclusive lease on such an inode since the batch was applied. To reach the
 /// inode, another client must look up a path through directories that are delegated to the sending client. The sending

@@ -15,9 +15,9 @@ use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
-/// Takes inodes that the leader does not know, and asks each client that may have created one of them to send its
-/// operation log. The requesting session may access only the directory `granted` and its subtree, so no lease outside
-/// that subtree is recalled.
+/// The leader does not know the given inodes. This function finds the clients that may have created the inodes, and
+/// asks each client to send its operation log. The requesting session may access only the directory `granted` and its
+/// subtree, so no lease outside that subtree is recalled.
 pub(super) async fn flush_creators(
     context: &Context,
     leader: &Arc<Leader>,

@@ -36,8 +36,9 @@ impl EmptyRanges {
         Self { ranges: BTreeMap::new(), capacity, insertions: 0 }
     }
 
-    /// Splits a scan range at the first cached range that the scan reaches. The scan range must not be empty. If the
-    /// cached range became empty only after `version`, the scan must not skip it, so it is included in [`Split::near`].
+    /// Splits a scan range at the first cached range that the scan reaches. The scan range must not be empty. The scan
+    /// must not skip a cached range that became empty only after `version`. Such a range is included in
+    /// [`Split::near`].
     pub(super) fn split(&self, range: &ScanRange, version: u64) -> Option<Split> {
         let (from, to) = (&range.from[..], &range.to[..]);
         let (start, empty) = if range.reverse {

@@ -74,8 +74,8 @@ impl Reserves {
 
     /// Chooses the write quorum of these owners that has the largest reserves, and returns the smallest reserve in that
     /// quorum. Returns None if no owner sends reports. A quorum can omit a minority of the owners, and unresponsive
-    /// owners are omitted first. If too few owners respond to form a quorum, only the responding owners are considered,
-    /// because a put waits for the other owners instead of failing.
+    /// owners are omitted first. If too few owners respond to form a quorum, only the responding owners are considered.
+    /// In that case, a put does not fail, but waits for the other owners.
     fn needed_by(&self, owners: &[DiskId]) -> Option<Usable> {
         let mut live: Vec<Usable> = owners.iter().filter_map(|disk| self.0.get(disk).copied()).collect();
         let spare = live.len().saturating_sub(owners.len() / 2 + 1);

@@ -1,4 +1,4 @@
-//! The write reserve is space on every disk that is set aside for writes that a client has acknowledged to an
+//! The write reserve is space that is set aside on every disk. It is for writes that a client has acknowledged to an
 //! application but not yet committed. [`Reserves`] computes the usable size of the reserve, and [`ledger`] divides that
 //! space among the sessions. The module is pure and has no clock or tasks. The service passes in the reports and sends
 //! the responses.

@@ -79,8 +79,8 @@ fn decide(
         Err(Refusal::Storage(error)) => Err(broken(error)),
         Err(Refusal::Forbidden(reason)) => {
             // A mutation can remove the very permission that it needed, and a retry of the mutation then fails this
-            // check. The retry must still receive the stored result of the first attempt, because the client would
-            // otherwise reuse the sequence number. The leader therefore admits the retry, but replaces the forbidden
+            // check. The retry must still receive the stored result of the first attempt. Without that result, the
+            // client would reuse the sequence number. The leader therefore admits the retry, but replaces the forbidden
             // mutation with an empty mutation. The replacement does not affect the result, because the state machine
             // answers a retry without executing its mutation.
             if let MetadataRequest::Mutate { stamp, mutation, taken_for, .. } = message

@@ -1,5 +1,5 @@
 //! Deletes the local replicas of partitions that have moved to other disks. Garbage collection does not delete these
-//! replicas. It deletes only unreferenced blocks, and the moved blocks are still in use.
+//! replicas. Garbage collection applies only to unreferenced blocks, and the moved blocks are still in use.
 //!
 //! A replica is deleted only if its partition is no longer moving and the local disk is not an owner of the partition.
 //! In addition, a majority of the owners must confirm that they have an intact, durable replica. If any owner reports

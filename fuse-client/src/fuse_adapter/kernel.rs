@@ -91,8 +91,8 @@ impl Kernel {
         })
     }
 
-    /// Returns a guard that the caller must acquire before deciding the response to a LOOKUP, and must hold until the
-    /// response has been written.
+    /// Returns a guard for a LOOKUP. The caller must acquire the guard before deciding on the response, and must hold
+    /// the guard until the response has been written.
     pub(super) fn answering(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.names.get().map(|names| names.answering())
     }

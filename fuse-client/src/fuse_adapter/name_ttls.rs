@@ -102,8 +102,9 @@ impl NameTtls {
         Moment(self.recalls.load(Ordering::SeqCst))
     }
 
-    /// Returns a guard that the caller must acquire before deciding a response, and must hold until the response has
-    /// been written. The guard is required if the kernel may process the response without holding the directory's lock.
+    /// Returns a guard. The caller must acquire the guard before deciding on a response, and must hold the guard until
+    /// the response has been written. The guard is required if the kernel may process the response without holding the
+    /// directory's lock.
     pub(super) fn answering(&self) -> RwLockReadGuard<'_, ()> {
         self.answering.read()
     }

@@ -55,7 +55,7 @@ const PAGE_THREADS: usize = 4;
 /// threads form a separate pool, because the responses to WRITE requests wait for them.
 const WRITE_THREADS: usize = 4;
 /// The number of threads that invalidate directory entries. These threads form a separate pool, because they can block
-/// on a directory's lock, which a create holds until the servers respond.
+/// on a directory's lock. A create holds that lock until the servers respond.
 const DIRECTORY_THREADS: usize = 8;
 /// The interval between checks of another thread's state.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);

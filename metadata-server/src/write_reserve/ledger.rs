@@ -2,10 +2,10 @@
 //! reservations from the clients' reports.
 //!
 //! The ledger increases a reservation only if the total of all reservations then stays within the current budget. A
-//! response that changes a reservation may be lost or still in flight. The leader therefore cannot know whether a
-//! client uses the old or the new amount. The ledger therefore counts the larger of two amounts for each session: the
-//! amount that the client last reported, and the amount in the leader's last response. Space is given to another
-//! session only after its previous holder has reported a smaller reservation.
+//! response that changes a reservation may be lost or still in flight. The leader then cannot know whether a client
+//! uses the old or the new amount. The ledger therefore counts the larger of two amounts for each session: the amount
+//! that the client last reported, and the amount in the leader's last response. Space is given to another session only
+//! after its previous holder has reported a smaller reservation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -77,9 +77,9 @@ impl Filesystem {
         Ok(KernelLeftovers(cached))
     }
 
-    /// Waits until the new session has leases. This wait comes before any open file is transferred. In the opposite
-    /// order, adopting the first lease epoch would invalidate the kernel's pages of the transferred files. The
-    /// invalidation could block on pages that are locked by calls that are themselves waiting for the recovery.
+    /// Waits until the new session has leases. This wait comes before any open file is transferred. Without the wait,
+    /// adopting the first lease epoch would invalidate the kernel's pages of the transferred files. The invalidation
+    /// could block on pages that are locked by calls that are themselves waiting for the recovery.
     async fn first_leases(&self) {
         let has_some = async {
             while !self.shared.leases.time().shared_valid() && !self.has_lost_its_session() {

@@ -3,8 +3,8 @@
 //! The state is small enough for a model checker to clone.
 //!
 //! Every result that this module serves was true at some point between the application's request and the reply. This
-//! holds even if messages are delayed, duplicated or reordered. This guarantee requires that the leader follows its
-//! side of the rules in `docs/design/leases.md`.
+//! holds even if messages are delayed, duplicated or reordered. The guarantee requires that the leader follows its side
+//! of the rules in `docs/design/leases.md`.
 
 mod cached_inode;
 mod delegations;

@@ -294,8 +294,8 @@ impl FileInner {
     }
 
     /// Returns the dirty bytes that applications see within `[from, to)`. Without the exclusive lease, applications see
-    /// no dirty bytes. Dirty bytes must not be visible without the lease. An application on this client could see an
-    /// uncommitted write, and a later read on another client could miss the same write.
+    /// no dirty bytes. If the bytes were visible, an application on this client could see an uncommitted write. A later
+    /// read on another client could then miss that write.
     pub fn shown_bytes(&self, from: u64, to: u64) -> Vec<(u64, Bytes)> {
         if self.exclusive_lease.owns_memory() { self.dirty.snapshot(from, to) } else { Vec::new() }
     }

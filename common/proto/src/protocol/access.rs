@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Timestamp;
 use crate::ids::{InodeId, SessionId};
 
-/// The ID of the user and group `nobody`. The substitute ID for new files. A file gets this ID if the client's grant
-/// does not cover the requested owner or group.
+/// The ID of the user and group `nobody`. A new file gets this ID if the client's grant does not cover the requested
+/// owner or group.
 pub const NOBODY: u32 = 65_534;
 
 /// The access that a client's certificate authorizes.

@@ -89,7 +89,7 @@ pub enum ChunkRequest {
         /// The newest generation.
         newest: Generation,
         /// The generation below which the leader may have forgotten deletions. A replica with a lower generation may
-        /// belong to a deleted block. The leader may have no record of that deletion.
+        /// belong to a deleted block, even if the leader has no record of the deletion.
         floor: Generation,
         /// Replicas to delete.
         deletes: Vec<DeleteReplicas>,

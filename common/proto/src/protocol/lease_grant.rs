@@ -10,8 +10,8 @@ use crate::protocol::attributes::Attributes;
 pub struct LeaseGrant {
     /// The generation of the leases. The leases are invalid if the client's current lease generation is different.
     pub generation: LeaseGeneration,
-    /// The inodes for which *no* lease is granted. The inodes on which the client gets no lease. By default, the client
-    /// gets a lease on the queried inode and on every inode in the result.
+    /// The inodes for which *no* lease is granted. The client gets a lease on the queried inode and on every inode in
+    /// the result, except for the inodes in this list.
     pub refused: Vec<InodeId>,
 }
 

@@ -141,9 +141,8 @@ impl RepairTasks {
         let has_turn =
             |block: &BlockId| u64::from(u16::from_le_bytes([block.hash.0[30], block.hash.0[31]])) % turns == turn;
         if state.cursor.is_none() {
-            // A new scan starts, so outdated tasks are removed. Otherwise outdated tasks would count against the
-            // limits. A task is outdated if it was created from an old partition table, or for a server that is no
-            // longer live.
+            // A new scan starts, so remove the outdated tasks, which would count against the limits. A task is outdated
+            // if it was created from an old partition table, or for a server that is no longer live.
             let wanted = |block: &BlockId, disk: &DiskId| table.row_of(block).is_some_and(|row| row.owns(*disk));
             state.disks.retain(|disk, _| live.contains(disk));
             for (disk, queued) in &mut state.disks {

@@ -212,7 +212,7 @@ impl PageCache {
     pub(crate) async fn drop_pages_after_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.newest_unleased(inode) else { return };
         // Only the last WRITE to finish starts the invalidation. An earlier invalidation would block on the pages of
-        // other WRITEs that are still waiting for the cluster.
+        // the WRITEs that are still waiting for the cluster.
         if !self.writes.lock().contains_key(&inode) {
             let pages = self.clone();
             let gone = Box::new(move || pages.dropped_unleased(inode, newest));

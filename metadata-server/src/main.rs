@@ -34,6 +34,7 @@ use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::durable_file;
 use cairn_runtime::listen_address;
 use cairn_runtime::locked_storage;
+use cairn_runtime::memory_limit;
 use cairn_runtime::program_version;
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::{self, AuditLog, Health, metric_names};
@@ -255,6 +256,7 @@ impl Server {
             name: config.name.clone(),
             address: listen,
         };
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let group = MetadataGroup::start(GroupOptions {
             data: data.to_path_buf(),
             cluster: node.cluster,
@@ -264,7 +266,7 @@ impl Server {
             transport: transport.clone(),
             clock: clock.clone(),
             logic: Arc::new(namespace::apply),
-            timings: GroupTimings::default(),
+            timings: GroupTimings::for_server(config, memory_limit::bytes(), processors),
         })
         .await
         .with_context(|| format!("cannot start the metadata group from {}", data.display()))?;

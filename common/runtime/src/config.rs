@@ -46,6 +46,15 @@ pub struct NodeConfig {
     /// this key is absent, the page is served under any name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status_page_hosts: Option<Vec<String>>,
+    /// `cairn-meta`: the size of the namespace database's cache, in MiB. The default depends on the machine's memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_mib: Option<u32>,
+    /// `cairn-meta`: the number of threads that compact the databases. The default depends on the number of CPUs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compaction_threads: Option<u32>,
+    /// `cairn-meta`: the maximum amount of Raft log that the leader retains for a member that is behind, in MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_log_mib: Option<u32>,
 
     /// `cairn-chunk`: the failure domain, such as a rack, that this server belongs to. The default is the server's
     /// name.
@@ -231,6 +240,13 @@ impl NodeConfig {
                 format!("is {}, but a cluster with {} replicas has at most {most}", self.partitions, self.replicas);
             return value("partitions", reason);
         }
+        for (key, setting, least, most) in
+            [("cache_mib", self.cache_mib, 8, 1 << 22), ("compaction_threads", self.compaction_threads, 1, 64)]
+        {
+            if let Some(setting) = setting.filter(|setting| !(least..=most).contains(setting)) {
+                return value(key, format!("is {setting}, but must be {least} to {most}"));
+            }
+        }
         if self.metadata.is_empty() {
             return value("metadata", "is empty: list the addresses of all metadata servers".to_owned());
         }
@@ -331,6 +347,7 @@ key = "/pki/mount1.key"
         config.listen = Some("127.0.0.1:7101".parse().unwrap());
         config.disks = vec!["/data/chunk1/disk1".into()];
         config.failure_domain = Some("rack-a".into());
+        (config.cache_mib, config.compaction_threads, config.retained_log_mib) = (Some(8), Some(64), Some(0));
         assert_eq!(parse_at(&config.to_toml().unwrap()).unwrap(), config);
     }
 
@@ -364,6 +381,10 @@ key = "/pki/mount1.key"
             (SMALLEST.replace("\"mount1\"", "\"a/b\""), "`name`"),
             (format!("partitions = 1000{SMALLEST}"), "power of two"),
             (format!("replicas = 0{SMALLEST}"), "`replicas`"),
+            (format!("cache_mib = 7{SMALLEST}"), "`cache_mib` is 7"),
+            (format!("cache_mib = 1073741824{SMALLEST}"), "`cache_mib` is 1073741824"),
+            (format!("compaction_threads = 0{SMALLEST}"), "must be 1 to 64"),
+            (format!("compaction_threads = 65{SMALLEST}"), "must be 1 to 64"),
             (format!("partitions = 262144{SMALLEST}"), "at most 131072"),
             (format!("listen = \"localhost\"{SMALLEST}"), "listen"),
             (SMALLEST.replace("key = ", "kee = "), "kee"),

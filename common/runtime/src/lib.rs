@@ -9,6 +9,7 @@ pub mod durable_file;
 pub mod help_text;
 pub mod listen_address;
 pub mod locked_storage;
+pub mod memory_limit;
 pub mod page_cache;
 pub mod persistent;
 pub mod program_version;

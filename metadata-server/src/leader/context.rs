@@ -19,7 +19,7 @@ use super::replication::table_cache::TableCache;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::{Feature, Features};
 use crate::raft::MetadataGroup;
-use crate::storage::{ReadView, StorageError};
+use crate::storage::{ReadView, StorageError, in_background};
 
 /// The resources of all handlers and background tasks.
 pub(crate) struct Context {
@@ -106,11 +106,11 @@ pub(crate) fn unexpected(outcome: &Outcome) -> ServiceError {
     ServiceError::Internal { reason: format!("the state machine returned an unexpected result: {outcome:?}") }
 }
 
-/// Runs a large read of the state on a thread that may block.
+/// Runs a large read of the state on a thread that may block. Its long scans do not fill the engine's cache.
 pub(crate) async fn read_state<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, ServiceError> {
-    match cairn_runtime::blocking::run(read).await {
+    match cairn_runtime::blocking::run(move || in_background(read)).await {
         Ok(result) => result.map_err(broken),
         Err(error) => Err(ServiceError::Internal { reason: format!("cannot read the metadata state: {error}") }),
     }

@@ -18,7 +18,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
-use rocksdb::Cache;
 use tokio::sync::{Notify, watch};
 
 use super::acquaintances::Acquaintances;
@@ -69,7 +68,8 @@ impl MetadataGroup {
     pub async fn start(options: GroupOptions) -> Result<Arc<Self>, GroupError> {
         // The compaction threads are started first, so that they do not inherit the raised priority of the group's
         // threads. A compaction that ran at the raised priority would delay requests until the compaction had finished.
-        RocksEngine::start_compactions().map_err(|e| io_error("cannot start threads", io::Error::other(e)))?;
+        RocksEngine::start_compactions(options.timings.compaction_threads)
+            .map_err(|e| io_error("cannot start threads", io::Error::other(e)))?;
         let runtime = GroupRuntime::start().map_err(|source| io_error("cannot start threads", source))?;
         let Some(handle) = runtime.handle() else {
             return Err(GroupError::Raft("the runtime is not available".into()));
@@ -100,9 +100,9 @@ impl MetadataGroup {
     }
 
     async fn start_inside(options: GroupOptions) -> Result<Self, GroupError> {
-        let (data, cache_bytes) = (options.data.clone(), options.timings.cache_bytes);
+        let data = options.data.clone();
+        let open = RocksEngine::sized_opener(options.timings.cache_bytes, options.timings.compaction_threads);
         let (store, mut log) = cairn_runtime::blocking::run(move || {
-            let open = RocksEngine::opener(Cache::new_hyper_clock_cache(cache_bytes, 0));
             if let Some(reason) =
                 lineage::superseded(&data).map_err(|e| io_error("cannot use the data directory", e))?
             {

@@ -9,6 +9,7 @@ use cairn_net::transport::Transport;
 use cairn_proto::clock::Clock;
 use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::config::NodeConfig;
 
 use super::logic::StateMachineLogic;
 use super::node_identity::IdentityError;
@@ -36,7 +37,7 @@ pub struct GroupOptions {
     pub timings: GroupTimings,
 }
 
-/// The timings and sizes of a group. They are the same on every member.
+/// The timings and sizes of a group. The timings must be the same on every member.
 #[derive(Clone, Debug)]
 pub struct GroupTimings {
     /// The interval between the leader's heartbeats. openraft also uses this value as the timeout of a heartbeat, so it
@@ -57,10 +58,15 @@ pub struct GroupTimings {
     /// The number of entries that the log keeps although a snapshot already includes them. With these entries, a
     /// briefly disconnected follower can catch up without receiving the snapshot.
     pub keep_entries: u64,
+    /// The maximum size of the entries that the leader retains, beyond `keep_entries`, for a member that is behind or is
+    /// receiving a snapshot. A restart reads the whole log, so this size also limits the duration of a restart.
+    pub retained_bytes: u64,
     /// The state is flushed to stable storage at least this often while it changes.
     pub flush_interval: Duration,
     /// The size of the state engine's block cache, in bytes.
     pub cache_bytes: usize,
+    /// The number of threads that compact the state and the log.
+    pub compaction_threads: usize,
 }
 
 impl Default for GroupTimings {
@@ -73,8 +79,25 @@ impl Default for GroupTimings {
             snapshot_entries: 20_000,
             snapshot_bytes: 256 << 20,
             keep_entries: 5_000,
+            retained_bytes: 4 << 30,
             flush_interval: Duration::from_secs(10),
             cache_bytes: 256 << 20,
+            compaction_threads: 1,
+        }
+    }
+}
+
+impl GroupTimings {
+    /// Returns the defaults for a server that may use `memory` bytes and `processors` CPUs, overridden by the
+    /// configuration. The cache takes only an eighth of the memory, because other servers may share the machine, and
+    /// because the kernel caches the same files in their compressed form.
+    pub fn for_server(config: &NodeConfig, memory: u64, processors: usize) -> Self {
+        let (defaults, bytes) = (Self::default(), |mib: u32| u64::from(mib) << 20);
+        Self {
+            retained_bytes: config.retained_log_mib.map_or(defaults.retained_bytes, bytes),
+            cache_bytes: config.cache_mib.map_or((memory / 8).max(32 << 20), bytes) as usize,
+            compaction_threads: config.compaction_threads.map_or((processors / 4).clamp(1, 8), |count| count as usize),
+            ..defaults
         }
     }
 }
@@ -99,4 +122,26 @@ pub enum GroupError {
     /// The consensus library refuses to start.
     #[error("raft: {0}")]
     Raft(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sizes(keys: &str, memory_mib: u64, processors: usize) -> (usize, usize, u64) {
+        let text = format!(
+            "name = 'a'\nmetadata = ['127.0.0.1:1']\n{keys}\n[identity]\nca = 'a'\ncertificate = 'b'\nkey = 'c'"
+        );
+        let config = cairn_runtime::config::read(text.as_bytes(), "a.toml".as_ref()).unwrap();
+        let timings = GroupTimings::for_server(&config, memory_mib << 20, processors);
+        (timings.cache_bytes >> 20, timings.compaction_threads, timings.retained_bytes >> 20)
+    }
+
+    #[test]
+    fn sizes_follow_the_machine_unless_they_are_configured() {
+        assert_eq!(sizes("", 128, 2), (32, 1, 4096));
+        assert_eq!(sizes("", 65_536, 16), (8192, 4, 4096));
+        assert_eq!(sizes("", 65_536, 128), (8192, 8, 4096));
+        assert_eq!(sizes("cache_mib = 9\ncompaction_threads = 20\nretained_log_mib = 0", 65_536, 16), (9, 20, 0));
+    }
 }

@@ -2,6 +2,7 @@
 //! changes in a [`Transaction`]. A [`StorageEngine`] ([`rocksdb_engine`], or [`memory`] in tests and simulation)
 //! commits the changes atomically together with the applied index. Scans skip over deleted keys (`skipping_scan`).
 
+mod background;
 mod empty_ranges;
 pub mod engine;
 pub mod memory;
@@ -16,6 +17,7 @@ mod skipping_scan;
 mod tombstone_tests;
 pub mod transaction;
 
+pub use background::in_background;
 pub use engine::{Mark, OpenEngine, StorageEngine};
 pub use memory::MemoryEngine;
 pub use read_view::{ReadView, StorageError, Visit};

@@ -15,10 +15,11 @@ use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, Env, ErrorKind, Options, ReadOptions,
-    SnapshotWithThreadMode, WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DBRawIterator, Env, ErrorKind, Options,
+    ReadOptions, SnapshotWithThreadMode, WriteBatch, WriteOptions,
 };
 
+use super::background::is_background;
 use super::empty_ranges::Split;
 use super::engine::{Changes, MARK_KEY, Mark, OpenEngine, StorageEngine, reject_reserved};
 use super::scan_range::{ScanRange, successor};
@@ -39,6 +40,9 @@ const TABLE_FILE_BYTES: u64 = 8 << 20;
 /// compacted without delay. The cache of empty ranges is not enough to keep scans fast, because that cache is bounded
 /// and does not survive a restart.
 const TOMBSTONE_WINDOW_KEYS: usize = 16_384;
+/// The number of keys after which a background scan stops adding blocks to the cache. Shorter scans are lookups, and
+/// without the cache, neighbouring lookups would each read and decompress the same block.
+const CACHED_BACKGROUND_KEYS: usize = 16;
 
 /// An engine that keeps the state in a RocksDB directory.
 pub struct RocksEngine {
@@ -59,7 +63,12 @@ struct Database {
 impl RocksEngine {
     /// Opens or creates the database in a directory. Blocks are cached in `cache`, which several engines may share.
     pub fn open(directory: &Path, cache: &Cache) -> Result<Self, StorageError> {
-        let db = DB::open(&options(cache), directory).map_err(|e| context(directory, &e))?;
+        Self::open_with(directory, cache, 1)
+    }
+
+    fn open_with(directory: &Path, cache: &Cache, compaction_threads: usize) -> Result<Self, StorageError> {
+        let db = options(cache, compaction_threads).and_then(|options| DB::open(&options, directory));
+        let db = db.map_err(|e| context(directory, &e))?;
         let last = db.get(MARK_KEY).map_err(|e| context(directory, &e))?;
         let last = last.map(|bytes| Mark::decode(&bytes)).transpose()?;
         // Without a write-ahead log, everything in the database at this point has been flushed.
@@ -70,16 +79,23 @@ impl RocksEngine {
         Ok(Self { database: Arc::new(database), last: Mutex::new(last), durable })
     }
 
-    /// Starts the compaction thread for all databases in this process, with the caller's priority. Otherwise the
-    /// compaction thread would inherit the priority of the thread that opens the first database.
-    pub fn start_compactions() -> Result<(), StorageError> {
-        Env::new().map_err(|error| read_error(&error))?.set_low_priority_background_threads(1);
+    /// Starts the compaction threads for all databases in this process, with the caller's priority. Otherwise these
+    /// threads would inherit the priority of the thread that opens the first database.
+    pub fn start_compactions(threads: usize) -> Result<(), StorageError> {
+        Env::new().map_err(|error| read_error(&error))?.set_low_priority_background_threads(threads as i32);
         Ok(())
     }
 
     /// Returns a function that opens engines which share one cache.
     pub fn opener(cache: Cache) -> OpenEngine {
         Arc::new(move |directory| Ok(Arc::new(Self::open(directory, &cache)?)))
+    }
+
+    /// Returns a function that opens engines which share a new cache, and which run up to `compaction_threads`
+    /// compactions at once.
+    pub fn sized_opener(cache_bytes: usize, compaction_threads: usize) -> OpenEngine {
+        let cache = Cache::new_hyper_clock_cache(cache_bytes, 0);
+        Arc::new(move |directory| Ok(Arc::new(Self::open_with(directory, &cache, compaction_threads)?)))
     }
 }
 
@@ -199,7 +215,13 @@ fn context(directory: &Path, error: &rocksdb::Error) -> StorageError {
     StorageError::Engine(format!("{}: {error}", directory.display()))
 }
 
-fn options(cache: &Cache) -> Options {
+/// Returns the number of background jobs that allows this many compactions. RocksDB reserves a quarter of the jobs, and
+/// at least one, for flushes.
+fn background_jobs(compactions: usize) -> usize {
+    compactions + (compactions.saturating_sub(1) / 3).max(1)
+}
+
+fn options(cache: &Cache, compaction_threads: usize) -> Result<Options, rocksdb::Error> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(16 << 10);
@@ -212,7 +234,9 @@ fn options(cache: &Cache) -> Options {
     table.set_pin_top_level_index_and_filter(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
 
-    let mut options = Options::default();
+    // The blocks of a deleted table file are removed from the cache. Otherwise even a small state would fill a large
+    // cache over time.
+    let mut options = Options::default().get_options_from_string("uncache_aggressiveness=10000")?;
     options.create_if_missing(true);
     options.set_block_based_table_factory(&table);
     options.set_paranoid_checks(true);
@@ -228,12 +252,12 @@ fn options(cache: &Cache) -> Options {
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);
     options.add_compact_on_deletion_collector_factory(TOMBSTONE_WINDOW_KEYS, TOMBSTONE_WINDOW_KEYS / 2, 0.0);
-    options.set_max_background_jobs(2);
+    options.set_max_background_jobs(background_jobs(compaction_threads) as i32);
     options.set_bytes_per_sync(1 << 20);
     options.set_keep_log_file_num(DATABASE_LOG_FILES);
     options.set_max_log_file_size(DATABASE_LOG_FILE_BYTES);
     options.set_max_manifest_file_size(DATABASE_MANIFEST_BYTES);
-    options
+    Ok(options)
 }
 
 /// A RocksDB snapshot, with a reference that keeps its database open.
@@ -251,6 +275,16 @@ impl RocksView {
         // as `database`, and `snapshot` is declared, and therefore dropped, before `database`.
         let db: &'static DB = unsafe { &*db };
         Self { snapshot: SnapshotWithThreadMode::new(db), database }
+    }
+
+    fn iterator(&self, range: &ScanRange, max_skipped: Option<usize>, fills_cache: bool) -> DBRawIterator<'_> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_lower_bound(&range.from[..]);
+        options.set_iterate_upper_bound(&range.to[..]);
+        // Zero means no limit.
+        options.set_max_skippable_internal_keys(max_skipped.unwrap_or(0) as u64);
+        options.fill_cache(fills_cache);
+        self.snapshot.raw_iterator_opt(options)
     }
 
     /// Records a range of deleted keys as empty, unless the range also contains keys that were not deleted.
@@ -272,12 +306,7 @@ impl RocksView {
 
 impl Tombstoned for RocksView {
     fn pass(&self, range: &ScanRange, max_skipped: Option<usize>, visit: Visit<'_>) -> Result<Pass, StorageError> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(&range.from[..]);
-        options.set_iterate_upper_bound(&range.to[..]);
-        // Zero means no limit.
-        options.set_max_skippable_internal_keys(max_skipped.unwrap_or(0) as u64);
-        let mut iterator = self.snapshot.raw_iterator_opt(options);
+        let (mut iterator, mut visited) = (self.iterator(range, max_skipped, true), 0);
         if range.reverse {
             iterator.seek_to_last()
         } else {
@@ -286,6 +315,13 @@ impl Tombstoned for RocksView {
         while let Some((key, value)) = iterator.item() {
             if visit(key, value).is_break() {
                 return Ok(Pass::Finished);
+            }
+            visited += 1;
+            if visited == CACHED_BACKGROUND_KEYS && is_background() {
+                // Both iterators read the same snapshot, so the new iterator finds the key that was just visited.
+                let key = key.to_vec();
+                iterator = self.iterator(range, max_skipped, false);
+                if range.reverse { iterator.seek_for_prev(key) } else { iterator.seek(key) }
             }
             if range.reverse { iterator.prev() } else { iterator.next() }
         }
@@ -335,6 +371,7 @@ mod tests {
     use rand::{RngCore, SeedableRng};
 
     use super::*;
+    use crate::storage::in_background;
 
     /// Waits until no compaction is pending, and returns the sizes of the table files by name.
     fn settled_tables(engine: &RocksEngine) -> BTreeMap<String, usize> {
@@ -370,6 +407,85 @@ mod tests {
         let kept: usize = after.iter().filter(|(name, _)| before.contains_key(*name)).map(|(_, size)| size).sum();
         let all: usize = before.values().sum();
         assert!(kept > all / 3, "{kept} of {all} bytes were left alone");
+    }
+
+    /// Writes a table file of about 4 MiB.
+    fn write_table(engine: &RocksEngine, index: u64) {
+        let record = |number: u32| (Bytes::from(format!("key {number:04}")), Some(Bytes::from(vec![7; 1024])));
+        engine.commit((0..4096).map(record).collect(), &Mark { index, detail: Bytes::new() }).unwrap();
+        engine.flush().unwrap();
+    }
+
+    fn keys(view: &dyn ReadView, reverse: bool, limit: usize) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        let mut visit = |key: &[u8], _: &[u8]| {
+            keys.push(key.to_vec());
+            if keys.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        if reverse { view.scan_reverse(b"k", b"l", &mut visit) } else { view.scan(b"k", b"l", &mut visit) }.unwrap();
+        keys
+    }
+
+    #[test]
+    fn only_the_start_of_a_background_scan_is_cached() {
+        for reverse in [false, true] {
+            let (directory, cache) = (tempfile::tempdir().unwrap(), Cache::new_lru_cache(64 << 20));
+            let engine = RocksEngine::open(directory.path(), &cache).unwrap();
+            write_table(&engine, 1);
+            let (view, empty) = (engine.view(), cache.get_usage());
+            in_background(|| keys(&*view, reverse, 1));
+            assert!(cache.get_usage() > empty + (8 << 10), "a lookup is cached");
+            let found = in_background(|| keys(&*view, reverse, usize::MAX));
+            assert!(cache.get_usage() < empty + (128 << 10), "{} bytes are cached", cache.get_usage());
+            assert_eq!(found.len(), 4096);
+            assert_eq!(found, keys(&*view, reverse, usize::MAX));
+            assert!(cache.get_usage() > 4 << 20, "the scan of a request is cached");
+        }
+    }
+
+    #[test]
+    fn a_background_scan_finds_the_same_keys_among_tombstones_and_newer_versions() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path(), &Cache::new_lru_cache(1 << 20)).unwrap();
+        let key = |number: usize| Bytes::from(format!("key {number:06}"));
+        let commit = |changes| engine.commit(changes, &Mark { index: 1, detail: Bytes::new() }).unwrap();
+        // The scans change their iterators at the keys on either side of the deleted keys.
+        let deleted = CACHED_BACKGROUND_KEYS..CACHED_BACKGROUND_KEYS + 2 * tunables().skipped_tombstones;
+        commit((0..deleted.end + CACHED_BACKGROUND_KEYS).map(|number| (key(number), Some(Bytes::new()))).collect());
+        commit(deleted.clone().map(|number| (key(number), None)).collect());
+        let view = engine.view();
+        for _ in deleted.clone() {
+            commit([deleted.start - 1, deleted.end].map(|number| (key(number), Some(Bytes::new()))).into());
+        }
+        for reverse in [false, true] {
+            let found = in_background(|| keys(&*view, reverse, usize::MAX));
+            assert_eq!(found.len(), 2 * CACHED_BACKGROUND_KEYS);
+            assert_eq!(found, keys(&*view, reverse, usize::MAX));
+        }
+    }
+
+    #[test]
+    fn the_blocks_of_deleted_table_files_leave_the_cache() {
+        let (directory, cache) = (tempfile::tempdir().unwrap(), Cache::new_lru_cache(64 << 20));
+        let engine = RocksEngine::open(directory.path(), &cache).unwrap();
+        write_table(&engine, 1);
+        keys(&*engine.view(), false, usize::MAX);
+        assert!(cache.get_usage() > 4 << 20);
+        write_table(&engine, 2);
+        engine.database.open().compact_range::<&[u8], &[u8]>(None, None);
+        let begun = Instant::now();
+        while cache.get_usage() > 1 << 20 {
+            assert!(begun.elapsed() < Duration::from_secs(60), "{} bytes stay cached", cache.get_usage());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    #[test]
+    fn background_jobs_allow_one_compaction_for_each_thread() {
+        for threads in 1..=64 {
+            let jobs = background_jobs(threads);
+            assert_eq!(jobs - (jobs / 4).max(1), threads);
+        }
     }
 
     #[test]

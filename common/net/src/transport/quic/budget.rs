@@ -78,8 +78,7 @@ impl Budget {
 
 impl Budgets {
     pub(super) fn new() -> Arc<Self> {
-        let memory = rustix::system::sysinfo();
-        let memory = memory.totalram as u64 * u64::from(memory.mem_unit.max(1));
+        let memory = cairn_runtime::memory_limit::bytes();
         let all = (memory / PART_OF_MEMORY).clamp(ALL_BYTES.0, ALL_BYTES.1);
         Arc::new(Self { room: Budget::new(all as usize), connections: AtomicUsize::new(0), accounts: Mutex::default() })
     }

@@ -13,7 +13,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{ChunkNodeId, DiskId, InodeId, MetadataNodeId, RequestId, SessionId};
 use cairn_proto::protocol::admin::{
     AdminReply, AdminRequest, ClusterStatus, FeatureLevelStatus, LeaseReport, LeasesOf, LocalStatus, LockReport,
-    MetadataMember, NamePosition,
+    NamePosition,
 };
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::CheckedPage;
@@ -209,20 +209,6 @@ impl AdminClient {
         let what = "allocate a node ID for a new metadata server";
         match self.change(leader, what, &AdminRequest::AllocateMetadataNode).await? {
             AdminReply::NodeId(node) => Ok(node),
-            _ => Err(ControlError::WrongResponse { address: leader, what }),
-        }
-    }
-
-    /// Replaces a lost metadata server with a new one.
-    pub(crate) async fn replace(
-        &self,
-        leader: SocketAddr,
-        lost: MetadataNodeId,
-        new: MetadataMember,
-    ) -> Result<(), ControlError> {
-        let what = "replace the metadata server";
-        match self.change(leader, what, &AdminRequest::ReplaceMetadata { lost, new }).await? {
-            AdminReply::Done => Ok(()),
             _ => Err(ControlError::WrongResponse { address: leader, what }),
         }
     }

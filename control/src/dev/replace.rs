@@ -14,6 +14,7 @@ use super::up::start_server;
 use super::{admin_client, ready, servers};
 use crate::error::ControlError;
 use crate::members::Members;
+use crate::metadata_group;
 use crate::output;
 use crate::progress::Progress;
 
@@ -61,7 +62,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
 
     progress.step(format!("replacing node {lost} with node {node} as a voting member"));
     let new = MetadataMember { node, incarnation: entry.incarnation, name: name.to_owned(), address: entry.address };
-    client.replace(leader, lost, new).await?;
+    metadata_group::replace(&client, lost, new).await?;
     let failures = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
     progress.finish();
     if !failures.is_empty() {

@@ -4,6 +4,7 @@
 //! reader of our own sources for the house rules. No program links this crate.
 
 pub mod checker;
+pub mod generated_namespace;
 pub mod harness;
 pub mod house_rules;
 pub mod memory_cluster;

@@ -9,6 +9,7 @@ mod exit_status;
 mod file_systems;
 mod folder_replicas;
 mod former_servers;
+mod generated_namespace;
 mod grants;
 mod health;
 mod health_checks;

@@ -120,6 +120,7 @@ impl MemoryCluster {
         call: &Call,
         message: MetadataRequest,
     ) -> Result<MetadataReply, TransportError> {
+        let (message, in_turn) = message.without_turn();
         self.check(&message);
         match &message {
             MetadataRequest::Mutate { mutation: Mutation::Commit { .. } | Mutation::CommitStored { .. }, .. } => {
@@ -138,6 +139,7 @@ impl MemoryCluster {
         let header = codec::encode(&sent(message.clone(), has_leases, self.listed_at_once.load(Ordering::SeqCst)))
             .expect("a message")
             .into();
+        let header = if in_turn && has_leases { call.header.clone() } else { header };
         let (service, request, timeout) = (call.service, call.request, call.timeout);
         let incoming =
             Incoming { service, request, timeout, from: None, certificate: None, header, payload: Bytes::new() };

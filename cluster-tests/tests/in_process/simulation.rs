@@ -79,6 +79,11 @@ fn a_recall_that_is_answered_before_the_flush_is_found() {
 }
 
 #[test]
+fn a_turn_that_is_taken_without_recalls_is_found() {
+    is_found("turn-without-recalls", "20");
+}
+
+#[test]
 fn an_empty_disk_that_is_believed_to_be_full_is_found() {
     is_found("empty-disk-believed", "5");
 }

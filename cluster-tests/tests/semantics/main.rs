@@ -16,5 +16,6 @@ mod opposing_loops;
 mod pages_and_changes;
 mod posix;
 mod ranges;
+mod streaming_writers;
 mod suites;
 mod two_mounts;

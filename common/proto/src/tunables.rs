@@ -99,6 +99,8 @@ tunables! {
 
     /// Files are split into blocks at offsets that are multiples of this size.
     block_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 1024..=8192;
+    /// A client may write this many blocks of a file while a streaming writer on another client waits for its turn.
+    turn_blocks: u64 = 8, small 1..=64;
     /// Contiguous ranges of dirty data that are shorter than this size are packed into a shared block.
     pack_below_bytes: u64 = 256 << 10, small 16..=2048;
     /// If an fsync has at most this many dirty bytes to write, the data is stored in the metadata instead of in a

@@ -24,6 +24,7 @@ use super::sessions::leases::Leases;
 use super::sessions::lock_waits::LockWaits;
 use super::sessions::release_checks::ReleaseChecks;
 use super::sessions::reserve::WriteReserve;
+use super::sessions::turn_queues::TurnQueues;
 use super::workers::status::WorkerStatuses;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster::{self, ClusterRecord};
@@ -56,6 +57,7 @@ pub(crate) struct Leader {
     pub(crate) locks: LockWaits,
     /// Clients that are being asked whether they still hold a lock.
     pub(crate) release_checks: ReleaseChecks,
+    pub(crate) turns: TurnQueues,
     /// The chunk servers and their latest reports.
     pub(crate) chunk_servers: ChunkServerRegistry,
     /// The repair tasks for the chunk servers.
@@ -91,6 +93,7 @@ impl Leader {
             reserve: WriteReserve::new(reserve),
             locks: LockWaits::default(),
             release_checks: ReleaseChecks::default(),
+            turns: TurnQueues::default(),
             chunk_servers: ChunkServerRegistry::default(),
             repair: RepairTasks::default(),
             collection: Collection::default(),

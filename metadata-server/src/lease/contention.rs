@@ -26,7 +26,17 @@ struct Heat {
     recalls: Vec<Duration>,
     contended_until: Option<Duration>,
     last_change: Option<(SessionId, Duration)>,
+    last_change_in_turn: Option<(SessionId, Duration)>,
     last_query: Option<(SessionId, Duration)>,
+}
+
+/// The ways in which a session uses an inode.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Access {
+    Query,
+    Change,
+    /// A change by a streaming writer. Two such changes do not conflict, because their senders can take turns.
+    ChangeInTurn,
 }
 
 impl Contention {
@@ -50,7 +60,7 @@ impl Contention {
         &mut self,
         inode: InodeId,
         session: SessionId,
-        change: bool,
+        access: Access,
         now: Duration,
         rules: &LeaseRules,
     ) {
@@ -61,11 +71,17 @@ impl Contention {
         let other = |seen: Option<(SessionId, Duration)>| {
             seen.is_some_and(|(who, at)| who != session && now.saturating_sub(at) < rules.hot_window)
         };
-        if other(heat.last_change) || (change && other(heat.last_query)) {
+        let (changed, changed_in_turn, queried) =
+            (other(heat.last_change), other(heat.last_change_in_turn), other(heat.last_query));
+        let (conflicts, seen) = match access {
+            Access::Query => (changed || changed_in_turn, &mut heat.last_query),
+            Access::Change => (changed || changed_in_turn || queried, &mut heat.last_change),
+            Access::ChangeInTurn => (changed || queried, &mut heat.last_change_in_turn),
+        };
+        *seen = Some((session, now));
+        if conflicts {
             heat.contended_until = Some(now + rules.hot_window);
         }
-        let seen = if change { &mut heat.last_change } else { &mut heat.last_query };
-        *seen = Some((session, now));
     }
 
     pub(super) fn is_contended(&self, inode: InodeId, now: Duration) -> bool {

@@ -24,6 +24,7 @@ mod session;
 mod table;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 pub use pending_mutation::{MutationId, Need, Readiness};
 pub use report::{LeaseTotals, SessionLeases};

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::metadata::AFTER_TURN;
 
+use super::contention::Access;
 use super::pending_mutation::{MutationId, Need, PendingMutation, Readiness};
 use super::table::{LeaseTable, Output};
 
@@ -65,7 +67,8 @@ impl LeaseTable {
                 if change.fenced.insert(need.inode) {
                     *self.mutation_fences.entry(need.inode).or_default() += 1;
                 }
-                self.contention.access(need.inode, change.sender, true, now, &self.rules);
+                let access = if change.in_turn { Access::ChangeInTurn } else { Access::Change };
+                self.contention.access(need.inode, change.sender, access, now, &self.rules);
             }
             if need.last_name {
                 change.last_names.insert(need.inode, *need);
@@ -130,18 +133,20 @@ impl LeaseTable {
             }
             let exclusive = !own && need.exclusive == Some(session);
             let Some(known) = self.sessions.get_mut(&session) else { continue };
-            let ticket = known.recalls.covering(need.inode, exclusive, need.last_name).unwrap_or_else(|| {
-                conflict |= !own;
-                let ticket = self.next_ticket;
-                self.next_ticket += 1;
-                known.recalls.insert(need.inode, ticket, exclusive, need.last_name, now);
-                self.holders.change(session, need.inode, |holding| {
-                    (holding.leased, holding.open) = (false, false);
-                    holding.recalls += 1;
+            let after_turn = exclusive && change.in_turn;
+            let ticket =
+                known.recalls.covering(need.inode, exclusive, need.last_name, after_turn).unwrap_or_else(|| {
+                    conflict |= !own;
+                    let ticket = self.next_ticket | if after_turn { AFTER_TURN } else { 0 };
+                    self.next_ticket += 1;
+                    known.recalls.insert(need.inode, ticket, exclusive, need.last_name, now);
+                    self.holders.change(session, need.inode, |holding| {
+                        (holding.leased, holding.open) = (false, false);
+                        holding.recalls += 1;
+                    });
+                    self.outputs.insert(Output::Notify(session));
+                    ticket
                 });
-                self.outputs.insert(Output::Notify(session));
-                ticket
-            });
             if let Some(recall) = known.recalls.get_mut(ticket) {
                 recall.waiters.insert(id);
             }
@@ -207,9 +212,9 @@ impl LeaseTable {
     /// The session also keeps its existing leases until they are recalled. The client's kernel may still use data that
     /// is cached under these leases, such as directory entries that the mutation did not change.
     pub fn finish(&mut self, id: MutationId, changed: &[InodeId], now: Duration) -> Vec<InodeId> {
-        let Some(sender) = self.pending.get(&id).map(|change| change.sender) else { return Vec::new() };
+        let Some(&PendingMutation { sender, in_turn, .. }) = self.pending.get(&id) else { return Vec::new() };
         self.abandon(id);
-        changed.iter().copied().filter(|inode| self.try_grant(sender, *inode, now)).collect()
+        changed.iter().copied().filter(|inode| !in_turn && self.try_grant(sender, *inode, now)).collect()
     }
 
     /// Removes a mutation that has ended without changing anything. The caller must not call this function while the

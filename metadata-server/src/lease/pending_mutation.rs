@@ -50,6 +50,8 @@ pub enum Readiness {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingMutation {
     pub(super) sender: SessionId,
+    /// Whether the sender is a streaming writer that is willing to wait for its turn.
+    pub(super) in_turn: bool,
     /// The inodes on which the mutation blocks new leases.
     pub(super) fenced: BTreeSet<InodeId>,
     /// The IDs (tickets) of the recalls that the mutation waits for, each with the session that must respond.
@@ -64,6 +66,7 @@ impl PendingMutation {
     pub(super) fn new(sender: SessionId) -> Self {
         Self {
             sender,
+            in_turn: false,
             fenced: BTreeSet::new(),
             awaits: BTreeMap::new(),
             last_names: BTreeMap::new(),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::protocol::metadata::{AFTER_TURN, SessionEvent};
 
 use super::pending_mutation::MutationId;
 
@@ -38,10 +38,12 @@ impl Recalls {
 
     /// Looks for an outstanding recall of the inode that already asks for everything that `exclusive` and `last_name`
     /// ask for. Returns the ID (ticket) of that recall.
-    pub(super) fn covering(&self, inode: InodeId, exclusive: bool, last_name: bool) -> Option<u64> {
-        let suffices = |recall: &Recall| recall.exclusive >= exclusive && recall.last_name >= last_name;
+    pub(super) fn covering(&self, inode: InodeId, exclusive: bool, last_name: bool, after_turn: bool) -> Option<u64> {
+        let suffices = |ticket: u64, recall: &Recall| {
+            recall.exclusive >= exclusive && recall.last_name >= last_name && (after_turn || ticket & AFTER_TURN == 0)
+        };
         let of_inode = self.open.range((inode, 0)..=(inode, u64::MAX));
-        of_inode.filter(|(_, recall)| suffices(recall)).map(|((_, ticket), _)| *ticket).next()
+        of_inode.filter(|((_, ticket), recall)| suffices(*ticket, recall)).map(|((_, ticket), _)| *ticket).next()
     }
 
     pub(super) fn get_mut(&mut self, ticket: u64) -> Option<&mut Recall> {

@@ -46,6 +46,7 @@ pub(super) async fn handle(
     let leader = current.get()?;
     let grant = leader.access.grant_of(context, &peer.name)?;
     let message = with_root(grant.folder, || incoming.message::<MetadataRequest>())?;
+    let (message, in_turn) = message.without_turn();
     let (mut message, user) = message.without_user();
     checks::check(&message)?;
     let deadline = Instant::now() + incoming.timeout;
@@ -59,7 +60,7 @@ pub(super) async fn handle(
         MetadataRequest::PoolOf { inodes, .. } => MetadataReply::Pool(
             folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes).map_err(broken)?,
         ),
-        message => answer(context, leader, peer, incoming, user, message).await?,
+        message => answer(context, leader, peer, incoming, user, in_turn, message).await?,
     };
     scope::limit_reply(context, &admission, &mut reply)?;
     with_root(grant.folder, || Answer::message(&reply))
@@ -71,6 +72,7 @@ async fn answer(
     peer: &PeerIdentity,
     incoming: &Incoming,
     user: Option<u32>,
+    in_turn: bool,
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
@@ -113,7 +115,8 @@ async fn answer(
             }
             let mutation = leader.locks.enqueue(context, stamp.session, mutation);
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
-            let sent = MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for };
+            let sent =
+                MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for, in_turn };
             let reply = mutations::mutate(context, &leader, request, deadline, sent).await?;
             if is_v1_commit { compat::v1::commit_reply(context, &leader, reply).await } else { Ok(reply) }
         }
@@ -189,6 +192,7 @@ async fn answer(
         MetadataRequest::Rights { .. }
         | MetadataRequest::Grant { .. }
         | MetadataRequest::MutateFor { .. }
+        | MetadataRequest::MutateInTurn { .. }
         | MetadataRequest::PoolOf { .. } => Err(ServiceError::Invalid {
             reason: "this request should have been handled at an earlier stage".to_owned(),
         }),

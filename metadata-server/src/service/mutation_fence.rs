@@ -126,6 +126,6 @@ impl Drop for MutationFence {
 }
 
 /// Returns the error for a missed deadline. When the deadline passes, the client has already timed out and will retry.
-fn deadline_missed() -> ServiceError {
+pub(super) fn deadline_missed() -> ServiceError {
     ServiceError::Unavailable { reason: "another client did not release its leases in time; try again".into() }
 }

@@ -19,7 +19,7 @@ use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::audit::{self, Audited, Author};
-use super::mutation_fence::MutationFence;
+use super::mutation_fence::{MutationFence, deadline_missed};
 use super::scope;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
@@ -42,6 +42,8 @@ pub(super) struct MutationRequest {
     /// For file names in the mutation, the directory that each name refers to according to the cache of the client's
     /// kernel.
     pub(super) expected_dentries: Vec<TakenFor>,
+    /// Whether the client is a streaming writer that is willing to wait for its turn.
+    pub(super) in_turn: bool,
 }
 
 impl MutationRequest {
@@ -71,6 +73,13 @@ pub(super) async fn mutate(
     sent: MutationRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let session = sent.stamp.session;
+    let _first_place = match sent.mutation {
+        Mutation::AcquireExclusive { inode } if sent.in_turn => {
+            let waiting = tokio::time::timeout_at(deadline, leader.turns.first_place(inode));
+            Some(waiting.await.map_err(|_| deadline_missed())?)
+        }
+        _ => None,
+    };
     let mut refused = BTreeSet::new();
     let mut affected = affected(context, &sent, &refused)?;
     let mut fence = MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent))?;
@@ -188,9 +197,14 @@ fn enter(
     sent: &MutationRequest,
 ) -> Readiness {
     let now = context.clock.monotonic();
+    if sent.in_turn {
+        table.wait_for_turn(id);
+    }
     let mut needs = Vec::with_capacity(affected.len());
     for known in affected {
-        known.take &= sent.is_batch() || table.may_take_exclusive(id, known.inode, now);
+        known.take &= sent.is_batch()
+            || table.may_take_exclusive(id, known.inode, now)
+            || table.may_take_turn(id, known.inode, known.exclusive, now);
         needs.push(Need {
             inode: known.inode,
             change: known.change || known.take,

@@ -58,6 +58,8 @@ pub(crate) enum Planted {
     NumbersGivenTwice,
     /// A directory is removed while another mount makes names in it by itself.
     RemovedUnderHolder,
+    /// The leader recalls no shared leases for a writer that waits for its turn.
+    TurnWithoutRecalls,
 }
 
 impl Planted {
@@ -71,6 +73,7 @@ impl Planted {
         match self {
             Self::LogTrustsCache | Self::DiskTrustsCache => Story::FailedWriteback,
             Self::EmptyDiskBelieved | Self::RepairRevives => Story::ReplacedDisks,
+            Self::TurnWithoutRecalls => Story::StreamingWriters,
             Self::PastForgotten => Story::WipedMetadata,
             Self::ClocksNotCompared => Story::WrongClocks,
             Self::LeaseEndsSilently => Story::WatchedNames,

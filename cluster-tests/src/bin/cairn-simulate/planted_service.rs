@@ -300,6 +300,12 @@ impl RequestHandler for PlantedService {
         {
             return Ok(removed);
         }
+        if self.planted == Planted::TurnWithoutRecalls
+            && let Some(MetadataRequest::MutateInTurn { stamp, mutation, .. }) = &request
+            && let Some(done) = self.carry_out_unasked(&incoming, *stamp, mutation).await
+        {
+            return Ok(done);
+        }
         let answer = self.service.handle(peer, incoming.clone()).await;
         match (self.planted, &request, &answer) {
             (Planted::NoWaitAfterFailover, Some(MetadataRequest::KeepAlive { leases, .. }), Ok(given)) => {

@@ -27,6 +27,9 @@ pub(crate) const FILE_NAMES: i32 = 4;
 /// The length of a round of swapping files: shorter than the time for which an idle file keeps its exclusive lease.
 const ROUND_NANOS: i128 = 700_000_000;
 
+/// The length of the part of the shared file that the programs of one client write.
+const STREAM_CELLS: u32 = 5;
+
 /// A program.
 pub(crate) struct Worker {
     mounted: Mounted,
@@ -57,6 +60,7 @@ impl Worker {
             match self.workload.activity() {
                 Activity::Anything => self.do_anything().await,
                 Activity::WatchNames | Activity::RemoveOpenFiles => self.watch().await,
+                Activity::Stream => self.stream().await,
                 Activity::SwapFiles => self.swap_files().await,
                 Activity::ShareContent => self.share_content().await,
             }
@@ -106,6 +110,32 @@ impl Worker {
                 self.record(Call::Sync { inode }).await;
             }
             self.record(Call::Truncate { inode, cells: 0 }).await;
+        }
+    }
+
+    /// Writes a burst of cells to the file that all workers share, and then reads the file a few times. The bursts of
+    /// all workers begin at the same moment and have different lengths.
+    async fn stream(&mut self) {
+        let create = Call::Create { directory: ROOT, name: "f-shared".into(), exclusive: false };
+        let Reply::Node(inode) = self.record(create).await else {
+            next_round().await;
+            return;
+        };
+        let first = self.life.client * STREAM_CELLS % MAX_CELLS;
+        while self.workload.activity() == Activity::Stream {
+            next_round().await;
+            for number in 0..self.dice.random_range(10..80) {
+                let (value, _) = self.workload.content(1, &mut self.dice);
+                self.record(Call::Write { inode, cell: first + number % STREAM_CELLS, cells: 1, value }).await;
+                tokio::time::sleep(Duration::from_millis(u64::from(number % 2))).await;
+            }
+            if self.open.contains_key(&inode) {
+                self.record(Call::Sync { inode }).await;
+            }
+            for _ in 0..3 {
+                tokio::time::sleep(Duration::from_millis(self.dice.random_range(0..150))).await;
+                self.record(Call::Read { inode, cell: 0, cells: MAX_CELLS }).await;
+            }
         }
     }
 

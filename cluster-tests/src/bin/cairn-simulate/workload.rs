@@ -61,6 +61,8 @@ pub(crate) enum Activity {
     SwapFiles,
     /// They all store the same content at the same time, and remove it again.
     ShareContent,
+    /// They write their own parts of one file in quick succession.
+    Stream,
 }
 
 /// Shared by all workers of all clients.

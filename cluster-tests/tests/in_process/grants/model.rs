@@ -149,6 +149,7 @@ impl Model {
             | MetadataRequest::MutateFor { mutation, taken_for, .. } => {
                 taken_for.iter().map(|taken| self.search(taken.parent)).fold(self.mutation(mutation), Verdict::max)
             }
+            MetadataRequest::MutateInTurn { mutation, .. } => self.mutation(mutation),
             MetadataRequest::Query { query, .. } => self.query(query),
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => only_if(!self.terms.read_only),

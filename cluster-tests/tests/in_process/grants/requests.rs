@@ -190,6 +190,7 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::WholeTable { known },
         MetadataRequest::PoolOf { session, inodes: vec![file, directory] },
         MetadataRequest::Grant { session },
+        MetadataRequest::MutateInTurn { stamp, mutation: Mutation::AcquireExclusive { inode: file }, covered: vec![] },
         MetadataRequest::CloseSession { session, epoch },
     ]
 }

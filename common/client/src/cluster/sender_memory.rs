@@ -30,6 +30,11 @@ pub trait SenderMemory: Send + Sync + 'static {
     fn is_write_back(&self) -> bool {
         false
     }
+
+    /// Returns whether the sender is a streaming writer that is willing to wait for its turn.
+    fn waits_for_turn(&self) -> bool {
+        false
+    }
 }
 
 /// The implementation for a sender that has no cache.

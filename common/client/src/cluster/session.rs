@@ -122,20 +122,29 @@ impl Session {
         let stamp = Stamp { session: self.id, epoch: self.epoch, slot: slot.id, sequence: slot.sequence };
         let mut mutation = mutation.clone();
         let mut user = memory.user().filter(|_| mutation.is_audited());
+        let mut in_turn = memory.waits_for_turn();
         self.asked.fetch_add(1, Ordering::Relaxed);
         loop {
             let (covered, taken_for) = (memory.suspended(), memory.expected_dentries());
             let change = mutation.clone();
             let message = match user {
+                None if in_turn => MetadataRequest::MutateInTurn { stamp, mutation: change, covered },
                 Some(user) => MetadataRequest::MutateFor { user, stamp, mutation: change, covered, taken_for },
                 None => MetadataRequest::Mutate { stamp, mutation: change, covered, taken_for },
             };
-            match self.call("change", request, &message, self.channel.deadline()).await {
+            let deadline = match in_turn {
+                true => Instant::now() + self.channel.settings.attempt_timeout,
+                false => self.channel.deadline(),
+            };
+            match self.call("change", request, &message, deadline).await {
                 Ok(MetadataReply::Mutated { result, effects }) => return Ok(Changed { result, effects }),
                 // The retry uses the same `stamp` (session, epoch, slot and sequence number), so that the leader can
                 // detect a duplicate. A previous attempt may have been applied although its response was lost.
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
                 Ok(other) => return Err(unexpected("change", &other)),
+                // A writer waits for its turn during one attempt only, so that a long queue cannot make the write time
+                // out. It then sends an ordinary mutation, as it does if the leader is too old to know about turns.
+                Err(ClientError::TimedOut { .. } | ClientError::TooOld { .. }) if in_turn => in_turn = false,
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
                     tracing::warn!(%request, slot = %slot.id, tried, "no response to a mutation yet; sending it again");
                 }

@@ -66,6 +66,22 @@ impl Drop for DirectWrite<'_> {
     }
 }
 
+/// A guard that counts a write as waiting for the cluster, so that the wait is not taken for a pause of the application.
+struct PacedWait<'w>(&'w Shared, &'w FileState);
+
+impl<'w> PacedWait<'w> {
+    fn begin(shared: &'w Shared, file: &'w FileState) -> Self {
+        file.lock().pace.begin_wait(shared.leases.time().now);
+        Self(shared, file)
+    }
+}
+
+impl Drop for PacedWait<'_> {
+    fn drop(&mut self) {
+        self.1.lock().pace.end_wait(self.0.leases.time().now);
+    }
+}
+
 /// Accepts the writes of applications.
 pub struct Writer {
     shared: Arc<Shared>,
@@ -146,21 +162,33 @@ impl Writer {
             // session, so the write returns that error instead of buffering the data.
             self.lookups.attributes(request, file.inode).await?;
         }
-        let waited = file.wait_while_ending().await;
-        // A client that has just released the lease does not request it again, so that the other client gets its turn.
-        let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
-            || (!waited && self.registrations.acquire_exclusive(request, file).await?);
-        if leased {
+        let _waiting = PacedWait::begin(&self.shared, file);
+        let wants_next_turn = || file.lock().pace.wants_next_turn(self.shared.leases.time().now);
+        // The second attempt is for a turn that ends while the write is waiting for buffer space.
+        for _ in 0..2 {
+            // A client that has just released the lease does not request it again, so that the other client can use
+            // the file. A request for the next turn is harmless, because the leader serves the other client first.
+            let may_ask = !file.wait_while_ending().await || wants_next_turn();
+            let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
+                || (may_ask && self.registrations.acquire_exclusive(request, file).await?);
+            if !leased {
+                break;
+            }
             self.updates.remove_capability(caller, file).await?;
             self.ensure_capacity(request, file, data.len()).await?;
+            let Some(charge) = self.charge(data.len()).await? else { break };
+            if let Some(result) = self.buffer(caller, file, place, &data, charge) {
+                return result;
+            }
+            if !wants_next_turn() {
+                break;
+            }
         }
-        if leased
-            && let Some(charge) = self.charge(data.len()).await?
-            && let Some(result) = self.buffer(caller, file, place, &data, charge)
-        {
-            return result;
+        let written = self.write_direct(caller, file, place, data).await?;
+        if let Place::At(_) = place {
+            file.lock().pace.wrote(written as usize, self.shared.leases.time().now);
         }
-        self.write_direct(caller, file, place, data).await
+        Ok(written)
     }
 
     /// Prepares a file for buffering a write. Waits for the file's in-flight changes, and then flushes the file if
@@ -204,9 +232,8 @@ impl Writer {
         let mut full = Vec::new();
         let is_half_full = {
             let mut inner = file.lock();
-            if !inner.exclusive_lease.may_buffer(&self.shared.leases.time())
-                || !inner.is_without_capability()
-                || !inner.has_room(data.len())
+            let time = self.shared.leases.time();
+            if !inner.exclusive_lease.may_buffer(&time) || !inner.is_without_capability() || !inner.has_room(data.len())
             {
                 return None;
             }
@@ -232,6 +259,11 @@ impl Writer {
             }
             inner.dirty.write(offset, data, charge);
             inner.dirty_since.get_or_insert_with(Instant::now);
+            // Appends take no turns. While another writer waits for the lease, the responses to commits leave the
+            // attributes stale, and an append cannot be buffered without them.
+            if let Place::At(_) = place {
+                inner.pace.wrote(data.len(), time.now);
+            }
             let now = self.shared.leases.clock().time_of_day();
             inner.local_mtime = Some(now);
             if let Some(pending) = &mut inner.pending {

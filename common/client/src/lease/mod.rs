@@ -19,6 +19,7 @@ mod logged_mutation;
 #[cfg(test)]
 mod tests;
 mod unsent_accesses;
+mod write_pace;
 
 pub use cached_inode::KnownName;
 pub use delegations::DelegatedInodes;
@@ -29,3 +30,4 @@ pub use lease_cache::{CacheLimits, KernelCached, LeaseCache};
 pub use listing::{ListingEntries, ListingEntry, NAME_HASHES, WholeListing, by_name_hash};
 pub use local_mutation::{LocalMutation, MutationScope, NameEffect};
 pub use logged_mutation::{Circumstances, InUse, LoggedMutation};
+pub use write_pace::{Turn, WritePace};

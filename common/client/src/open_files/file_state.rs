@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::file_guard::{FileGuard, Interruptible};
-use crate::lease::ExclusiveLease;
+use crate::lease::{ExclusiveLease, WritePace};
 use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::extent_map::ExtentMap;
@@ -76,6 +76,8 @@ pub struct FileInner {
     pub pending: Option<PendingChanges>,
     /// The exclusive lease, which decides whether writes may be buffered and requests may be served from this state.
     pub exclusive_lease: ExclusiveLease,
+    /// The pace of the writes, which decides whether this client takes turns with other writers.
+    pub pace: WritePace,
     /// The time of the last read that updated the access time. Attributes that were fetched before that read do not
     /// reflect it.
     accessed: Option<Timestamp>,
@@ -155,6 +157,7 @@ impl FileState {
                 made_in: None,
                 pending: None,
                 exclusive_lease: ExclusiveLease::default(),
+                pace: WritePace::default(),
                 accessed: None,
                 dirty_since: None,
                 last_block_since: None,

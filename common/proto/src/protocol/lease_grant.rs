@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{CommitSequence, InodeId, LeaseGeneration};
 use crate::protocol::attributes::Attributes;
 
+/// A bit in the ticket of a `SessionEvent::Recall` for an exclusive lease. If the bit is set, only streaming writers
+/// are waiting for the lease, and the holder may finish its turn before it handles the recall. An older client ignores
+/// the bit and releases the lease immediately.
+pub const AFTER_TURN: u64 = 1 << 62;
+
 /// The shared leases that are granted with a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::attributes::{AccessRule, Attributes, NodeKind};
-pub use super::lease_grant::{ChangeEffects, Covered, LeaseGrant};
+pub use super::lease_grant::{AFTER_TURN, ChangeEffects, Covered, LeaseGrant};
 pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,
     TimeChange, XattrMode,
@@ -226,6 +226,17 @@ pub enum MetadataRequest {
     Grant {
         /// The session.
         session: SessionId,
+    },
+    /// A `Mutate` from a streaming writer, which requests a file's exclusive lease or commits an unbuffered write. The
+    /// sender is willing to wait until the holder of that lease has finished its turn ([`AFTER_TURN`]). Such requests
+    /// for the lease are served in order of arrival.
+    MutateInTurn {
+        /// As in `Mutate`.
+        stamp: Stamp,
+        /// As in `Mutate`.
+        mutation: Mutation,
+        /// As in `Mutate`.
+        covered: Vec<Covered>,
     },
 }
 
@@ -549,6 +560,17 @@ impl MetadataRequest {
         }
     }
 
+    /// Turns a `MutateInTurn` into the equivalent `Mutate`, and returns whether the request was one. Other requests are
+    /// returned unchanged.
+    pub fn without_turn(self) -> (Self, bool) {
+        match self {
+            Self::MutateInTurn { stamp, mutation, covered } => {
+                (Self::Mutate { stamp, mutation, covered, taken_for: Vec::new() }, true)
+            }
+            other => (other, false),
+        }
+    }
+
     /// Returns the session that the request belongs to, if there is one.
     pub fn session(&self) -> Option<SessionId> {
         match self {
@@ -568,7 +590,9 @@ impl MetadataRequest {
             | Self::PoolOf { session, .. }
             | Self::Describe { session, .. }
             | Self::StillSending { session } => Some(*session),
-            Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } => Some(stamp.session),
+            Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {
+                Some(stamp.session)
+            }
             Self::OpenSession { .. }
             | Self::PartitionTable { .. }
             | Self::WholeTable { .. }
@@ -590,7 +614,7 @@ impl Versioned for MetadataRequest {
             | Self::WholeTable { .. }
             | Self::PoolOf { .. }
             | Self::Describe { .. } => WireVersion::V2,
-            Self::Grant { .. } => WireVersion::V3,
+            Self::Grant { .. } | Self::MutateInTurn { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }

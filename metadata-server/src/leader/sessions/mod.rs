@@ -8,3 +8,4 @@ pub(crate) mod release_checks;
 pub(crate) mod reserve;
 pub(crate) mod reserve_budget;
 pub(crate) mod session_end;
+pub(crate) mod turn_queues;

@@ -6,6 +6,7 @@ mod exclusive;
 mod failover;
 mod sessions;
 mod size;
+mod turns;
 
 use std::time::Duration;
 

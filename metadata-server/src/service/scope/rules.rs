@@ -24,6 +24,7 @@ impl Check<'_> {
                 }
                 self.mutation(mutation)
             }
+            MetadataRequest::MutateInTurn { mutation, .. } => self.mutation(mutation),
             MetadataRequest::Query { query, lease, .. } => {
                 self.query(query)?;
                 *lease &= query.inode() != Some(NO_INODE);

@@ -42,6 +42,8 @@ pub(crate) enum Story {
     SwappedFiles,
     /// Files that other clients have open are removed while one leader after another is killed.
     RemovalsAtFailover,
+    /// All programs write to one file in quick succession.
+    StreamingWriters,
 }
 
 /// Stories that a seed may have without being told: those that the product survives.
@@ -61,6 +63,7 @@ const DRAWN: &[Story] = &[
     Story::Calm,
     Story::SwappedFiles,
     Story::RemovalsAtFailover,
+    Story::StreamingWriters,
 ];
 
 impl Story {
@@ -80,7 +83,7 @@ impl Story {
     /// Whether nothing else goes wrong in a run: then it is known how long programs may wait.
     pub(crate) fn is_alone(self, dice: &mut StdRng) -> bool {
         matches!(self, Self::Calm | Self::SwappedFiles)
-            || (matches!(self, Self::SlowServers | Self::ThinLinks) && dice.random_bool(0.5))
+            || (matches!(self, Self::SlowServers | Self::ThinLinks | Self::StreamingWriters) && dice.random_bool(0.5))
     }
 
     /// The machines that it needs.

@@ -12,6 +12,7 @@ mod missing_disk;
 mod removals_at_failover;
 mod replaced_disks;
 mod slow_servers;
+mod streaming_writers;
 mod swapped_files;
 mod thin_links;
 mod watched_names;
@@ -36,6 +37,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::SlowServers => slow_servers::play(run),
         Story::ThinLinks => thin_links::play(run),
         Story::FewContents => few_contents::play(run),
+        Story::StreamingWriters => streaming_writers::play(run),
         Story::SwappedFiles => swapped_files::play(run),
         Story::RemovalsAtFailover => removals_at_failover::play(run),
         Story::WatchedNames => watched_names::play(run),

@@ -176,7 +176,9 @@ fn enter(cluster: &mut Cluster, change: MutationId, command: Command, more: &[In
     let mut pinned = Vec::new();
     let mut needs = Vec::new();
     for touched in inodes {
-        let pins = !takes || cluster.table.may_take_exclusive(change, touched, now);
+        let pins = !takes
+            || cluster.table.may_take_exclusive(change, touched, now)
+            || cluster.table.may_take_turn(change, touched, cluster.holder.map(session), now);
         if pins {
             pinned.push(touched);
         }
@@ -213,6 +215,9 @@ pub(super) fn pin(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lan
         return set_stage(cluster, mount, lane, Stage::Fenced);
     }
     let change = cluster.table.begin(session(mount));
+    if model.turns && lane == Lane::Own {
+        cluster.table.wait_for_turn(change);
+    }
     let pinned = enter(cluster, change, work.command, &[]);
     set_stage(cluster, mount, lane, Stage::Waiting { change, pinned });
 }

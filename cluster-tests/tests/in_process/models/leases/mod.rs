@@ -73,6 +73,9 @@ struct Leases {
     held: bool,
     /// Evictions by an administrator.
     evictions: u8,
+    /// Changes and requests for the exclusive lease wait for their turn. The leader's queue and the holder's turn need
+    /// no steps of their own, because any message may be late.
+    turns: bool,
 }
 
 impl Model for Leases {
@@ -127,7 +130,17 @@ const WRITER: Budget = Budget { changes: 1, ..IDLE };
 /// One mount reads, another changes.
 fn shared(without: Without) -> Leases {
     let budgets = &[Budget { keep_alives: 1, ..READER }, WRITER];
-    Leases { without, mounts: 2, ticks: 3, failovers: 0, budgets, renames: false, held: false, evictions: 0 }
+    Leases {
+        without,
+        mounts: 2,
+        ticks: 3,
+        failovers: 0,
+        budgets,
+        renames: false,
+        held: false,
+        evictions: 0,
+        turns: false,
+    }
 }
 
 /// The same with another leader.
@@ -161,6 +174,21 @@ fn evicted(without: Without) -> Leases {
 fn exclusive(without: Without) -> Leases {
     let budgets = &[Budget { acquires: 1, writes: 1, ..IDLE }, READER];
     Leases { budgets, ticks: 5, ..shared(without) }
+}
+
+/// Two streaming writers ask for the exclusive lease at the same time.
+fn turns(without: Without) -> Leases {
+    let budgets = &[Budget { acquires: 1, writes: 1, ..IDLE }, Budget { acquires: 1, ..READER }];
+    Leases { budgets, ticks: 0, turns: true, ..shared(without) }
+}
+
+#[test]
+fn leases_are_coherent_when_writers_take_turns() {
+    check::holds("leases: two writers take turns", turns(Without::Nothing));
+    let budgets = &[Budget { acquires: 1, writes: 1, ..IDLE }, Budget { changes: 1, ..READER }];
+    check::holds("leases: a turn and an unbuffered write", Leases { budgets, ..turns(Without::Nothing) });
+    // Both requests have a fence at the same time, so only the state machine keeps them apart.
+    is_needed(turns(Without::NotPinned), "one actor");
 }
 
 #[test]

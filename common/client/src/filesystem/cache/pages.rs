@@ -185,6 +185,11 @@ impl PageCache {
         self.recalled.lock().get(&inode) != Some(&PageRecall::Done)
     }
 
+    /// Returns whether a recall is waiting for the kernel to drop the pages of a file.
+    pub(crate) fn is_recalling(&self, inode: InodeId) -> bool {
+        matches!(self.recalled.lock().get(&inode), Some(PageRecall::Running(_)))
+    }
+
     /// Returns whether the kernel may have pages of a file that no lease covers.
     pub(crate) fn has_unleased_pages(&self, inode: InodeId) -> bool {
         self.unleased.lock().contains_key(&inode)

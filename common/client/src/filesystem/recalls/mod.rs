@@ -5,6 +5,8 @@
 //! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
 //! 4. It acknowledges the recall.
 //!
+//! If only streaming writers are waiting for the lease, the client finishes its turn before the first step.
+//!
 //! Each recall runs in its own task, and no recall waits for another recall. The recall of a shared lease depends on no
 //! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients.
 
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::{OpenMode, SessionEvent};
+use cairn_proto::protocol::metadata::{AFTER_TURN, OpenMode, SessionEvent};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -34,6 +36,8 @@ use crate::open_files::FileState;
 
 /// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which the client checks whether its turn is over.
+const TURN_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Marks a recall as being handled. If the handler stops halfway, it runs again when the leader resends the recall.
 struct HandlingRecall<'a> {
@@ -102,6 +106,9 @@ impl Recalls {
     async fn handle_recall(self: Arc<Self>, event: SessionEvent) {
         let SessionEvent::Recall { inode, ticket, exclusive, last_name } = event;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
+        if exclusive {
+            self.finish_turn(inode, ticket & AFTER_TURN != 0).await;
+        }
         let begun = Instant::now();
         let request = RequestId::random();
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
@@ -138,6 +145,17 @@ impl Recalls {
         let kind = if exclusive { "exclusive" } else { "shared" };
         metrics::counter!(MOUNT_RECALLS, "kind" => kind).increment(1);
         metrics::histogram!(MOUNT_RECALL_SECONDS, "kind" => kind).record(begun.elapsed());
+    }
+
+    /// Lets the applications write until their turn is over, if the recall allows that (`in_turn`). Nothing else has
+    /// been done about the recall yet, so the delay is as safe as a recall that arrives late.
+    async fn finish_turn(&self, inode: InodeId, in_turn: bool) {
+        let Some(file) = self.shared.files.get(inode) else { return };
+        let now = || self.shared.leases.time().now;
+        let turn = file.lock().pace.recalled(in_turn, now());
+        while in_turn && file.lock().pace.continues(&turn, now()) {
+            tokio::time::sleep(TURN_CHECK_INTERVAL).await;
+        }
     }
 
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.

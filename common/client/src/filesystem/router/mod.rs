@@ -109,6 +109,7 @@ impl Router {
             mutation,
             is_visible_at_once,
             is_write_back,
+            !is_write_back && self.waits_for_turn(mutation),
             expected_dentries,
         ));
         self.delegations.mark_moved_as_seen(mutation, &suspended.inodes());
@@ -150,6 +151,18 @@ impl Router {
             Box::pin(self.release_exclusive(request, directory)).await;
         }
         result
+    }
+
+    /// Returns whether a mutation belongs to a write that is willing to wait for its turn. A write does not wait while a
+    /// recall invalidates the file's pages. The invalidation may be waiting for the write, and the writers ahead in the
+    /// queue may be waiting for the recall.
+    fn waits_for_turn(&self, mutation: &Mutation) -> bool {
+        let (Mutation::AcquireExclusive { inode } | Mutation::CommitStored { inode, append: false, .. }) = *mutation
+        else {
+            return false;
+        };
+        self.shared.files.get(inode).is_some_and(|file| file.lock().pace.is_streaming(self.shared.leases.time().now))
+            && !self.cache.pages().is_recalling(inode)
     }
 
     fn has_exclusive_lease(&self, inode: InodeId) -> bool {

@@ -28,6 +28,8 @@ pub(super) struct SuspendedEntries {
     is_visible_at_once: bool,
     /// See [`SenderMemory::is_write_back`].
     is_write_back: bool,
+    /// See [`SenderMemory::waits_for_turn`].
+    waits_for_turn: bool,
     /// Whether the mutation may remove the last name of a file.
     removes: bool,
     expected_dentries: Vec<TakenFor>,
@@ -54,6 +56,7 @@ impl SuspendedEntries {
         mutation: &Mutation,
         is_visible_at_once: bool,
         is_write_back: bool,
+        waits_for_turn: bool,
         expected_dentries: Vec<TakenFor>,
     ) -> Self {
         let (Shared { leases, files, .. }, kernel) = (shared, shared.kernel());
@@ -70,6 +73,7 @@ impl SuspendedEntries {
             kernel,
             is_visible_at_once,
             is_write_back,
+            waits_for_turn,
             removes: matches!(mutation, Mutation::Unlink { .. } | Mutation::Rename { .. }),
             expected_dentries,
             user: user(),
@@ -148,6 +152,10 @@ impl SenderMemory for SuspendedEntries {
 
     fn is_write_back(&self) -> bool {
         self.is_write_back
+    }
+
+    fn waits_for_turn(&self) -> bool {
+        self.waits_for_turn
     }
 
     async fn suspend(&self, mut inodes: Vec<InodeId>) {

@@ -52,6 +52,7 @@ impl Writeback {
         handle: &FileHandle,
         wanted: SyncScope,
     ) -> Result<(), ClientError> {
+        handle.file().lock().pace.synced();
         let result = self.sync_file(request, handle.file(), wanted).await;
         let failure = handle.unreported_failure();
         result?;

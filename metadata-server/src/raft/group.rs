@@ -33,6 +33,7 @@ use super::network::Factory;
 use super::options::{GroupError, GroupOptions, GroupTimings};
 use super::proposer::Proposer;
 use super::read_barrier::ReadBarrier;
+use super::retention::Retention;
 use super::runtime::GroupRuntime;
 use super::snapshot_inbox::SnapshotInbox;
 use super::state_machine::StateMachine;
@@ -138,12 +139,13 @@ impl MetadataGroup {
         let acquaintances =
             Acquaintances::open(&data).map_err(|e| io_error("cannot read the list of known metadata servers", e))?;
         let acquaintances = Arc::new(acquaintances);
-        let own = member.clone();
+        let (own, retention) = (member.clone(), Arc::new(Retention::new(&timings)));
         let network = Arc::new(Network {
             transport: transport.clone(),
             cluster,
             own,
             acquaintances: acquaintances.clone(),
+            retention: retention.clone(),
             late_permille: AtomicU32::new(0),
             published: OnceLock::new(),
             refused: Notify::new(),
@@ -167,7 +169,7 @@ impl MetadataGroup {
         let agreement = Arc::new(Agreement::new(handle.clone(), failure.clone()));
         let admission = Admission { gate, ballot, acquaintances: acquaintances.clone(), agreement };
         let watched = watcher::watch(&handle, failure);
-        maintenance::start(handle.clone(), store.clone(), acquaintances, timings.clone());
+        maintenance::start(handle.clone(), store.clone(), acquaintances, retention, timings.clone());
         let leadership = || watched.leadership.clone();
         let compared =
             clock_watch::start(handle.clone(), store.clone(), transport, machine_clock.clone(), clock.clone());
@@ -395,8 +397,8 @@ fn config(cluster: String, timings: &GroupTimings) -> Result<Config, GroupError>
         // openraft must not take snapshots automatically, because the maintenance task requests each snapshot after
         // flushing the state.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: timings.keep_entries,
-        purge_batch_size: 1,
+        // openraft must not purge the log automatically either, because it ignores what other members need.
+        max_in_snapshot_log_to_keep: u64::MAX,
         backoff: "20ms 50ms 100ms 200ms ...500ms".into(),
         ..Config::default()
     };

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::acquaintances::Acquaintances;
 use super::records::Recorded;
+use super::retention::Retention;
 use super::types::TypeConfig;
 use super::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
 
@@ -26,6 +27,7 @@ pub(super) struct Network {
     pub(super) cluster: ClusterId,
     pub(super) own: MetadataMember,
     pub(super) acquaintances: Arc<Acquaintances>,
+    pub(super) retention: Arc<Retention>,
     /// The total delay of this server's scheduled wake-ups during the last measurement window, in thousandths of the
     /// window.
     pub(super) late_permille: AtomicU32,

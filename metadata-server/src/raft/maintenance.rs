@@ -1,6 +1,6 @@
 //! Limits the size of the Raft log and the work that a restart has to replay. The task flushes the state periodically
-//! and takes a snapshot when the log has grown, after which openraft purges the log. An entry is purged only after its
-//! effects on the state are on stable storage.
+//! and takes a snapshot when the log has grown. It then purges the log as far as [`Retention`] allows. An entry is
+//! purged only after its effects on the state are on stable storage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::acquaintances::{self, Acquaintances};
 use super::handle::RaftHandle;
 use super::options::GroupTimings;
+use super::retention::{Progress, Retention};
 use super::state_store::StateStore;
+use super::types::LogId;
 
 /// The polling interval of the task.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -20,6 +22,7 @@ pub(super) fn start(
     raft: RaftHandle,
     store: Arc<StateStore>,
     acquaintances: Arc<Acquaintances>,
+    retention: Arc<Retention>,
     timings: GroupTimings,
 ) {
     tokio::spawn(async move {
@@ -36,15 +39,18 @@ pub(super) fn start(
                     tracing::warn!(%error, "cannot record the log positions of the other metadata servers");
                 }
             }
-            let (applied, snapshot) = {
-                let metrics = raft.raft().metrics();
-                let metrics = metrics.borrow_watched();
-                if metrics.running_state.is_err() {
-                    return;
-                }
-                let index = |id: Option<super::types::LogId>| id.map_or(0, |id| id.index);
-                (index(metrics.last_applied), index(metrics.snapshot))
-            };
+            let Some(progress) = progress(&raft, &store) else { return };
+            let mut free_bytes = None;
+            if retention.has_surplus(&progress) {
+                let store = store.clone();
+                free_bytes = cairn_runtime::blocking::run(move || store.free_bytes()).await.ok().flatten();
+            }
+            if let Some(upto) = retention.advance(&progress, free_bytes)
+                && raft.raft().trigger().purge_log(upto).await.is_err()
+            {
+                return;
+            }
+            let Progress { applied, snapshot, .. } = progress;
             let grown = applied >= snapshot + timings.snapshot_entries
                 || store.bytes_since_snapshot() >= timings.snapshot_bytes;
             let snapshot_due =
@@ -78,4 +84,18 @@ pub(super) fn start(
             }
         }
     });
+}
+
+/// Returns the state of the log, or `None` if the Raft instance has ended.
+fn progress(raft: &RaftHandle, store: &StateStore) -> Option<Progress> {
+    let metrics = raft.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+    metrics.running_state.is_ok().then(|| Progress {
+        snapshot: index(metrics.snapshot),
+        purged: index(metrics.purged),
+        applied: index(metrics.last_applied),
+        applied_bytes: store.applied_bytes(),
+        matched: metrics.replication.iter().flatten().map(|(node, matched)| (*node, index(*matched))).collect(),
+    })
 }

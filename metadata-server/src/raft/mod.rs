@@ -33,6 +33,7 @@ mod readiness;
 pub mod records;
 pub mod recovery;
 pub mod restore;
+mod retention;
 mod runtime;
 pub mod service;
 mod slowest_commands;

@@ -48,6 +48,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
         self.follow_target();
+        // openraft postpones a purge for as long as it streams the entries to a member. The error ends that stream, so
+        // that a member which never catches up cannot fill the disk.
+        if rpc.entries.first().is_some_and(|first| self.network.retention.is_released(first.log_id.index)) {
+            return Err(NetworkError::from_string(format!("{} is too far behind", self.target.name)).into());
+        }
         let payload = encode_entries(&rpc.entries).map_err(|e| NetworkError::new(&e))?;
         let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let committed = rpc.leader_commit.map_or(0, |committed| committed.index);
@@ -130,6 +135,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         self.follow_target();
+        let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        self.network.retention.sending_snapshot(self.target.node.0, last);
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = snapshot_sender::send(self, vote, snapshot) => sent,

@@ -53,7 +53,7 @@ pub struct GroupTimings {
     pub propose_timeout: Duration,
     /// The number of entries after which a snapshot is taken and the log is purged.
     pub snapshot_entries: u64,
-    /// The number of bytes of commands after which a snapshot is taken, regardless of the number of entries.
+    /// The number of bytes of entries after which a snapshot is taken, regardless of the number of entries.
     pub snapshot_bytes: u64,
     /// The number of entries that the log keeps although a snapshot already includes them. With these entries, a
     /// briefly disconnected follower can catch up without receiving the snapshot.

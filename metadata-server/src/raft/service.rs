@@ -118,6 +118,12 @@ impl RaftService {
                 self.blocking(move |inbox| inbox.piece(transfer, file, offset, hash, &piece)).await?;
                 Ok(RaftReply::Ready)
             }
+            RaftRequest::SnapshotCandidates { transfer } => {
+                self.blocking(move |inbox| inbox.candidates(transfer)).await.map(RaftReply::Candidates)
+            }
+            RaftRequest::SnapshotReuse { transfer, file, hash } => {
+                self.blocking(move |inbox| inbox.reuse(transfer, file, hash)).await.map(RaftReply::Reused)
+            }
             RaftRequest::SnapshotInstall { transfer, vote } => self.install(transfer, restored(vote)?).await,
             RaftRequest::Moved(address) => {
                 new_address::accept(&self.raft, &self.network, from.node, address).await?;

@@ -110,6 +110,11 @@ pub(super) fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns the BLAKE3 hash of a file that was just opened.
+pub(super) fn hash_file(file: &File) -> io::Result<[u8; 32]> {
+    Ok(*blake3::Hasher::new().update_reader(file)?.finalize().as_bytes())
+}
+
 fn within(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

@@ -1,6 +1,8 @@
 //! Sends a snapshot to a member, file by file, in pieces of at most 1 MiB that each carry a hash. The files of the
-//! snapshot are kept until the transfer ends, even if a newer snapshot is taken in the meantime.
+//! snapshot are kept until the transfer ends, even if a newer snapshot is taken in the meantime. A file is not
+//! sent if the receiver still has the same contents from an earlier transfer.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -9,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_net::transport::TransportError;
 use openraft::StorageError;
 use openraft::errors::{NetworkError, StreamingError};
 use openraft::raft::SnapshotResponse;
@@ -18,13 +21,14 @@ use uuid::Uuid;
 use super::link::{Link, restored, rpc_error};
 use super::metrics;
 use super::records::Recorded;
+use super::snapshot_directory::hash_file;
 use super::state_machine::SnapshotOf;
 use super::types::{TypeConfig, Vote};
 use super::wire::{RaftReply, RaftRequest, SNAPSHOT_PIECE_BYTES};
 
 /// The timeout for sending one piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for the installation on the receiver, which has to sync all files.
+/// The timeout of a request for which the receiver has to read or sync whole files.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Failure = StreamingError<TypeConfig>;
@@ -44,8 +48,6 @@ pub(super) async fn send(
     let directory = snapshot.snapshot.database();
     let files = blocking(move || list(&directory)).await?;
     let total: u64 = files.iter().map(|file| file.bytes).sum();
-    let target = &link.target().name;
-    tracing::info!(%target, meta = %snapshot.meta, files = files.len(), bytes = total, "sending a snapshot");
     let transfer = Uuid::new_v4().as_u128();
     let begin = RaftRequest::SnapshotBegin {
         transfer,
@@ -53,7 +55,13 @@ pub(super) async fn send(
         files: files.iter().map(|file| (file.name.clone(), file.bytes)).collect(),
     };
     ready(link, begin, Bytes::new()).await?;
-    for (number, file) in files.into_iter().enumerate() {
+    let target = &link.target().name;
+    tracing::info!(%target, meta = %snapshot.meta, files = files.len(), bytes = total, "sending a snapshot");
+    let candidates = candidates(link, transfer).await?;
+    for (number, file) in (0..).zip(files) {
+        if candidates.contains(&number) && reuse(link, transfer, number, file.path.clone()).await? {
+            continue;
+        }
         let bytes = file.bytes;
         let open = file.path.clone();
         let source = Arc::new(blocking(move || File::open(open)).await?);
@@ -68,7 +76,7 @@ pub(super) async fn send(
                 Ok((Bytes::from(piece), hash))
             })
             .await?;
-            let message = RaftRequest::SnapshotPiece { transfer, file: number as u32, offset, hash };
+            let message = RaftRequest::SnapshotPiece { transfer, file: number, offset, hash };
             ready(link, message, piece).await?;
             offset += length as u64;
         }
@@ -79,6 +87,25 @@ pub(super) async fn send(
             metrics::snapshot("sent");
             Ok(restored(answer)?)
         }
+        other => unexpected(link, &other),
+    }
+}
+
+/// Returns the files that the receiver may already have. A receiver of an older release keeps no files.
+async fn candidates(link: &Link, transfer: u128) -> Result<BTreeSet<u32>, Failure> {
+    match link.send(RaftRequest::SnapshotCandidates { transfer }, Vec::new(), PIECE_TIMEOUT).await {
+        Ok(RaftReply::Candidates(files)) => Ok(files.into_iter().collect()),
+        Ok(other) => unexpected(link, &other),
+        Err(TransportError::TooOld { .. }) => Ok(BTreeSet::new()),
+        Err(error) => Err(rpc_error(&error).into()),
+    }
+}
+
+/// Asks the receiver to use its own copy of a file. Returns false if that copy has other contents.
+async fn reuse(link: &Link, transfer: u128, file: u32, path: PathBuf) -> Result<bool, Failure> {
+    let hash = blocking(move || hash_file(&File::open(path)?)).await?;
+    match link.ask(RaftRequest::SnapshotReuse { transfer, file, hash }, Vec::new(), INSTALL_TIMEOUT).await? {
+        RaftReply::Reused(is_reused) => Ok(is_reused),
         other => unexpected(link, &other),
     }
 }

@@ -16,6 +16,7 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 
 use super::command_counts::CommandCounts;
+use super::log::entry_bytes;
 use super::logic::StateMachineLogic;
 use super::metrics;
 use super::slowest_commands::{CommandTimes, SlowestCommands};
@@ -95,7 +96,7 @@ impl StateMachine {
                         counts.add(&command.action, &outcome);
                         outcomes.0.push(outcome);
                     }
-                    self.store.count_applied(batch.encoded_bytes());
+                    self.store.count_applied(entry_bytes(&entry));
                 }
             }
             if let Some(responder) = responder {

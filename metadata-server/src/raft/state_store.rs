@@ -91,6 +91,7 @@ pub struct StateStore {
     open: OpenEngine,
     engine: RwLock<Arc<dyn StorageEngine>>,
     snapshot: Mutex<Option<Arc<SnapshotDirectory>>>,
+    applied_bytes: AtomicU64,
     bytes_since_snapshot: AtomicU64,
     disk: DiskWait,
 }
@@ -127,6 +128,7 @@ impl StateStore {
             open,
             engine: RwLock::new(engine),
             snapshot: Mutex::new(snapshot),
+            applied_bytes: AtomicU64::new(0),
             bytes_since_snapshot: AtomicU64::new(0),
             disk: DiskWait::default(),
         })
@@ -152,12 +154,25 @@ impl StateStore {
         self.snapshot.lock().clone()
     }
 
-    /// Adds to the number of bytes of commands applied since the last snapshot.
+    /// Returns the free space on the file system of the data directory, if the file system reports it. Blocks for the
+    /// duration of the I/O.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        let space = rustix::fs::statvfs(&self.state).ok().filter(|space| space.f_blocks > 0)?;
+        Some(space.f_bavail.saturating_mul(space.f_frsize))
+    }
+
+    /// Returns the total size of the entries that this process has applied.
+    pub(super) fn applied_bytes(&self) -> u64 {
+        self.applied_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts the size of an entry that was applied.
     pub(super) fn count_applied(&self, bytes: usize) {
+        self.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.bytes_since_snapshot.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Returns the number of bytes of commands applied since the last snapshot or the start, whichever is later.
+    /// Returns the size of the entries that were applied since the last snapshot or the start, whichever is later.
     pub fn bytes_since_snapshot(&self) -> u64 {
         self.bytes_since_snapshot.load(Ordering::Relaxed)
     }

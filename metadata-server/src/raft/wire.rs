@@ -1,5 +1,5 @@
 //! The messages between metadata servers (`Service::Raft`). They use wire version 1 unless they are marked as
-//! `cairn/2`. Entries and snapshot data are sent as raw payload. The payload of an append is a sequence of `{length
+//! newer. Entries and snapshot data are sent as raw payload. The payload of an append is a sequence of `{length
 //! u32, little-endian}{entry}`.
 //!
 //! Each message carries the node ID and the incarnation (the ID of the data directory) of both the sender and the
@@ -61,6 +61,7 @@ impl Versioned for Envelope {
     fn wire_version(&self) -> WireVersion {
         match self.request {
             RaftRequest::Introduce | RaftRequest::Fitness | RaftRequest::Moved(_) => WireVersion::V2,
+            RaftRequest::SnapshotCandidates { .. } | RaftRequest::SnapshotReuse { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }
@@ -86,7 +87,7 @@ pub enum RaftRequest {
     PreVote(Candidacy),
     /// The leader asks the receiver to stand for election. Response: `TransferLeader`.
     TransferLeader(Handover),
-    /// Begins a snapshot transfer and discards any unfinished one. Response: `Ready`.
+    /// Begins a snapshot transfer and ends any unfinished one. Response: `Ready`.
     SnapshotBegin {
         /// The ID of this transfer.
         transfer: u128,
@@ -120,6 +121,22 @@ pub enum RaftRequest {
     Fitness,
     /// Announces the sender's new address. Only the leader accepts this request. Response: `Ready`.
     Moved(SocketAddr),
+    // The following variants require cairn/3.
+    /// Asks for which files of the transfer the receiver has an earlier file with the same name and length. Response:
+    /// `Candidates`.
+    SnapshotCandidates {
+        /// The ID of the transfer.
+        transfer: u128,
+    },
+    /// Asks the receiver to use its earlier file if the contents are the same. Response: `Reused`.
+    SnapshotReuse {
+        /// The ID of the transfer.
+        transfer: u128,
+        /// The index of the file in the list of files.
+        file: u32,
+        /// The BLAKE3 hash of the sender's whole file.
+        hash: [u8; 32],
+    },
 }
 
 impl RaftRequest {
@@ -131,6 +148,8 @@ impl RaftRequest {
             Self::TransferLeader(handover) => Some(handover.from.term),
             Self::SnapshotBegin { .. }
             | Self::SnapshotPiece { .. }
+            | Self::SnapshotCandidates { .. }
+            | Self::SnapshotReuse { .. }
             | Self::Introduce
             | Self::Fitness
             | Self::Moved(_) => None,
@@ -156,6 +175,11 @@ pub enum RaftReply {
     Acquaintance(Box<Acquaintance>),
     /// The response to a fitness request.
     Fitness(Fitness),
+    // The following variants require cairn/3.
+    /// The indexes of the files that the receiver may already have.
+    Candidates(Vec<u32>),
+    /// Whether the receiver now has the whole file. If not, the sender must send its pieces.
+    Reused(bool),
 }
 
 /// The measurements that show how suitable a server is as a leader.

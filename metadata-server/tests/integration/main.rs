@@ -1,6 +1,7 @@
 //! Placement, the Raft group and the metadata service, tested through their public interfaces.
 
 mod placement;
+mod raft_catch_up;
 mod raft_group;
 mod raft_lineage;
 mod raft_past;

@@ -107,7 +107,7 @@ async fn a_server_without_its_log_refuses_to_start() {
 }
 
 fn snapshot_timings() -> GroupTimings {
-    GroupTimings { snapshot_entries: 60, keep_entries: 10, ..timings() }
+    GroupTimings { snapshot_entries: 60, keep_entries: 10, retained_bytes: 4 << 10, ..timings() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

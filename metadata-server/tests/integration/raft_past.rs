@@ -35,7 +35,8 @@ async fn a_wiped_server_votes_for_nobody_and_must_be_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_member_may_start_much_later_than_the_others() {
-    let mut cluster = Cluster::prepare(3, GroupTimings { snapshot_entries: 60, keep_entries: 10, ..timings() });
+    let timings = GroupTimings { snapshot_entries: 60, keep_entries: 10, retained_bytes: 4 << 10, ..timings() };
+    let mut cluster = Cluster::prepare(3, timings);
     cluster.restart(0, cluster.data(0)).await;
     let alone = tokio::time::timeout(2 * cluster.timings.election_max, cluster.leader()).await;
     assert!(alone.is_err(), "one of three is no majority");

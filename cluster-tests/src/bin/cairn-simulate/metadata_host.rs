@@ -247,6 +247,7 @@ fn group_timings(planted: Option<Planted>) -> GroupTimings {
         propose_timeout: Duration::from_secs(5),
         snapshot_entries: 150,
         keep_entries: 30,
+        retained_bytes: 12 << 10,
         flush_interval: Duration::from_secs(2),
         ..timings
     }

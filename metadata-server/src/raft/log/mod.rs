@@ -32,6 +32,7 @@ use tokio::sync::oneshot;
 pub use self::reader::LogReader;
 use self::shared::Shared;
 use self::tail::Tail;
+pub(in crate::raft) use self::tail::entry_bytes;
 use self::writer::{Done, Operation, Writer};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use futures::{Stream, TryStreamExt, stream};
 use openraft::entry::RaftEntry;
 use openraft::{OptionalSend, RaftLogReader};
 use rocksdb::{DB, ReadOptions};
@@ -75,17 +76,26 @@ impl RaftLogReader<TypeConfig> for LogReader {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        let start = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(start) => start + 1,
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(end) => end.saturating_add(1),
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
+        let (start, end) = bounds(&range);
         self.fetch(start, end, usize::MAX).await
+    }
+
+    /// Reads the entries in batches, because a member that catches up may have gigabytes of entries to apply.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let (start, end) = bounds(&range);
+        let batches = stream::try_unfold((self.clone(), start), move |(reader, next)| async move {
+            let entries = if next < end { reader.fetch(next, end, REPLICATION_BYTES).await? } else { Vec::new() };
+            let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(None) };
+            if next > start && first.index() != next {
+                return Err(hole(next - 1, first.index()));
+            }
+            let next = last.index() + 1;
+            Ok(Some((stream::iter(entries.into_iter().map(io::Result::Ok)), (reader, next))))
+        });
+        Box::pin(batches.try_flatten())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -95,6 +105,21 @@ impl RaftLogReader<TypeConfig> for LogReader {
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         Ok(self.shared.positions.lock().vote)
     }
+}
+
+/// Returns the first index of a range and the index after its end.
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    (start, end)
 }
 
 /// Visits the entries of `start..end` in the database until the visitor returns false.

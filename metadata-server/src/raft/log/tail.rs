@@ -97,7 +97,7 @@ impl Tail {
 }
 
 /// Returns the approximate size of an entry in memory, in the log and on the wire.
-pub(super) fn entry_bytes(entry: &Entry) -> usize {
+pub(in crate::raft) fn entry_bytes(entry: &Entry) -> usize {
     let commands = match &entry.payload {
         EntryPayload::Normal(batch) => batch.encoded_bytes(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,

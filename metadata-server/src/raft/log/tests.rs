@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
@@ -111,6 +112,16 @@ async fn entries_are_readable_at_once_and_memory_is_bounded() {
     let some = log.reader().limited_get_log_entries(0, 41).await.unwrap();
     assert!((1..10).contains(&some.len()), "a batch is limited in bytes: {}", some.len());
     assert_eq!(all(&log).await.len(), 41);
+
+    let mut reader = log.reader();
+    let streamed: Vec<Entry> = reader.entries_stream(1..40).await.try_collect().await.unwrap();
+    assert_eq!(streamed, all(&log).await[1..40]);
+    // A stream reads one batch at a time, so it notices a purge after its first batch.
+    let mut stream = Box::pin(reader.entries_stream(0..41).await);
+    stream.try_next().await.unwrap();
+    log.purge(log_id(1, 20)).await.unwrap();
+    let error = stream.try_collect::<Vec<_>>().await.unwrap_err();
+    assert!(error.to_string().contains("missing"), "{error}");
 }
 
 fn copy(from: &Path, to: &Path) {

@@ -11,15 +11,17 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
+use cairn_meta::raft::wire::{Envelope, RaftRequest};
 use cairn_meta::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, RaftService};
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
 use cairn_net::identity::{ClusterAuthority, Identity};
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
 use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_proto::clock::{Clock, SystemClock, Timestamp};
+use cairn_proto::codec;
 use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId, SessionEpoch, SessionId};
 use cairn_proto::protocol::admin::MetadataMember;
-use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::protocol::{Role, Service, ServiceError};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
@@ -41,7 +43,11 @@ pub(crate) fn logic(tx: &mut Transaction<'_>, command: &Command) -> Result<Outco
 #[derive(Default)]
 pub(crate) struct Cuts(Mutex<HashSet<(SocketAddr, SocketAddr)>>);
 
+/// Decides the fate of a Raft request to an address. `None` delays the request, and the filter is asked again later.
+pub(crate) type Filter = Box<dyn FnMut(SocketAddr, &RaftRequest) -> Option<Result<(), TransportError>> + Send>;
+
 struct Gate {
+    filter: Arc<Mutex<Filter>>,
     inner: QuicTransport,
     own: SocketAddr,
     cuts: Arc<Cuts>,
@@ -61,6 +67,10 @@ impl Transport for Gate {
         }
         if delay >= timeout {
             return Err(TransportError::NoAnswer { address, reason: "delayed by the test".into() });
+        }
+        if call.service == Service::Raft {
+            let Envelope { request, .. } = codec::decode(&call.header).unwrap();
+            within("the filter to decide", || self.filter.lock()(address, &request)).await?;
         }
         let answer = self.inner.call(address, call).await;
         if self.cuts.0.lock().contains(&(address, self.own)) {
@@ -117,6 +127,7 @@ pub(crate) struct Cluster {
     pub apart: Arc<Mutex<Option<Duration>>>,
     /// The time that is added to each request.
     pub delay: Arc<Mutex<Duration>>,
+    pub filter: Arc<Mutex<Filter>>,
     pub clock: Arc<TestClock>,
     /// The member that applies no command for now.
     pub stalled: Arc<Mutex<Option<MetadataNodeId>>>,
@@ -146,6 +157,7 @@ impl Cluster {
             cuts: Arc::default(),
             apart: Arc::default(),
             delay: Arc::default(),
+            filter: Arc::new(Mutex::new(Box::new(|_, _| Some(Ok(()))))),
             clock: Arc::default(),
             stalled: Arc::default(),
             authority: ClusterAuthority::generate(cluster).unwrap(),
@@ -184,7 +196,7 @@ impl Cluster {
         let server = within("the address to be free", serve).await;
         let inner = QuicTransport::with_tuning(&identity, tuning()).unwrap();
         let (cuts, apart, delay) = (self.cuts.clone(), self.apart.clone(), self.delay.clone());
-        let transport = Arc::new(Gate { inner, own: member.address, cuts, apart, delay });
+        let transport = Arc::new(Gate { filter: self.filter.clone(), inner, own: member.address, cuts, apart, delay });
         let options = self.options(member.clone(), data.clone(), initial, transport);
         let group = MetadataGroup::start(options).await.unwrap();
         let _ = slot.0.set(RaftService::new(group.clone()));

@@ -254,6 +254,13 @@ pub enum Action {
     /// From now on, the cluster admits a certificate from the joining CA only if the certificate's key has been
     /// recorded. Outcome: `Done`.
     RequireKeyRecords,
+    /// Stores the position at which the next leader continues the inventory. Outcome: `Done`.
+    RecordInventoryPosition {
+        /// The disk.
+        disk: DiskId,
+        /// The last block of the disk that has been compared.
+        after: Option<BlockId>,
+    },
 }
 
 /// Blocks that are on stable storage on all of their owners.

@@ -45,6 +45,8 @@ pub enum Feature {
     KeyRecords,
     /// The log may contain access times that follow the `strictatime` rule.
     StrictAccessTimes,
+    /// The state records the position of the inventory, so that a new leader continues the round.
+    InventoryPosition,
 }
 
 impl Feature {
@@ -55,7 +57,7 @@ impl Feature {
             Self::BlockGc => 3,
             Self::AccessControl => 4,
             Self::OperationLog | Self::Weights | Self::Tokens | Self::Backups | Self::DirectoryPools => 5,
-            Self::KeyRecords | Self::StrictAccessTimes => 6,
+            Self::KeyRecords | Self::InventoryPosition | Self::StrictAccessTimes => 6,
         }
     }
 }

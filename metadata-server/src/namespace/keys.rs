@@ -213,6 +213,8 @@ pub(crate) enum Counter {
     /// A flag that is 1 while the cluster admits an unrecorded key and records it on first use. This is needed for
     /// machines that joined before feature level 6.
     AdmitsFirstUse = 18,
+    /// The position of the inventory in its round over the disks.
+    InventoryPosition = 19,
 }
 
 fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
@@ -270,6 +272,7 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::NewestBackup
         | Counter::FolderPools
         | Counter::AdmitsFirstUse
+        | Counter::InventoryPosition
         | Counter::KeptBlocks => CLUSTER_WIDE,
     };
     key(Table::Counter, volume, &[&[counter as u8]])

@@ -19,6 +19,7 @@ pub mod feature_level;
 mod file_map;
 pub mod folder_pools;
 pub mod invariants;
+pub mod inventory_position;
 mod kept_blocks;
 mod keys;
 pub mod locks;
@@ -89,6 +90,9 @@ fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize
         Action::UseToken { token, mounts } => ops::use_token(state, *token, mounts),
         Action::RecordKeys { base, keys, token } => ops::record_keys(state, *base, keys, *token),
         Action::RequireKeyRecords => ops::require_records(state).map(|()| Outcome::Done),
+        Action::RecordInventoryPosition { disk, after } => {
+            inventory_position::record(state, *disk, *after).map(|()| Outcome::Done)
+        }
         Action::BeginBackup { until } => ops::begin_backup(state, *until),
         Action::EndBackup { backup } => ops::end_backup(state, *backup),
         Action::ForgetBackup { backup } => ops::forget_backup(state, *backup).map(|()| Outcome::Done),

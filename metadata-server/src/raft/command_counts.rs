@@ -64,6 +64,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::UseToken { .. } => "use_token",
         Action::RecordKeys { .. } => "record_keys",
         Action::RequireKeyRecords => "require_key_records",
+        Action::RecordInventoryPosition { .. } => "record_inventory_position",
         Action::BeginBackup { .. } => "begin_backup",
         Action::EndBackup { .. } => "end_backup",
         Action::ForgetBackup { .. } => "forget_backup",

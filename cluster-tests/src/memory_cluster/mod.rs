@@ -141,6 +141,11 @@ impl MemoryCluster {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
+    /// Returns the number of requests that have arrived so far, except those that clients send periodically.
+    pub fn requests(&self) -> u64 {
+        self.traffic.requests()
+    }
+
     /// Queries that have arrived so far.
     pub fn queries(&self) -> u64 {
         self.traffic.queries()

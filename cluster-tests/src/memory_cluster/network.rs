@@ -33,6 +33,7 @@ pub(super) struct Traffic {
     silent: Mutex<BTreeSet<SessionId>>,
     /// Files whose exclusive leases are recalled, by session and ticket.
     exclusive_recalls: Mutex<BTreeMap<(SessionId, u64), InodeId>>,
+    requests: AtomicU64,
     queries: AtomicU64,
     extents: AtomicU64,
     opens: AtomicU64,
@@ -47,6 +48,10 @@ impl Traffic {
         } else {
             all.remove(&session);
         }
+    }
+
+    pub(super) fn requests(&self) -> u64 {
+        self.requests.load(Ordering::SeqCst)
     }
 
     pub(super) fn queries(&self) -> u64 {
@@ -122,6 +127,9 @@ impl MemoryCluster {
     ) -> Result<MetadataReply, TransportError> {
         let (message, in_turn) = message.without_turn();
         self.check(&message);
+        if !matches!(message, MetadataRequest::KeepAlive { .. } | MetadataRequest::Distances { .. }) {
+            self.traffic.requests.fetch_add(1, Ordering::SeqCst);
+        }
         match &message {
             MetadataRequest::Mutate { mutation: Mutation::Commit { .. } | Mutation::CommitStored { .. }, .. } => {
                 drop(self.commits.lock().await);
@@ -169,13 +177,18 @@ impl MemoryCluster {
                 mutation: Mutation::Commit { extents, .. } | Mutation::CommitStored { extents, .. },
                 ..
             } => self.check_extents(extents),
-            MetadataRequest::RecallDone { session, ticket, .. } => {
-                let recalled = self.traffic.exclusive_recalls.lock().remove(&(*session, *ticket));
-                let held = recalled.is_some_and(|inode| self.exclusive_holder(inode) == Some(*session));
-                assert!(!held, "an exclusive recall was answered, and the lease is not given up");
+            MetadataRequest::RecallDone { session, ticket, .. } => self.check_recall(*session, *ticket),
+            MetadataRequest::RecallsDone { session, recalls } => {
+                recalls.iter().for_each(|(ticket, _)| self.check_recall(*session, *ticket));
             }
             _ => {}
         }
+    }
+
+    fn check_recall(&self, session: SessionId, ticket: u64) {
+        let recalled = self.traffic.exclusive_recalls.lock().remove(&(session, ticket));
+        let held = recalled.is_some_and(|inode| self.exclusive_holder(inode) == Some(session));
+        assert!(!held, "an exclusive recall was answered, and the lease is not given up");
     }
 
     fn check_extents(&self, extents: &[NewExtent]) {

@@ -10,6 +10,7 @@ use crate::clock::Timestamp;
 use crate::ids::DataVersion;
 use crate::limits::SYMLINK_MAX_BYTES;
 use crate::mode::SETGID;
+use crate::posix_acl::{AclKind, PosixAcl};
 use crate::protocol::FsError;
 use crate::protocol::metadata::{Attributes, NewNode, NodeKind};
 
@@ -59,9 +60,20 @@ pub fn inherited((parent_mode, parent_gid): (u32, u32), kind: NodeKind, (mode, g
     }
 }
 
-/// Applies the umask to the mode of an inode that is created in a directory without a default ACL.
-pub fn masked(mode: u32, umask: u32) -> u32 {
-    mode & !(umask & PERMISSION_BITS)
+/// Returns the mode and the ACLs of a new inode that is not a symlink. `default` is the default ACL of the parent
+/// directory. The umask applies only if there is no such ACL.
+pub fn permissions(
+    default: Option<PosixAcl>,
+    kind: NodeKind,
+    mode: u32,
+    umask: u32,
+) -> (u32, Vec<(AclKind, PosixAcl)>) {
+    let Some(default) = default else { return (mode & !(umask & PERMISSION_BITS), Vec::new()) };
+    let access = default.inherited(mode);
+    let mode = mode & !PERMISSION_BITS | access.permission_bits();
+    let access = (!access.is_minimal()).then_some((AclKind::Access, access));
+    let default = (kind == NodeKind::Directory).then_some((AclKind::Default, default));
+    (mode, access.into_iter().chain(default).collect())
 }
 
 /// The attributes of a directory that depend on its entries.

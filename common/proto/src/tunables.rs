@@ -143,8 +143,11 @@ tunables! {
     prefetch_page_entries: u32 = 1024, small 1..=4;
     /// The number of inodes in one page of the list of files that are registered as open for this client.
     registrations_page: u32 = 1024, small 1..=3;
-    /// The maximum number of entries that a directory may have if the client requests a delegation on it. The number is
-    /// limited because the client must know every entry.
+    /// The number of names on each side of an unknown name that the client fetches in a delegated directory.
+    neighbor_names: u32 = 512, small 1..=3;
+    /// The maximum number of cached names of one directory. Beyond this limit, a Bloom filter replaces the names.
+    names_per_directory: usize = 1 << 17, small 2..=8;
+    /// The client reads all entries of a newly delegated directory if the directory has at most this many entries.
     held_directory_entries: u64 = 8192, small 1..=8;
     /// The maximum number of directories and files that the client keeps leased for local namespace operations.
     held_inodes: usize = 4096, small 2..=8;
@@ -160,6 +163,9 @@ tunables! {
     /// The maximum size of a batch of operations, in bytes. An operation that would exceed this size goes into the next
     /// batch.
     batch_bytes: usize = 512 << 10, small 1024..=8192;
+    /// The maximum number of recall acknowledgments in flight that were sent without delay. Further acknowledgments
+    /// are collected and share a message.
+    undelayed_acknowledgments: usize = 8, small 0..=2;
     /// The maximum number of open-file registrations that one mutation releases.
     release_batch: usize = 1024, small 1..=3;
     /// The maximum number of unused open-file registrations. Registrations beyond this limit are released immediately.

@@ -32,6 +32,9 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
         }
         MetadataRequest::PoolOf { inodes, .. } => at_most("inodes", inodes.len(), MAX_POOL_OF_INODES),
         MetadataRequest::Reclaim { inodes, .. } => at_most("inodes", inodes.len(), tunables().leases_per_message),
+        MetadataRequest::RecallsDone { recalls, .. } => {
+            at_most("recalls", recalls.len(), tunables().leases_per_message)
+        }
         MetadataRequest::AwaitLock { lock, .. } => check_lock(lock),
         MetadataRequest::Distances { others_us, .. } => at_most("servers", others_us.len(), SERVERS_MAX),
         MetadataRequest::Describe { program, .. } => {

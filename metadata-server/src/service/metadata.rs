@@ -8,7 +8,6 @@ use cairn_proto::ids::{InodeId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::KnownGrant;
-use cairn_proto::protocol::locks::RELEASE_CHECK;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
 use cairn_proto::rooted_ids::with_root;
 use tokio::time::Instant;
@@ -146,8 +145,10 @@ async fn answer(
                 checks = leader.release_checks.next(&leader.leases, session) => checks,
             }))
         }
-        MetadataRequest::RecallDone { session, ticket, .. } if ticket & RELEASE_CHECK != 0 => {
-            leader.release_checks.done(session, ticket);
+        MetadataRequest::RecallsDone { session, recalls } => {
+            recalls
+                .into_iter()
+                .for_each(|(ticket, open)| sessions::recall_done(context, &leader, session, ticket, open));
             Ok(MetadataReply::Done)
         }
         MetadataRequest::RecallDone { session, ticket, open } => {

@@ -42,8 +42,7 @@ pub(super) async fn answer(
     // requesting client would then invalidate its cache entry, and its kernel would discard the response. The state
     // that is read here may be stale, so the exclusive lease is checked again below.
     if let Some(inode) = needs_of_holder(sent.query)
-        && let Some(holder) =
-            other_exclusive_holder(&*context.group.view(), sent.session, Some(inode)).map_err(broken)?
+        && let Some(holder) = other_exclusive_holder(&*context.group.view(), sent.session, inode).map_err(broken)?
     {
         recall_exclusive(context, leader, deadline, Some(sent.session), inode, holder).await?;
     }
@@ -117,8 +116,8 @@ fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Resu
         // be granted before reading, so the leader grants leases on these inodes and then repeats the read.
         let mut found = returned_inodes(query, &answer);
         if found.iter().any(|inode| !grants.granted.contains(inode)) {
-            for inode in found.clone() {
-                if other_exclusive_holder(&*view, session, exclusive_candidate(query, &answer, inode))?.is_some() {
+            for inode in exclusive_candidates(query, &answer) {
+                if other_exclusive_holder(&*view, session, inode)?.is_some() {
                     found.remove(&inode);
                 }
             }
@@ -128,21 +127,24 @@ fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Resu
         }
     }
     if let Query::LockInTheWay { lock, .. } = query
-        && let Some(holder) = other_exclusive_holder(&*view, session, Some(lock.inode))?
+        && let Some(holder) = other_exclusive_holder(&*view, session, lock.inode)?
     {
         return Ok(Read::Exclusive { inode: lock.inode, holder });
     }
-    for inode in returned_inodes(query, &answer) {
-        let Some(holder) = other_exclusive_holder(&*view, session, exclusive_candidate(query, &answer, inode))? else {
-            continue;
-        };
+    let mut held_by_others = BTreeSet::new();
+    for inode in exclusive_candidates(query, &answer) {
+        let Some(holder) = other_exclusive_holder(&*view, session, inode)? else { continue };
         if shows_state(query, inode) {
             return Ok(Read::Exclusive { inode, holder });
         }
         grants.granted.remove(&inode);
-        if let Ok(QueryResult::Entries { entries, .. }) = &mut answer {
-            entries.iter_mut().filter(|entry| entry.inode == inode).for_each(|entry| entry.attributes = None);
-        }
+        held_by_others.insert(inode);
+    }
+    if let Ok(QueryResult::Entries { entries, .. }) = &mut answer {
+        entries
+            .iter_mut()
+            .filter(|entry| held_by_others.contains(&entry.inode))
+            .for_each(|entry| entry.attributes = None);
     }
     Ok(Read::Answer { answer, view })
 }
@@ -179,26 +181,30 @@ fn returned_inodes(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
     returned
 }
 
-/// Returns the inode if it can have an exclusive lease. Only regular files and directories can have such a lease.
-fn exclusive_candidate(query: &Query, answer: &Answer, inode: InodeId) -> Option<InodeId> {
+/// Returns the inodes in a response that can have an exclusive lease. Only regular files and directories can have such
+/// a lease.
+fn exclusive_candidates(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
     let can_be = |kind| matches!(kind, NodeKind::File | NodeKind::Directory);
-    let is_holdable = match answer {
-        Ok(QueryResult::Attributes(found)) if found.inode == inode => can_be(found.kind),
-        Ok(QueryResult::Entries { entries, .. }) if subject(query) != Some(inode) => {
-            entries.iter().any(|entry| entry.inode == inode && can_be(entry.kind))
+    let mut candidates = returned_inodes(query, answer);
+    match answer {
+        _ if matches!(query, Query::ReadLink { .. }) => candidates.clear(),
+        Ok(QueryResult::Attributes(found)) if !can_be(found.kind) => drop(candidates.remove(&found.inode)),
+        Ok(QueryResult::Entries { entries, .. }) => {
+            for entry in entries.iter().filter(|entry| !can_be(entry.kind)) {
+                candidates.remove(&entry.inode);
+            }
         }
-        _ => !matches!(query, Query::ReadLink { .. }),
-    };
-    is_holdable.then_some(inode)
+        _ => {}
+    }
+    candidates
 }
 
 /// Returns the holder of a file's exclusive lease, if the holder is a session other than `session`.
 fn other_exclusive_holder(
     view: &dyn ReadView,
     session: SessionId,
-    file: Option<InodeId>,
+    file: InodeId,
 ) -> Result<Option<SessionId>, StorageError> {
-    let Some(file) = file else { return Ok(None) };
     Ok(cluster::exclusive_holder(view, file)?.filter(|holder| *holder != session))
 }
 
@@ -215,7 +221,9 @@ fn shows_state(query: &Query, inode: InodeId) -> bool {
         Query::Lookup { .. } | Query::Attributes { .. } | Query::Extents { .. } | Query::SomeExtents { .. } => true,
         // A listing depends only on the directory itself. If another session holds the exclusive lease on a listed
         // inode, that entry is returned without attributes.
-        Query::ReadDirectory { inode: directory, .. } => inode == *directory,
+        Query::ReadDirectory { inode: directory, .. } | Query::Neighbors { parent: directory, .. } => {
+            inode == *directory
+        }
         // The response contains the state of the parent, not of the directory itself.
         Query::Parent { inode: directory } => inode != *directory,
         _ => false,

@@ -7,6 +7,7 @@ use cairn_net::transport::PeerIdentity;
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId};
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::locks::RELEASE_CHECK;
 use cairn_proto::protocol::metadata::{MetadataReply, SessionEvent};
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::tunables::tunables;
@@ -224,6 +225,10 @@ pub(super) async fn poll(
 
 /// Records that the client has acknowledged a recall.
 pub(super) fn recall_done(context: &Context, leader: &Leader, session: SessionId, ticket: u64, open: bool) {
+    if ticket & RELEASE_CHECK != 0 {
+        leader.release_checks.done(session, ticket);
+        return;
+    }
     let now = context.clock.monotonic();
     leader.sessions.renew_if_known(session, now);
     if let Some(took) = leader.leases.with(|table| table.recall_done(session, ticket, open, now)) {

@@ -261,7 +261,7 @@ impl PlantedService {
 fn told(query: &Query, answer: &Result<QueryResult, FsError>) -> BTreeSet<InodeId> {
     let mut told = BTreeSet::new();
     match query {
-        Query::Lookup { parent, .. } => told.insert(*parent),
+        Query::Lookup { parent, .. } | Query::Neighbors { parent, .. } => told.insert(*parent),
         Query::Attributes { inode }
         | Query::Extents { inode, .. }
         | Query::SomeExtents { inode, .. }

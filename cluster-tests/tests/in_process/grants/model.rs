@@ -160,6 +160,7 @@ impl Model {
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
             | MetadataRequest::RecallDone { .. }
+            | MetadataRequest::RecallsDone { .. }
             | MetadataRequest::PartitionTable { .. }
             | MetadataRequest::ReportDamage { .. }
             | MetadataRequest::LeaveLockQueue { .. }
@@ -176,6 +177,7 @@ impl Model {
     fn query(&self, query: &Query) -> Verdict {
         match query {
             Query::Lookup { parent, .. } => self.search(*parent),
+            Query::Neighbors { parent, .. } => self.read(*parent),
             Query::Attributes { inode }
             | Query::ReadLink { inode }
             | Query::Xattrs { inode }

@@ -146,6 +146,7 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
 pub(super) fn queries(Site { directory, file: inode }: Site, session: SessionId) -> Vec<Query> {
     let mut all = vec![
         Query::Lookup { parent: directory, name: name(ENTRY) },
+        Query::Neighbors { parent: directory, name: name(ENTRY), limit: 10 },
         Query::Attributes { inode },
         Query::Attributes { inode: directory },
         Query::ReadLink { inode },
@@ -178,6 +179,7 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::ReturnLeases { session, generation, number: 1, inodes: vec![file] },
         MetadataRequest::PollEvents { session, wait_ms: 0 },
         MetadataRequest::RecallDone { session, ticket: 1, open: true },
+        MetadataRequest::RecallsDone { session, recalls: vec![(1, true)] },
         MetadataRequest::PartitionTable { known },
         MetadataRequest::ReportDamage { damaged: Vec::new() },
         MetadataRequest::AwaitLock { session, ticket: 1, lock: lock(file, LockKind::Posix, true), wait_ms: 0 },

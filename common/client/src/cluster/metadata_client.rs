@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use super::acknowledgments::Acknowledgments;
 use super::channel::Channel;
 use super::chunk_client::TableSource;
 use super::error::ClientError;
@@ -76,6 +77,7 @@ async fn learn_time(session: &Session) -> Result<(), ClientError> {
 #[derive(Clone)]
 pub struct MetadataClient {
     session: Arc<Session>,
+    acknowledgments: Arc<Acknowledgments>,
     _tasks: Arc<session_tasks::SessionTasks>,
 }
 
@@ -114,7 +116,7 @@ impl MetadataClient {
         });
         tokio::try_join!(session.fetch_table(TableEpoch(0)), learn_time(&session))?;
         let tasks = Arc::new(session_tasks::SessionTasks::start(&session, events));
-        Ok(Self { session, _tasks: tasks })
+        Ok(Self { session, acknowledgments: Arc::new(Acknowledgments::new()), _tasks: tasks })
     }
 
     /// Returns the ID of the session.
@@ -284,8 +286,7 @@ impl MetadataClient {
     /// Acknowledges a recall. `open` is true if an application has the file open and the open is not registered with
     /// the cluster.
     pub async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
-        let message = MetadataRequest::RecallDone { session: self.session.id, ticket, open };
-        self.session.done("respond to a recall", RequestId::random(), &message, self.session.channel.deadline()).await
+        self.acknowledgments.send(&self.session, ticket, open).await
     }
 
     /// Waits until no other lock conflicts with `lock`, but for at most `wait`. `ticket` identifies the caller's place

@@ -1,6 +1,7 @@
 //! The client side of the cluster's services. [`metadata_client`] finds the leader and applies each mutation exactly
 //! once. [`chunk_client`] writes blocks to a quorum and fails over between replicas when reading.
 
+mod acknowledgments;
 pub mod block_read;
 pub mod block_write;
 mod channel;

@@ -92,7 +92,7 @@ impl Handles {
         let Caller { request, uid, gid, umask, .. } = caller;
         let mutation = Mutation::Create {
             parent,
-            name,
+            name: name.clone(),
             node: NewNode::File,
             mode: mode & 0o7777,
             umask,
@@ -107,7 +107,7 @@ impl Handles {
                 self.registrations.make_and_open(request, parent, mutation.clone(), options.mode()).await?;
             let shown = reference.file().observe(attributes);
             if is_new {
-                self.policy.record_create(request, parent).await;
+                self.policy.record_create(request, parent, &name).await;
                 return Ok((shown, self.add_handle(reference, options, None)?.0));
             }
             if attributes.kind != NodeKind::File || uid != 0 {

@@ -59,7 +59,7 @@ impl Names {
         let is_held = matches!(node, NewNode::Directory) && self.shared.settings.delays_names;
         let mutation = Mutation::Create {
             parent,
-            name,
+            name: name.clone(),
             node,
             mode: mode & 0o7777,
             umask,
@@ -78,7 +78,7 @@ impl Names {
         self.policy.directory_answered(in_flight, held).await;
         match made? {
             MutationResult::Node { attributes, .. } => {
-                self.policy.record_create(request, parent).await;
+                self.policy.record_create(request, parent, &name).await;
                 Ok(self.cache.observe(attributes))
             }
             _ => Err(unexpected("a create request")),

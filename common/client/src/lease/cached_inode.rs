@@ -8,10 +8,12 @@ use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
 use cairn_proto::limits::POSIX_ACL_MAX_BYTES;
 use cairn_proto::name::Name;
+use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
 use cairn_proto::tunables::tunables;
 
 use super::listing::{Listing, ListingEntries, ListingEntry, WholeListing, by_name_hash};
+use super::name_ranges::NameRanges;
 use crate::extent_page::AllExtents;
 
 /// The longest value of an extended attribute that is cached, in bytes. Every access control list fits.
@@ -42,7 +44,9 @@ pub(super) struct CachedInode {
     names: BTreeMap<Name, Option<InodeId>>,
     /// Whether `names` is complete, so that any other name is known not to exist.
     complete: bool,
-    /// The server's listing of the directory. A complete listing has the same entries as `names`.
+    /// If `names` is not complete, these ranges tell which other names are known not to exist.
+    ranges: NameRanges,
+    /// The server's listing of the directory. The listing is dropped when an entry changes.
     listing: Option<Listing>,
     /// The entries of `names` in the order of their name hashes, built on demand. This order is needed after a mutation
     /// by this client. The client then knows the names, but does not know where the server lists each name.
@@ -66,34 +70,75 @@ impl CachedInode {
         match self.names.get(name) {
             Some(Some(inode)) => Some(KnownName::Present(*inode)),
             Some(None) => Some(KnownName::Absent),
-            None => self.complete.then_some(KnownName::Absent),
+            None => self.would_be_cached(name).then_some(KnownName::Absent),
         }
+    }
+
+    /// Returns whether `names` would contain this name if the name existed.
+    fn would_be_cached(&self, name: &Name) -> bool {
+        self.complete || self.ranges.excludes(name)
+    }
+
+    /// Returns whether the client has seen the entries around a name.
+    pub(super) fn knows_neighbors(&self, name: &Name) -> bool {
+        self.complete || self.ranges.covers(name)
     }
 
     /// Records what a name refers to. Returns the change in the number of cached names.
     pub(super) fn set_name(&mut self, name: Name, inode: Option<InodeId>) -> isize {
-        let before = self.names.len();
-        let known = if inode.is_none() && self.complete {
+        let before = self.names_known();
+        let known = if inode.is_none() && self.would_be_cached(&name) {
             self.names.remove(&name)
         } else {
+            self.make_room(1);
             // The cached listing stays valid, because it is the same whether a name is unknown or known to be absent.
             self.names.insert(name, inode)
         };
         if known.flatten() != inode {
             self.forget_listing();
         }
-        self.names.len() as isize - before as isize
+        self.names_known() as isize - before as isize
+    }
+
+    /// Drops all names if the directory has no room for `more` names. The absence of almost all other names stays
+    /// known, so that the client can still create them locally.
+    fn make_room(&mut self, more: usize) {
+        if self.names.len() + more <= tunables().names_per_directory {
+            return;
+        }
+        if std::mem::take(&mut self.complete) {
+            self.ranges.add(None, None);
+        }
+        for (name, _) in std::mem::take(&mut self.names).iter().filter(|(_, inode)| inode.is_some()) {
+            self.ranges.note_dropped(name);
+        }
+    }
+
+    /// Adds entries that are consecutive in the order of their names. `start` and `end` say whether they include the
+    /// directory's first and last entry. Returns the change in the number of cached names.
+    pub(super) fn add_neighbors(&mut self, names: Vec<(Name, InodeId)>, start: bool, end: bool) -> isize {
+        let before = self.names_known();
+        let (first, last) = (names.first().map(|(name, _)| name), names.last().map(|(name, _)| name));
+        if !self.complete && (first.is_some() || (start && end)) {
+            self.make_room(names.len());
+            self.ranges.add(first.filter(|_| !start), last.filter(|_| !end));
+            self.names.extend(names.into_iter().map(|(name, inode)| (name, Some(inode))));
+        }
+        self.names_known() as isize - before as isize
     }
 
     /// Removes a name from the cache. Returns the change in the number of cached names.
     pub(super) fn forget_name(&mut self, name: &Name) -> isize {
-        self.complete = false;
+        let before = self.names_known();
+        (self.complete, self.ranges) = (false, NameRanges::default());
         self.forget_listing();
-        if self.names.remove(name).is_some() { -1 } else { 0 }
+        self.names.remove(name);
+        self.names_known() as isize - before as isize
     }
 
+    /// Returns the memory usage of the directory's entries, as a number of cached names.
     pub(super) fn names_known(&self) -> usize {
-        self.names.len()
+        self.names.len() + self.ranges.weight()
     }
 
     /// Records that the directory is empty.
@@ -122,19 +167,22 @@ impl CachedInode {
         if continued == Some(None) {
             self.listing = None;
         }
-        let before = self.names.len();
+        let before = self.names_known();
         match &self.listing {
             Some(listing) if continued == Some(Some(true)) => {
-                self.complete = true;
+                (self.complete, self.ranges) = (true, NameRanges::default());
                 self.numbered = None;
                 let all = listing.whole().into_iter().flat_map(|entries| entries.iter());
                 self.names = all.map(|entry| (entry.name.clone(), Some(entry.inode))).collect();
             }
             // All names are known already.
             _ if self.complete => {}
-            _ => self.names.extend(entries.iter().map(|entry| (entry.name.clone(), Some(entry.inode)))),
+            _ => {
+                self.make_room(entries.len());
+                self.names.extend(entries.iter().map(|entry| (entry.name.clone(), Some(entry.inode))));
+            }
         }
-        self.names.len() as isize - before as isize
+        self.names_known() as isize - before as isize
     }
 
     /// Locates the page of the listing that contains this name or may contain it. Returns the cookie after which the
@@ -210,7 +258,9 @@ impl CachedInode {
 
     pub(super) fn set_xattr(&mut self, name: Bytes, value: Option<Bytes>) {
         let fits = value.as_ref().is_none_or(|value| value.len() <= XATTR_VALUE_MAX_BYTES);
-        if fits && (self.xattrs.len() < tunables().cached_xattrs || self.xattrs.contains_key(&name)) {
+        // There is always room for the ACLs, because a local create needs the default ACL.
+        let has_room = self.xattrs.len() < tunables().cached_xattrs || AclKind::of_xattr(&name).is_some();
+        if fits && (has_room || self.xattrs.contains_key(&name)) {
             self.xattrs.insert(name, value);
         } else {
             self.xattrs.remove(&name);

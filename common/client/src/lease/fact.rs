@@ -63,6 +63,17 @@ pub enum Fact {
         /// Whether these are the last entries of the directory.
         end: bool,
     },
+    /// Entries of a directory that are consecutive in the order of their names.
+    Neighbors {
+        /// The directory.
+        inode: InodeId,
+        /// The names in ascending order, each with the inode that it refers to.
+        names: Vec<(Name, InodeId)>,
+        /// Whether no entry precedes these entries.
+        start: bool,
+        /// Whether no entry follows these entries.
+        end: bool,
+    },
     /// All extents of a file.
     Extents {
         /// The file.
@@ -85,6 +96,7 @@ impl Fact {
             | Self::Xattr { inode, .. }
             | Self::XattrNames { inode, .. }
             | Self::Page { inode, .. }
+            | Self::Neighbors { inode, .. }
             | Self::Extents { inode, .. } => *inode,
         }
     }
@@ -105,6 +117,9 @@ impl Fact {
             }
             (Query::Lookup { parent, name }, Err(FsError::NotFound)) => {
                 vec![Self::Name { parent: *parent, name: name.clone(), inode: None }]
+            }
+            (Query::Neighbors { parent, .. }, Ok(QueryResult::Neighbors { names, start, end })) => {
+                vec![Self::Neighbors { inode: *parent, names: names.clone(), start: *start, end: *end }]
             }
             (Query::Attributes { .. }, Ok(QueryResult::Attributes(attributes))) => vec![Self::Attributes(*attributes)],
             (Query::Parent { inode }, Ok(QueryResult::Attributes(parent))) => {

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
 use cairn_proto::name::Name;
+use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{AccessRule, Attributes, LeaseGrant};
 use cairn_proto::tunables::tunables;
 
@@ -40,6 +41,8 @@ fn kernel_ttl(time: &LeaseTime) -> Duration {
 
 /// The maximum number of inodes that eviction examines after one response.
 const EVICTION_SCAN_LIMIT: usize = 256;
+/// The number of different ACLs that the new files and subdirectories of one directory typically inherit.
+const INHERITED_ACLS: usize = 4;
 
 /// The size limits of the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,6 +88,8 @@ pub struct LeaseCache {
     kernel_acls: BTreeSet<InodeId>,
     /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
     pub(super) accesses: UnsentAccesses,
+    /// The ACLs that new inodes have inherited most recently.
+    inherited_acls: VecDeque<Bytes>,
     /// The position at which the next eviction scan begins.
     hand: InodeId,
 }
@@ -127,6 +132,7 @@ impl LeaseCache {
             kernel_ttls: BTreeMap::new(),
             kernel_acls: BTreeSet::new(),
             accesses: UnsentAccesses::default(),
+            inherited_acls: VecDeque::new(),
             hand: InodeId(0),
         }
     }
@@ -185,6 +191,12 @@ impl LeaseCache {
     /// Ends a request that will get no response.
     pub fn abandoned(&mut self, request: InFlightRequest) {
         self.requests.end(request);
+    }
+
+    /// Prevents the responses to earlier queries from being cached for an inode. The leader may have read the inode
+    /// before it received one of this client's logged operations.
+    pub fn outdate_queries(&mut self, inode: InodeId) {
+        self.requests.changed(inode);
     }
 
     /// Ends a request, and caches the parts of the response that are covered by a lease.
@@ -254,6 +266,7 @@ impl LeaseCache {
                 0
             }
             Fact::Page { after, entries, end, .. } => cached.add_page(after, &entries, end),
+            Fact::Neighbors { names, start, end, .. } => cached.add_neighbors(names, start, end),
             Fact::Extents { version, extents, .. } => {
                 let more = cached.set_extents(version, extents);
                 self.inline_bytes = self.inline_bytes.saturating_add_signed(more);
@@ -303,6 +316,29 @@ impl LeaseCache {
 
     fn is_mutating_name(&self, parent: InodeId, name: &Name) -> bool {
         !self.mutating_names.is_empty() && self.mutating_names.contains(&(parent, name.clone()))
+    }
+
+    /// Returns whether the entries around a name are unknown, and could be cached if they were fetched now.
+    pub fn lacks_neighbors(&self, parent: InodeId, name: &Name, time: &LeaseTime) -> bool {
+        let are_known = self.inodes.get(&parent).is_some_and(|cached| cached.knows_neighbors(name));
+        !are_known && self.is_valid(time) && !self.mutating.contains(&parent) && !self.is_returning(parent)
+    }
+
+    /// Returns whether a directory is known to have a default ACL whose value is not cached.
+    pub fn lacks_default_acl(&mut self, directory: InodeId, time: &LeaseTime) -> bool {
+        let name = AclKind::Default.xattr_name().as_bytes();
+        self.read_cached(directory, time)
+            .is_some_and(|cached| cached.attributes.is_some() && cached.xattr(name).is_none())
+    }
+
+    /// Returns a value that equals `acl`. Inodes that inherit equal ACLs in succession share the memory of that value.
+    pub(super) fn shared_acl(&mut self, acl: Bytes) -> Bytes {
+        if let Some(known) = self.inherited_acls.iter().find(|known| **known == acl) {
+            return known.clone();
+        }
+        self.inherited_acls.truncate(INHERITED_ACLS - 1);
+        self.inherited_acls.push_front(acl.clone());
+        acl
     }
 
     /// Returns the parent of a directory.
@@ -620,7 +656,7 @@ impl LeaseCache {
 
     /// Evicts inodes with the second-chance algorithm: an inode is evicted if it has not been used since the previous
     /// scan.
-    fn evict(&mut self) {
+    pub fn evict(&mut self) {
         let mut looked_at = 0;
         while self.inodes.len() > self.limits.inodes
             || self.names_known > self.limits.names

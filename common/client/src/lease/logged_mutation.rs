@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::LeaseTime;
+use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
 use cairn_proto::limits::LINK_MAX;
 use cairn_proto::mode::{SETGID, SETUID};
 use cairn_proto::name::Name;
 use cairn_proto::name_rules;
+use cairn_proto::posix_acl::{AclKind, PosixAcl};
 use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, ChangeEffects, Mutation, MutationResult, NewNode, NodeKind, OpenMode, RenameMode,
     TakenFor, XattrPresence,
@@ -64,6 +66,8 @@ struct Draft<'d> {
     given: &'d Circumstances<'d>,
     /// The new attributes of each changed inode, or `None` for a deleted inode.
     changed: BTreeMap<InodeId, Option<Attributes>>,
+    /// The ACLs that a new inode inherits.
+    acls: Vec<NameEffect>,
 }
 
 impl LeaseCache {
@@ -80,9 +84,9 @@ impl LeaseCache {
             }
             _ => (None, None),
         };
-        let mut draft = Draft { cache: self, held, given, changed: BTreeMap::new() };
+        let mut draft = Draft { cache: self, held, given, changed: BTreeMap::new(), acls: Vec::new() };
         let result = draft.mutation(mutation, before)?;
-        let changed = draft.changed;
+        let Draft { changed, acls, .. } = draft;
         let sequence = changed.keys().filter_map(|inode| self.inodes.get(inode)).map(|cached| cached.sequence).max();
         let effects = ChangeEffects {
             sequence: sequence.unwrap_or_default(),
@@ -92,7 +96,9 @@ impl LeaseCache {
         };
         let scope = MutationScope::of(mutation, self);
         let local = self.begin_mutation(scope);
-        self.mutation_made(local, &effects, NameEffect::of(mutation, &result, before));
+        let mut names = NameEffect::of(mutation, &result, before);
+        names.extend(acls);
+        self.mutation_made(local, &effects, names);
         for gone in changed.iter().filter(|(_, attributes)| attributes.is_none()).map(|(inode, _)| *inode) {
             self.forget(gone);
             held.forget(gone);
@@ -187,12 +193,19 @@ impl Draft<'_> {
     ) -> Option<Attributes> {
         let directory = self.held_directory(parent)?;
         let is_free = name.check().is_ok() && self.name(parent, name)? == KnownName::Absent;
-        if !is_free || directory.xattrs.default_acl {
+        if !is_free {
             return None;
         }
         let (kind, device, target) = name_rules::node_parts(node).ok()?;
         let (mode, gid) = name_rules::inherited((directory.mode, directory.gid), kind, (mode, gid));
-        let mode = if kind == NodeKind::Symlink { 0o777 } else { name_rules::masked(mode, umask) };
+        let (mode, acls) = match kind {
+            NodeKind::Symlink => (0o777, Vec::new()),
+            _ if directory.xattrs.default_acl => {
+                name_rules::permissions(Some(self.default_acl(parent)?), kind, mode, umask)
+            }
+            _ => name_rules::permissions(None, kind, mode, umask),
+        };
+        let has = |wanted| acls.iter().any(|(kind, _)| *kind == wanted);
         let now = self.given.now;
         let made = Attributes {
             inode: self.given.number?,
@@ -209,11 +222,27 @@ impl Draft<'_> {
             ctime: now,
             btime: now,
             data_version: DataVersion(0),
-            xattrs: XattrPresence::default(),
+            xattrs: XattrPresence {
+                access_acl: has(AclKind::Access),
+                default_acl: has(AclKind::Default),
+                others: false,
+            },
         };
         self.added(parent, kind)?;
         self.put(made);
+        for (kind, acl) in acls {
+            let (name, value) =
+                (Bytes::from_static(kind.xattr_name().as_bytes()), self.cache.shared_acl(acl.to_xattr()));
+            self.acls.push(NameEffect::Xattr(made.inode, name, Some(value)));
+        }
         Some(made)
+    }
+
+    /// Returns a directory's default ACL if it is cached. The ACL cannot change before the logged operation is stored.
+    /// Another client must first recall the delegation, and this client stores its log before it changes an ACL.
+    fn default_acl(&mut self, directory: InodeId) -> Option<PosixAcl> {
+        let value = self.cache.xattr(directory, AclKind::Default.xattr_name().as_bytes(), self.given.leases)??;
+        PosixAcl::from_xattr(&value).ok()?
     }
 
     /// Returns an inode's attributes if only this client knows about the inode and all of the inode's names are in

@@ -16,6 +16,7 @@ mod lease_cache;
 mod listing;
 mod local_mutation;
 mod logged_mutation;
+mod name_ranges;
 #[cfg(test)]
 mod tests;
 mod unsent_accesses;

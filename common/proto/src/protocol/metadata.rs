@@ -238,6 +238,13 @@ pub enum MetadataRequest {
         /// As in `Mutate`.
         covered: Vec<Covered>,
     },
+    /// Acknowledges several recalls, each as `RecallDone` does. Response: `Done`.
+    RecallsDone {
+        /// The session.
+        session: SessionId,
+        /// The `ticket` and the `open` flag of each recall, at most `MAX_LEASES_PER_MESSAGE`.
+        recalls: Vec<(u64, bool)>,
+    },
 }
 
 /// Identifies the sender of a mutation and the session slot that the mutation uses. The slot ensures that the mutation
@@ -354,6 +361,16 @@ pub enum Query {
         /// The maximum number of returned extents that begin at or after `needed_to`.
         spare: u32,
     },
+    /// Returns the entries of a directory that surround a name in the byte order of the names. The name does not have
+    /// to exist. Response: `Neighbors`.
+    Neighbors {
+        /// The directory.
+        parent: InodeId,
+        /// The name.
+        name: Name,
+        /// The maximum number of entries before the name, and the maximum number from the name on. At least 1.
+        limit: u32,
+    },
 }
 
 /// An entry of a directory.
@@ -387,7 +404,7 @@ impl Query {
     /// Returns the inode that the query concerns, if there is one.
     pub fn inode(&self) -> Option<InodeId> {
         match self {
-            Self::Lookup { parent, .. } => Some(*parent),
+            Self::Lookup { parent, .. } | Self::Neighbors { parent, .. } => Some(*parent),
             Self::Attributes { inode }
             | Self::ReadLink { inode }
             | Self::ReadDirectory { inode, .. }
@@ -437,6 +454,16 @@ pub enum QueryResult {
     Lock(Option<HeldLock>),
     /// Inodes.
     Inodes(Vec<InodeId>),
+    // The following variants were added in cairn/3.
+    /// Consecutive entries of a directory. No other entry lies between the first and the last name.
+    Neighbors {
+        /// The names in ascending order, each with the inode that it refers to.
+        names: Vec<(Name, InodeId)>,
+        /// True if no entry precedes these entries.
+        start: bool,
+        /// True if no entry follows these entries.
+        end: bool,
+    },
 }
 
 /// An event that a client must handle.
@@ -583,6 +610,7 @@ impl MetadataRequest {
             | Self::AwaitLock { session, .. }
             | Self::LeaveLockQueue { session, .. }
             | Self::RecallDone { session, .. }
+            | Self::RecallsDone { session, .. }
             | Self::Discard { session, .. }
             | Self::Distances { session, .. }
             | Self::Rights { session }
@@ -605,7 +633,8 @@ impl Versioned for MetadataRequest {
     fn wire_version(&self) -> WireVersion {
         match self {
             Self::Mutate { mutation, .. } => mutation.wire_version(),
-            Self::Query { query: Query::SomeExtents { .. }, .. } => WireVersion::V3,
+            Self::Query { query: Query::SomeExtents { .. } | Query::Neighbors { .. }, .. }
+            | Self::RecallsDone { .. } => WireVersion::V3,
             Self::Discard { .. }
             | Self::StillSending { .. }
             | Self::Distances { .. }

@@ -68,19 +68,10 @@ pub(super) fn inherit(
     (id, inode): (InodeId, &mut Inode),
     umask: u32,
 ) -> Result<(), Fault> {
-    let Some(default) = stored(state, parent_id, parent, AclKind::Default)? else {
-        inode.mode = name_rules::masked(inode.mode, umask);
-        return Ok(());
-    };
-    let access = default.inherited(inode.mode);
-    inode.mode = inode.mode & !PERMISSION_BITS | access.permission_bits();
-    if !access.is_minimal() {
-        keep(state, id, inode, AclKind::Access, Some(&access))?;
-    }
-    if inode.is_directory() {
-        keep(state, id, inode, AclKind::Default, Some(&default))?;
-    }
-    Ok(())
+    let default = stored(state, parent_id, parent, AclKind::Default)?;
+    let (mode, acls) = name_rules::permissions(default, inode.kind, inode.mode, umask);
+    inode.mode = mode;
+    acls.iter().try_for_each(|(kind, acl)| keep(state, id, inode, *kind, Some(acl)))
 }
 
 /// Returns the inode's ACL of this kind, if it has one.

@@ -20,6 +20,7 @@ use read_directory::Page;
 pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryResult, FsError>, StorageError> {
     Fault::split(match query {
         Query::Lookup { parent, name } => names::lookup(view, *parent, name),
+        Query::Neighbors { parent, name, limit } => names::neighbors(view, *parent, name, *limit),
         Query::Attributes { inode } => attributes(view, *inode),
         Query::ReadLink { inode } => names::read_link(view, *inode),
         Query::ReadDirectory { inode, after, up_to, limit, attributes } => read_directory::read_directory(

@@ -1,14 +1,17 @@
-//! Looks up a name, the target of a symlink, or the parent of a directory.
+//! Looks up a name, the neighbors of a name, the target of a symlink, or the parent of a directory.
+
+use std::ops::ControlFlow;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NodeKind, QueryResult};
+use cairn_proto::tunables::tunables;
 
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
-use crate::namespace::read;
-use crate::namespace::records::Opaque;
+use crate::namespace::read::{self, Direction};
+use crate::namespace::records::{self, Entry, Opaque};
 use crate::storage::ReadView;
 
 pub(super) fn lookup(view: &dyn ReadView, parent: InodeId, name: &Name) -> Result<QueryResult, Fault> {
@@ -16,6 +19,35 @@ pub(super) fn lookup(view: &dyn ReadView, parent: InodeId, name: &Name) -> Resul
     read::directory(view, parent)?;
     let entry = read::entry(view, parent, name.as_bytes())?.ok_or(FsError::NotFound)?;
     Ok(QueryResult::Attributes(read::named_inode(view, entry.inode)?.attributes(entry.inode)))
+}
+
+pub(super) fn neighbors(view: &dyn ReadView, parent: InodeId, name: &Name, limit: u32) -> Result<QueryResult, Fault> {
+    name.check()?;
+    if limit == 0 {
+        return Err(FsError::Invalid.into());
+    }
+    read::directory(view, parent)?;
+    let limit = limit.min(tunables().server_page_entries) as usize;
+    let (prefix, middle) = (keys::entry(parent, b""), keys::entry(parent, name.as_bytes()));
+    let side = |range, direction| {
+        let (mut names, mut is_all) = (Vec::new(), true);
+        let scanned = read::scan(view, range, direction, &mut |key, value| {
+            if names.len() == limit {
+                is_all = false;
+                return Ok(ControlFlow::Break(()));
+            }
+            let name = Name::new(key[prefix.len()..].to_vec())
+                .map_err(|_| corrupt(format!("directory {parent} contains an invalid file name")))?;
+            names.push((name, records::decode_versioned::<Entry>(value)?.1.inode));
+            Ok(ControlFlow::Continue(()))
+        });
+        scanned.map(|()| (names, is_all))
+    };
+    let (mut names, start) = side((prefix.clone(), middle.clone()), Direction::Reverse)?;
+    let (following, end) = side((middle, keys::end_of(&prefix)), Direction::Forward)?;
+    names.reverse();
+    names.extend(following);
+    Ok(QueryResult::Neighbors { names, start, end })
 }
 
 pub(super) fn read_link(view: &dyn ReadView, id: InodeId) -> Result<QueryResult, Fault> {

@@ -236,6 +236,7 @@ pub(super) fn query() -> impl Strategy<Value = Query> {
     prop_oneof![
         (inode(), name()).prop_map(|(parent, name)| Query::Lookup { parent, name }),
         inode().prop_map(|inode| Query::Attributes { inode }),
+        (inode(), name(), word()).prop_map(|(parent, name, limit)| Query::Neighbors { parent, name, limit }),
         inode().prop_map(|inode| Query::ReadLink { inode }),
         (inode(), number(), number(), word(), any::<bool>()).prop_map(|(inode, after, up_to, limit, attributes)| {
             Query::ReadDirectory { inode, after, up_to, limit, attributes }

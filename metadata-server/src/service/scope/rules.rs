@@ -47,6 +47,7 @@ impl Check<'_> {
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
             | MetadataRequest::RecallDone { .. }
+            | MetadataRequest::RecallsDone { .. }
             | MetadataRequest::LeaveLockQueue { .. }
             | MetadataRequest::StillSending { .. }
             | MetadataRequest::Distances { .. }
@@ -64,6 +65,7 @@ impl Check<'_> {
     fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
         let (inode, need) = match query {
             Query::Lookup { parent, .. } => (parent, Need::Search),
+            Query::Neighbors { parent, .. } => (parent, Need::Read),
             Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } | Query::SomeExtents { inode, .. } => {
                 (inode, Need::Read)
             }

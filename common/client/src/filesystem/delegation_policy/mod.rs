@@ -8,6 +8,7 @@ mod existing_names;
 use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult};
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
@@ -53,24 +54,26 @@ impl DelegationPolicy {
     }
 
     /// Records that an application has created an entry, and requests a delegation of the directory if that is
-    /// worthwhile.
-    pub(super) async fn record_create(&self, request: RequestId, directory: InodeId) {
+    /// worthwhile. In a delegated directory, fetches what the client lacks to create the next entries locally.
+    pub(super) async fn record_create(&self, request: RequestId, directory: InodeId, name: &Name) {
         let is_wanted = self.shared.settings.delays_names
             && self.delegations.may_request(directory)
             && self.creates.lock().record(directory).is_some_and(|burst| burst.is_attempt_due())
             && !self.cache.recent_recalls().contains(directory, self.shared.leases.time().now);
-        if is_wanted
-            && self.cache.try_attributes(directory).is_some_and(|known| known.size <= tunables().held_directory_entries)
-        {
+        if is_wanted && self.cache.try_attributes(directory).is_some() {
             self.acquire_directory(request, directory).await;
         }
+        self.router.fetch_neighbors(request, directory, name).await;
+        self.router.fetch_default_acl(request, directory).await;
     }
 
     async fn acquire_directory(&self, request: RequestId, directory: InodeId) {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         let answer = self.router.submit(request, Mutation::AcquireExclusive { inode: directory }).await;
         let is_given = matches!(answer, Ok(MutationResult::Opened { exclusive: true, .. }));
-        let mut after = Some(0);
+        // A small directory is read completely, so that the client can also list it from memory.
+        let is_small = matches!(answer, Ok(MutationResult::Opened { attributes, .. }) if attributes.size <= tunables().held_directory_entries);
+        let mut after = is_small.then_some(0);
         while let Some(position) = after.filter(|_| is_given) {
             let page = self
                 .directories

@@ -86,6 +86,7 @@ impl Delegations {
         let (_, first) = log.append(Waiting { operation, touches, answer_to: None });
         // Pin the inodes, so that the cache does not evict changes that the cluster has not stored yet.
         first.into_iter().for_each(|inode| cache.pin(inode));
+        cache.evict();
         Ok(Some((result, effects)))
     }
 

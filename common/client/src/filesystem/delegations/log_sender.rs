@@ -102,6 +102,15 @@ impl Delegations {
         }
     }
 
+    /// Prevents the response to a query from being cached for the queried inode if that inode has unsent changes. Such
+    /// changes were logged while the query waited for earlier operations, so the response may not include them.
+    pub(crate) fn outdate_if_unsent(&self, query: &Query) {
+        let is_unsent = |inode: &InodeId| self.log.lock().newest_of(*inode).is_some();
+        if let Some(inode) = query.inode().filter(is_unsent) {
+            self.shared.leases.lock().outdate_queries(inode);
+        }
+    }
+
     /// Removes from a listing the attributes of inodes that have unsent changes, because those attributes are outdated.
     /// If the response is not a listing but the attributes of one such inode, the caller must repeat the query. In that
     /// case, this function returns the number of the last logged operation that must be stored before the query is
@@ -147,8 +156,10 @@ impl Delegations {
         let mut cache = self.shared.leases.lock();
         cache.told(&effects);
         let mut newest = sending.newest().into_iter();
-        let untouched = sending.stored();
-        untouched.iter().for_each(|inode| cache.unpin(*inode));
+        for inode in sending.stored() {
+            cache.unpin(inode);
+            cache.outdate_queries(inode);
+        }
         for (Waiting { operation, touches, answer_to }, result) in
             std::mem::take(&mut sending.batch).into_iter().zip(results)
         {

@@ -14,6 +14,9 @@ use parking_lot::Mutex;
 use super::Lookups;
 use crate::filesystem::access_pattern::AccessPattern;
 
+/// The number of directory entries whose attributes can be fetched for about the cost of one lookup.
+const FETCHED_PER_LOOKUP: u64 = 8;
+
 /// The directories in which lookups have recently missed the cache.
 #[derive(Debug, Default)]
 pub(super) struct AttributePrefetch(Mutex<AccessPattern<Pages>>);
@@ -26,6 +29,8 @@ struct Pages {
     /// The cookie range of the page that was fetched last. If an entry of that page came without attributes, another
     /// client holds the inode's exclusive lease.
     fetched: Range<u64>,
+    /// The first page is worth fetching again when the directory has fewer entries than this.
+    shrunk_below: Option<u64>,
 }
 
 impl AttributePrefetch {
@@ -38,6 +43,20 @@ impl AttributePrefetch {
 
     fn has_fetched(&self, directory: InodeId, cookie: u64) -> bool {
         self.0.lock().get(directory).is_some_and(|misses| misses.state.fetched.contains(&cookie))
+    }
+
+    /// Returns whether the first page is worth fetching because the directory is shrinking. An application such as
+    /// `rm -r` removes entries in the order of the listing, so the first page has the entries that it visits next. For
+    /// an application that uses another order, the removals between two pages pay for a page.
+    fn has_shrunk(&self, directory: InodeId, size: u64) -> bool {
+        let mut directories = self.0.lock();
+        let Some(misses) = directories.get(directory) else { return false };
+        let below = misses.state.shrunk_below.get_or_insert(size);
+        let has_shrunk = size < *below;
+        if has_shrunk {
+            *below = size.saturating_sub(u64::from(tunables().prefetch_page_entries) / FETCHED_PER_LOOKUP);
+        }
+        has_shrunk
     }
 
     /// Records a fetched page. `is_found` means that the name whose lookup caused the fetch is now cached.
@@ -65,10 +84,15 @@ impl Lookups {
         let Some(fetching) = self.prefetch.missed(directory) else { return };
         let _fetching = fetching.lock().await;
         let place = self.shared.leases.read_cached(|cache, time| Some(cache.place_of(directory, name, time)));
-        let Some((after, cookie)) = place.flatten() else { return };
-        if self.prefetch.has_fetched(directory, cookie) || self.cache.try_lookup(directory, name).is_some() {
+        if self.cache.try_lookup(directory, name).is_some() {
             return;
         }
+        let size = self.shared.leases.lock().remembered(directory).map(|known| known.size);
+        let after = match place.flatten() {
+            Some((after, cookie)) if !self.prefetch.has_fetched(directory, cookie) => after,
+            _ if size.is_some_and(|size| self.prefetch.has_shrunk(directory, size)) => 0,
+            _ => return,
+        };
         let query = Query::ReadDirectory {
             inode: directory,
             after,
@@ -88,6 +112,14 @@ impl Lookups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_page_is_worth_it_again_after_enough_removals() {
+        let (prefetch, directory) = (AttributePrefetch::default(), InodeId(7));
+        prefetch.missed(directory);
+        let shrunk = [9000, 9001, 9000, 8999, 8998, 8871, 8870].map(|size| prefetch.has_shrunk(directory, size));
+        assert_eq!(shrunk, [false, false, false, true, false, false, true]);
+    }
 
     #[test]
     fn a_page_is_worth_it_when_names_are_requested_one_after_another() {

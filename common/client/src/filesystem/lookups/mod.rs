@@ -53,6 +53,9 @@ impl Lookups {
             return answer;
         }
         self.prefetch_attributes(caller.request, parent, &name).await;
+        if self.shared.leases.read_cached(|cache, time| cache.name(parent, &name, time)).is_none() {
+            self.router.fetch_neighbors(caller.request, parent, &name).await;
+        }
         if let Some(answer) = self.cache.try_lookup(parent, &name) {
             return answer;
         }

@@ -6,8 +6,10 @@ mod suspended_entries;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
+use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor};
 use cairn_proto::tunables::tunables;
 
@@ -45,10 +47,33 @@ impl Router {
             match self.delegations.strip_unsent(&mut answer.result) {
                 Some(newest) => self.delegations.store_log(newest).await?,
                 None => {
+                    self.delegations.outdate_if_unsent(&query);
                     in_flight.answered(&query, &answer);
                     return Ok(answer.result?);
                 }
             }
+        }
+    }
+
+    /// Fetches the entries around a name if the directory is delegated and those entries are not cached. The client
+    /// then knows which nearby names are unused, and can create them locally. Errors are ignored, because the cluster
+    /// can still look up and create each name. A leader that speaks only `cairn/2` does not support the query.
+    pub(super) async fn fetch_neighbors(&self, request: RequestId, parent: InodeId, name: &Name) {
+        let leases = &self.shared.leases;
+        let are_missing = leases.read_cached(|cache, time| Some(cache.lacks_neighbors(parent, name, time)));
+        if are_missing == Some(true) && self.delegations.inspect(|held| held.holds(parent)) {
+            let query = Query::Neighbors { parent, name: name.clone(), limit: tunables().neighbor_names };
+            drop(Box::pin(self.query(request, query)).await);
+        }
+    }
+
+    /// Fetches the default ACL of a delegated directory unless the ACL is cached. The client needs the ACL to create
+    /// entries locally. Errors are ignored, because the cluster can still create each entry.
+    pub(super) async fn fetch_default_acl(&self, request: RequestId, inode: InodeId) {
+        let is_missing = self.shared.leases.read_cached(|cache, time| Some(cache.lacks_default_acl(inode, time)));
+        if is_missing == Some(true) && self.delegations.inspect(|held| held.holds(inode)) {
+            let name = Bytes::from_static(AclKind::Default.xattr_name().as_bytes());
+            drop(Box::pin(self.query(request, Query::Xattr { inode, name })).await);
         }
     }
 

@@ -1,0 +1,64 @@
+//! Acknowledges recalls. A few acknowledgments are sent immediately, each in its own message. When another client
+//! removes a directory tree, however, thousands of recalls arrive together, and their acknowledgments share messages.
+
+use std::time::Duration;
+
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::metadata::MetadataRequest;
+use cairn_proto::tunables::tunables;
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::error::ClientError;
+use super::session::Session;
+
+/// The time for which an acknowledgment waits for others. It never waits for a message in flight, because that message
+/// may be addressed to a failed leader.
+const GATHER: Duration = Duration::from_millis(1);
+
+/// The acknowledgments of one session.
+#[derive(Debug)]
+pub(super) struct Acknowledgments {
+    undelayed: Semaphore,
+    /// The ticket of each unsent acknowledgment, and whether the file is open.
+    waiting: Mutex<Vec<(u64, bool)>>,
+}
+
+impl Acknowledgments {
+    pub(super) fn new() -> Self {
+        Self { undelayed: Semaphore::new(tunables().undelayed_acknowledgments), waiting: Mutex::default() }
+    }
+
+    /// Acknowledges a recall. If another task sends the acknowledgment, this function does not wait for the response.
+    /// The leader repeats a recall whose acknowledgment is lost.
+    pub(super) async fn send(&self, session: &Session, ticket: u64, open: bool) -> Result<(), ClientError> {
+        self.waiting.lock().push((ticket, open));
+        let permit = self.undelayed.try_acquire();
+        if permit.is_err() {
+            tokio::time::sleep(GATHER).await;
+        }
+        let recalls = std::mem::take(&mut *self.waiting.lock());
+        let messages = recalls.chunks(tunables().leases_per_message).map(|recalls| send_together(session, recalls));
+        try_join_all(messages).await.map(drop)
+    }
+}
+
+/// Sends acknowledgments in one message, or individually if the leader speaks only `cairn/2`.
+async fn send_together(session: &Session, recalls: &[(u64, bool)]) -> Result<(), ClientError> {
+    if recalls.len() > 1 {
+        match call(session, MetadataRequest::RecallsDone { session: session.id, recalls: recalls.to_vec() }).await {
+            Err(ClientError::TooOld { .. }) => {}
+            result => return result,
+        }
+    }
+    let mut calls = Vec::new();
+    for &(ticket, open) in recalls {
+        calls.push(call(session, MetadataRequest::RecallDone { session: session.id, ticket, open }));
+    }
+    try_join_all(calls).await.map(drop)
+}
+
+async fn call(session: &Session, message: MetadataRequest) -> Result<(), ClientError> {
+    session.done("respond to a recall", RequestId::random(), &message, session.channel.deadline()).await
+}

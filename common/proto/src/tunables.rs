@@ -87,6 +87,12 @@ tunables! {
     blocks_per_command: usize = 1000, small 6..=16;
     /// The maximum number of referenced blocks that the inventory reads at once.
     referenced_blocks_page: usize = 4096, small 2..=8;
+    /// The maximum number of blocks, and of entries of the repair queue, that a count of replicas reads for a request.
+    /// The rest is counted in the background.
+    counted_per_request: usize = 262_144, small 4..=64;
+    /// While unfinished moves have this many entries in the repair queue, the blocks of further moves are not queued.
+    /// A partition that lacks an owner waits only for other such partitions.
+    queued_for_moves: usize = 16_384, small 8..=64;
     /// The maximum number of consecutive deletion markers (tombstones) that a database scan skips. After that many
     /// markers, the scan checks whether it is in a key range that is known to be empty.
     skipped_tombstones: usize = 32, small 1..=3;

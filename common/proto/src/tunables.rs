@@ -74,6 +74,11 @@ tunables! {
     /// The maximum number of extents or directory entries that one command examines while files are converted to a new
     /// replication factor. This limit affects the replicated state.
     conversion_step: usize = 1024, small 2..=8;
+    /// Defragmentation merges a file's extents within aligned ranges of this size. This affects the replicated state.
+    defrag_range_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 4096..=65_536;
+    /// The maximum number of extents that defragmentation scans at once or moves to one new block. This limit affects
+    /// the replicated state.
+    defrag_step: usize = 2048, small 2..=16;
     /// The maximum number of extents in the response to an open. This affects the replicated state.
     opened_extents: usize = 16, small 0..=3;
     /// The maximum number of inline bytes in one page of extents, so that the page fits into a message.
@@ -229,6 +234,7 @@ impl Tunables {
         assert!(self.log_operations_due <= self.log_operations, "the log is sent before it is full");
         assert!(self.local_locks_per_file <= self.locks_per_file, "the server must accept the locally granted locks");
         assert!(self.block_bytes <= limits::MAX_BLOCK_BYTES as u64, "chunk servers refuse larger blocks");
+        assert!(self.defrag_range_bytes <= limits::MAX_BLOCK_BYTES as u64, "a merged range is one block");
         assert!(self.pack_below_bytes <= self.block_bytes, "a packed run fits into a block");
         assert!(self.inline_bytes as u64 <= self.block_bytes, "an inline file is not cut into blocks");
         assert!(self.extents_per_message >= 2, "a write across the end of a block is one commit");

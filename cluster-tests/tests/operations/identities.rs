@@ -239,9 +239,7 @@ fn revoked_servers_get_no_more_data() {
     let token = machines.token(&["--for", "server", "--uses", "2"]);
     machines.join(2, &token);
     machines.join(3, &token);
-    wait_for("a healthy cluster", BOUND, || {
-        machines.administrator(&["status", "--check"]).status.success().then_some(())
-    });
+    machines.wait_healthy();
     let write = |mount: &Path, marker: &str| {
         for (name, repeats) in [("small", 1), ("large", 50_000)] {
             let path = mount.join(name);

@@ -15,9 +15,7 @@ use crate::machines::{BOUND, Machines, failed, succeeded};
 /// Creates a cluster, and waits for its first partition table. On a busy machine, the leader may not answer before that.
 fn cluster() -> Machines {
     let machines = Machines::with_cluster(1);
-    wait_for("a healthy cluster", BOUND, || {
-        machines.administrator(&["status", "--check"]).status.success().then_some(())
-    });
+    machines.wait_healthy();
     machines
 }
 

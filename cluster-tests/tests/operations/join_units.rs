@@ -1,10 +1,10 @@
 //! `cairnctl cluster create`, `join` and `disk add` on a machine that systemd runs: paths that need escaping, mistakes that
 //! are refused, and the mounts of two clusters.
 
-use cairn_cluster_tests::harness::{own_loopback, wait_for};
+use cairn_cluster_tests::harness::own_loopback;
 
 use crate::installed_machine::InstalledMachine;
-use crate::machines::{BOUND, Machines};
+use crate::machines::Machines;
 
 /// Every character that has a meaning in a unit, an environment file or a shell.
 const NAME: &str = r#"it's "100%n" \t $HOME ${A} `b` #;é\"#;
@@ -49,9 +49,7 @@ fn units_get_paths_as_they_were_given_and_mount_two_clusters() {
 
 fn mounts_a_second_cluster(machine: &InstalledMachine, join: &str) {
     let second = Machines::with_cluster(1);
-    wait_for("a healthy cluster", BOUND, || {
-        second.administrator(&["status", "--check"]).status.success().then_some(())
-    });
+    second.wait_healthy();
     let join = format!("{join} {}", second.token(&["--for", "mount"]));
     machine.must("cd /etc/cairn; sha256sum ca.pem a-*.pem a-*.key a-*.toml a-*.env >/srv/sums");
     machine.refuses(&format!(r#"{join} --mount "/mnt/$1""#), "already the mount point in /etc/cairn/a-mount.env");

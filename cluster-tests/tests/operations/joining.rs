@@ -91,9 +91,7 @@ impl Machines {
         self.stop(&config);
         fs::remove_dir_all(&disk).expect("remove");
         self.restart(&config);
-        wait_for("health without it", BOUND, || {
-            self.administrator(&["status", "--check"]).status.success().then_some(())
-        });
+        self.wait_healthy();
     }
 
     /// The configurations of the first machine name no metadata server but its own.

@@ -13,6 +13,9 @@ use rustix::mount::{UnmountFlags, unmount};
 /// The longest time for a step.
 pub(crate) const BOUND: Duration = Duration::from_secs(60);
 
+/// The arguments of `cairnctl` for the health check that [`is_healthy`] reads.
+pub(crate) const CHECK: [&str; 3] = ["status", "--check", "--json"];
+
 /// What runs, and where everything is.
 pub(crate) struct Machines {
     folder: tempfile::TempDir,
@@ -115,6 +118,11 @@ impl Machines {
         command.args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
     }
 
+    /// Waits until the cluster is healthy. See [`is_healthy`].
+    pub(crate) fn wait_healthy(&self) {
+        wait_for("a healthy cluster", BOUND, || is_healthy(&self.administrator(&CHECK)).then_some(()));
+    }
+
     pub(crate) fn token(&self, arguments: &[&str]) -> String {
         // On a busy machine, the leader may not answer while it computes a partition table.
         let made = wait_for("an answer from the leader", BOUND, || {
@@ -169,6 +177,14 @@ impl Drop for Machines {
             let _ = child.wait();
         }
     }
+}
+
+/// Returns whether a health check has found no problem. A nearly full disk does not count, because the servers of a test
+/// share the disk of the host.
+pub(crate) fn is_healthy(check: &Output) -> bool {
+    let health: serde_json::Value = serde_json::from_slice(&check.stdout).unwrap_or_default();
+    let is_harmless = |found: &serde_json::Value| found["id"] == "disks-nearly-full" || found["severity"] == "notice";
+    health["findings"].as_array().is_some_and(|findings| findings.iter().all(is_harmless))
 }
 
 /// Returns the standard output of a command that must have succeeded.

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, program, require_program, wait_for};
 
+use crate::machines::{CHECK, is_healthy};
+
 /// It has neither PCLMUL, AES-NI nor AVX.
 const PROCESSOR: &str = "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3";
 
@@ -31,8 +33,7 @@ fn the_servers_store_a_file_on_a_processor_without_pclmul() {
     let mut assert_running = || servers.iter_mut().for_each(|server| assert_eq!(server.0.try_wait().unwrap(), None));
     wait_for("the emulated servers", Duration::from_secs(120), || {
         assert_running();
-        let status = cluster.command(&["status", "--check"]).output().unwrap();
-        String::from_utf8_lossy(&status.stdout).contains("OK").then_some(())
+        is_healthy(&cluster.command(&CHECK).output().unwrap()).then_some(())
     });
     let file = cluster.mount(1).join("file");
     fs::write(&file, vec![7; 100_000]).unwrap();

@@ -2,6 +2,7 @@
 //! messages that are late or lost and calls that fail.
 
 mod access_times;
+mod change_times;
 mod defects;
 mod extent_costs;
 mod extent_limits;
@@ -12,6 +13,7 @@ mod locks;
 mod logged_mutations;
 mod neighbours;
 mod opens;
+mod removed_directories;
 mod succession;
 mod two_mounts;
 mod unleased_pages;

@@ -13,9 +13,9 @@ use cairn_cluster_tests::memory_cluster::{
     MemoryCluster, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
     until, write,
 };
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{RenameMode, XattrMode};
+use cairn_proto::protocol::metadata::{NewNode, RenameMode, XattrMode};
 use futures::FutureExt;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -98,6 +98,86 @@ async fn an_open_file_survives_its_unlink_after_another_mount_failed_to_replace_
     assert_eq!(read(&a, reader).await, b"bytes");
     a.release(reader);
     until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+/// The leader does not ask the reader about the removal, because the client has returned its shared lease. Only the
+/// registration for writing keeps the file, and a lease that the client obtains after the removal cannot replace it.
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_that_was_opened_under_the_exclusive_lease_stays_after_a_new_shared_lease() {
+    let cluster = MemoryCluster::start().await;
+    let delay = Duration::from_secs(2);
+    let mut settings = MountSettings { write_release_delay: delay, ..impatient(false) };
+    settings.cache.inodes = 2;
+    let (a, b) = (mount_as(&cluster, settings).await.filesystem, mount_with(&cluster, false).await.filesystem);
+    let others = ["0", "1", "2", "3", "4", "5"];
+    for text in others {
+        b.make_node(caller(), ROOT, name(text), NewNode::Fifo, 0o644).await.unwrap();
+    }
+    let (inode, writer) = create(&a, "file").await;
+    write(&a, writer, 0, b"bytes").await;
+    sync(&a, writer).await.unwrap();
+    a.release(writer);
+    // The other inodes evict the file from the cache. The kernel's TTL delays the return of the lease until the recall.
+    assert!(!a.attribute_ttl(inode).is_zero());
+    for text in others {
+        a.lookup(caller(), ROOT, name(text)).await.unwrap();
+    }
+    assert!(a.attribute_ttl(inode).is_zero(), "the file is evicted");
+    let reader = a.open(caller(), inode, read_only()).await.unwrap();
+    b.lookup(caller(), ROOT, name("file")).await.unwrap();
+    tokio::time::sleep(delay / 4).await;
+    b.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(a.attributes(RequestId::random(), inode).await.unwrap().links, 0);
+    tokio::time::sleep(2 * delay).await;
+    assert!(cluster.find(inode).is_some(), "the open file was deleted");
+    assert_eq!(read(&a, reader).await, b"bytes");
+    a.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+/// A removal that fails after its recall registers nobody. The next leader knows only the files that were open when the
+/// client reclaimed its leases.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_is_opened_again_after_a_failed_removal_and_a_failover_survives_its_unlink() {
+    let cluster = MemoryCluster::start().await;
+    let settings = MountSettings { read_release_delay: Duration::from_secs(8), ..impatient(false) };
+    let (a, b) = (mount_as(&cluster, settings).await, mount_with(&cluster, false).await.filesystem);
+    let (inode, writer) = create(&b, "file").await;
+    write(&b, writer, 0, b"bytes").await;
+    b.release(writer);
+    b.release(create(&b, "other").await.1);
+    until("the writers are released", || cluster.all_open_files() == 0).await;
+    let reader = a.filesystem.open(caller(), inode, read_only()).await.unwrap();
+    b.rename(caller(), (ROOT, name("other")), (ROOT, name("file")), RenameMode::NoReplace).await.unwrap_err();
+    a.filesystem.release(reader);
+    let before = a.leases.checked_in();
+    cluster.change_leader().await;
+    until("it checks in", || a.leases.checked_in() != before && a.leases.read().shared_valid()).await;
+    let reader = a.filesystem.open(caller(), inode, read_only()).await.unwrap();
+    b.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(read(&a.filesystem, reader).await, b"bytes");
+    a.filesystem.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+/// The removal registers the reader, and the second open registers the reader once more.
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_that_is_opened_again_goes_with_its_last_close() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    for remover in [&a, &b] {
+        let (inode, writer) = create(&b, "file").await;
+        write(&b, writer, 0, b"bytes").await;
+        b.release(writer);
+        until("the writer is released", || cluster.all_open_files() == 0 && cluster.attributes(inode).size > 0).await;
+        let first = a.open(caller(), inode, read_only()).await.unwrap();
+        remover.unlink(caller(), ROOT, name("file")).await.unwrap();
+        let second = a.open(caller(), inode, read_only()).await.unwrap();
+        a.release(first);
+        assert_eq!(read(&a, second).await, b"bytes");
+        a.release(second);
+        until("the file goes with its close", || cluster.find(inode).is_none()).await;
+    }
 }
 
 // On one thread: no answer can be there before the open waits for it.

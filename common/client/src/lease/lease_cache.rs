@@ -20,13 +20,14 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::metadata::{AccessRule, Attributes, LeaseGrant};
+use cairn_proto::protocol::metadata::{AccessRule, Attributes, LeaseGrant, NodeKind};
 use cairn_proto::tunables::tunables;
 
 use super::cached_inode::{CachedInode, KnownName};
 use super::fact::Fact;
 use super::in_flight_mutations::InFlightMutations;
 use super::in_flight_requests::{InFlightRequest, InFlightRequests};
+use super::last_attributes::LastAttributes;
 use super::listing::{ListingEntries, WholeListing};
 use super::unsent_accesses::UnsentAccesses;
 use crate::extent_page::AllExtents;
@@ -88,6 +89,8 @@ pub struct LeaseCache {
     kernel_acls: BTreeSet<InodeId>,
     /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
     pub(super) accesses: UnsentAccesses,
+    /// The attributes that have left `inodes`, or that arrived without a lease.
+    last: LastAttributes,
     /// The ACLs that new inodes have inherited most recently.
     inherited_acls: VecDeque<Bytes>,
     /// The position at which the next eviction scan begins.
@@ -132,6 +135,7 @@ impl LeaseCache {
             kernel_ttls: BTreeMap::new(),
             kernel_acls: BTreeSet::new(),
             accesses: UnsentAccesses::default(),
+            last: LastAttributes::default(),
             inherited_acls: VecDeque::new(),
             hand: InodeId(0),
         }
@@ -154,7 +158,9 @@ impl LeaseCache {
         (self.names_known, self.inline_bytes) = (0, 0);
         self.returning.clear();
         self.surplus.clear();
-        self.inodes.clear();
+        for attributes in std::mem::take(&mut self.inodes).into_values().filter_map(|cached| cached.attributes) {
+            self.last.keep(attributes);
+        }
         let (mut ttls, acls) = (std::mem::take(&mut self.kernel_ttls), std::mem::take(&mut self.kernel_acls));
         for inode in &acls {
             ttls.entry(*inode).or_default();
@@ -180,6 +186,9 @@ impl LeaseCache {
         if let Some(cached) = self.inodes.remove(&inode) {
             self.names_known -= cached.names_known();
             self.inline_bytes -= cached.inline_bytes();
+            if let Some(attributes) = cached.attributes {
+                self.last.keep(attributes);
+            }
         }
     }
 
@@ -496,6 +505,23 @@ impl LeaseCache {
         self.inodes.get(&inode)?.attributes
     }
 
+    /// Records attributes that an application receives from the cluster, in case the inode is deleted later.
+    pub fn note_shown(&mut self, attributes: Attributes) {
+        if self.remembered(attributes.inode).is_none() {
+            self.last.keep(attributes);
+        }
+    }
+
+    /// Returns the last known attributes of an inode that the cluster has deleted, unless it was a regular file.
+    pub fn before_deletion(&self, inode: InodeId) -> Option<Attributes> {
+        self.remembered(inode).or_else(|| self.last.get(inode)).filter(|known| known.kind != NodeKind::File)
+    }
+
+    /// Returns the attributes that are kept for inodes without a lease.
+    pub fn last_attributes(&mut self) -> &mut LastAttributes {
+        &mut self.last
+    }
+
     /// Records that this client has changed a file's data through the kernel's page cache. No other client may have
     /// changed the data between the versions `before` and `after`. `extents` is the file's complete new list of
     /// extents, if that list is known.
@@ -614,6 +640,7 @@ impl LeaseCache {
         if let Some(cached) = self.inodes.get_mut(&inode) {
             cached.used = false;
         }
+        self.last.remove(inode);
         self.kernel_acls.remove(&inode)
     }
 

@@ -74,6 +74,8 @@ pub struct FileInner {
     pub discarded: Option<Attributes>,
     /// The attribute changes that are buffered under the exclusive lease. They are sent after the dirty bytes.
     pub pending: Option<PendingChanges>,
+    /// Whether buffered attribute changes are in flight, so that attributes from the cluster may already include them.
+    pub is_sending_pending: bool,
     /// The exclusive lease, which decides whether writes may be buffered and requests may be served from this state.
     pub exclusive_lease: ExclusiveLease,
     /// The pace of the writes, which decides whether this client takes turns with other writers.
@@ -121,12 +123,22 @@ pub struct FileInner {
 pub struct Registration {
     /// Whether the cluster has recorded the file as open in this mode.
     pub registered: bool,
+    /// Whether the leader may have registered this client as a reader while removing the file's last name. The client
+    /// must release such a registration, but must not rely on it, because the removal may have failed.
+    pub may_be_registered: bool,
     /// The number of users of the registration, which are the file's handles and the opens that are in progress.
     pub references: u32,
     /// Whether the registration is on the list of the task that releases idle registrations.
     pub queued: bool,
     /// The time at which the last reference was dropped.
     pub idle_since: Option<Instant>,
+}
+
+impl Registration {
+    /// Returns whether the client must send a release after the last reference has been dropped.
+    pub fn needs_release(&self) -> bool {
+        self.registered || self.may_be_registered
+    }
 }
 
 /// Returns the index of a mode in [`FileInner::registrations`].
@@ -156,6 +168,7 @@ impl FileState {
                 discarded: None,
                 made_in: None,
                 pending: None,
+                is_sending_pending: false,
                 exclusive_lease: ExclusiveLease::default(),
                 pace: WritePace::default(),
                 accessed: None,
@@ -236,6 +249,9 @@ impl FileInner {
             // `fresh` before it applied the mutation that made the attributes stale, even though `fresh` arrived later.
             self.known = Some(fresh);
             self.newer_bytes = self.newer_bytes.filter(|(version, _)| *version > fresh.data_version);
+            if let Some(pending) = self.pending.as_mut().filter(|_| !self.is_sending_pending) {
+                pending.follow(fresh.ctime);
+            }
         }
     }
 
@@ -380,7 +396,7 @@ impl FileInner {
 
     /// Returns whether the file has no references, no registrations and no buffered changes.
     pub fn is_idle(&self) -> bool {
-        self.is_clean() && self.registrations.iter().all(|r| r.references == 0 && !r.registered)
+        self.is_clean() && self.registrations.iter().all(|r| r.references == 0 && !r.needs_release())
     }
 }
 

@@ -64,6 +64,13 @@ impl PendingChanges {
         }
     }
 
+    /// Records that the file has this ctime in the cluster, which has not received these changes yet. The cluster will
+    /// give the changes a later ctime. Applications must see that later ctime already, because a ctime that changed
+    /// during the flush would look like another change of the file.
+    pub fn follow(&mut self, ctime: Timestamp) {
+        self.ctime = self.ctime.max(ctime.plus(TICK));
+    }
+
     /// Returns whether the changes include a new mode.
     pub fn sets_mode(&self) -> bool {
         self.mode.is_some()

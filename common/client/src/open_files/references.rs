@@ -50,9 +50,7 @@ impl OpenFiles {
         OpenReference { files: self.clone(), file, mode }
     }
 
-    /// Returns a reference to a file if applications have the file open for reading. This function ignores the
-    /// `registered` flag, because the flag can be wrong. When another client tries to remove the file's last name, this
-    /// client receives a recall and sets the flag. The flag stays set even if the removal then fails.
+    /// Returns a reference to a file if applications have the file open for reading.
     pub fn reference_reader(self: &Arc<Self>, inode: InodeId) -> Option<OpenReference> {
         let is_one = |file: Arc<FileState>| file.lock().registration(OpenMode::Read).references > 0;
         // The file may have been closed by now. In that case the reference has no lasting effect.
@@ -157,7 +155,7 @@ impl Drop for OpenReference {
             if unused {
                 registration.idle_since = Some(Instant::now());
             }
-            let unregistered = unused && !registration.registered;
+            let unregistered = unused && !registration.needs_release();
             (unregistered, unused && !unregistered && !std::mem::replace(&mut registration.queued, true))
         };
         if unregistered {

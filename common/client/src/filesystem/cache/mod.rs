@@ -308,7 +308,12 @@ impl MetadataCache {
 
     /// Merges attributes from the cluster with local state, and returns the attributes that applications should see.
     pub(super) fn observe(&self, fresh: Attributes) -> Attributes {
-        let fresh = self.shared.leases.lock().accesses().shown(fresh);
+        let fresh = {
+            let mut cache = self.shared.leases.lock();
+            let fresh = cache.accesses().shown(fresh);
+            cache.note_shown(fresh);
+            fresh
+        };
         match self.shared.files.get(fresh.inode) {
             Some(file) => file.observe(fresh),
             None => self.unlinked.attributes(fresh.inode).unwrap_or(fresh),

@@ -4,7 +4,6 @@
 //! attributes until the kernel forgets the inode. This state does not outlive the mount.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::ids::InodeId;
@@ -18,28 +17,29 @@ use super::MetadataCache;
 #[derive(Debug, Default)]
 pub(crate) struct UnlinkedInodes {
     attributes: Mutex<HashMap<InodeId, Attributes>>,
-    /// The last known attributes of inodes that another client is changing or removing.
-    recalled: Mutex<HashMap<InodeId, Attributes>>,
 }
 
 impl MetadataCache {
-    /// Keeps the attributes of an inode that another client is about to change or remove, until the kernel forgets the
-    /// inode. Regular files are skipped, because the cluster keeps a regular file for as long as it is open.
-    pub(crate) fn remember_recalled(self: &Arc<Self>, attributes: Attributes) {
-        if attributes.kind == NodeKind::File {
+    /// Returns the attributes of an inode that the cluster has deleted, if they are known.
+    pub(crate) fn gone(&self, inode: InodeId) -> Option<Attributes> {
+        self.unlinked.attributes(inode).or_else(|| {
+            let last = self.shared.leases.lock().before_deletion(inode)?;
+            Some(self.unlinked.keep(last))
+        })
+    }
+
+    /// Starts a background task that drops the last known attributes of inodes that are not in the kernel's cache.
+    pub(crate) fn drop_unused_attributes(&self) {
+        let inodes = self.shared.leases.lock().last_attributes().take_unchecked(tunables().recalled_inodes);
+        if inodes.is_empty() {
             return;
         }
-        let inode = attributes.inode;
-        let mut recalled = self.unlinked.recalled.lock();
-        if recalled.insert(inode, attributes).is_some() || recalled.len() <= tunables().recalled_inodes {
-            return;
-        }
-        // The kernel sends no FORGET for an inode that is not in its cache. Without this check, the entries for such
-        // inodes would accumulate.
-        let cache = self.clone();
+        let (leases, kernel) = (self.shared.leases.clone(), self.shared.kernel());
         tokio::spawn(async move {
-            if !cache.shared.kernel().knows(inode).await {
-                cache.unlinked.recalled.lock().remove(&inode);
+            for inode in inodes {
+                if !kernel.knows(inode).await {
+                    leases.lock().last_attributes().remove_unused(inode);
+                }
             }
         });
     }
@@ -62,12 +62,6 @@ impl UnlinkedInodes {
         let gone = Attributes { links: 0, ctime: SystemClock.wall(), ..attributes };
         self.attributes.lock().insert(gone.inode, gone);
         gone
-    }
-
-    /// Returns the attributes of an inode that the cluster has deleted, if they are known.
-    pub(crate) fn gone(&self, inode: InodeId) -> Option<Attributes> {
-        let by_another = || self.recalled.lock().remove(&inode);
-        self.attributes(inode).or_else(|| by_another().map(|attributes| self.keep(attributes)))
     }
 
     /// Returns the attributes of an unlinked inode.
@@ -93,6 +87,5 @@ impl UnlinkedInodes {
     /// Removes an inode that the kernel has forgotten.
     pub(crate) fn forget(&self, inode: InodeId) {
         self.attributes.lock().remove(&inode);
-        self.recalled.lock().remove(&inode);
     }
 }

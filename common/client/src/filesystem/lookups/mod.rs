@@ -92,7 +92,7 @@ impl Lookups {
     /// error.
     fn unlinked_or(&self, inode: InodeId, error: ClientError) -> Result<Attributes, ClientError> {
         match error {
-            ClientError::Fs(FsError::Stale) => self.cache.unlinked().gone(inode).ok_or(error),
+            ClientError::Fs(FsError::Stale) => self.cache.gone(inode).ok_or(error),
             _ => Err(error),
         }
     }

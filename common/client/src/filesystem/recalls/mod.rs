@@ -115,18 +115,12 @@ impl Recalls {
         let now = self.shared.leases.time().now;
         self.cache.recent_recalls().note(inode, now);
         let release = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
-        let (before, cached) = {
-            let mut leases = self.shared.leases.lock();
-            (leases.remembered(inode), leases.recall(inode, exclusive, now))
-        };
+        let cached = self.shared.leases.lock().recall(inode, exclusive, now);
         // The delegations are stopped only after the recall has been recorded in the lease cache. In the opposite
         // order, a delegation that arrived between the two steps would not be released.
         let held =
             exclusive.then(|| self.delegations.stop_logged_mutations(inode)).filter(|held| !held.inodes().is_empty());
         self.delegations.mark_seen(inode);
-        if let Some(before) = before {
-            self.cache.remember_recalled(before);
-        }
         self.cache.mark_capability_stale(inode);
         if let Some(file) = self.shared.files.get(inode).filter(|_| exclusive) {
             file.lock().exclusive_lease.announce_recall();
@@ -217,10 +211,10 @@ impl Recalls {
         }
     }
 
-    /// Returns whether applications have the file open. If the recall is for the removal of the last name, a result of
-    /// true makes the leader register this client as a reader. The client must then release that registration when the
-    /// file is closed. For such a recall, only readers count, because a file that is open for writing is always
-    /// registered already.
+    /// Returns whether applications have the file open. If the recall is for the removal of the last name and the
+    /// removal succeeds, a result of true makes the leader register this client as a reader. The client does not learn
+    /// whether the removal has succeeded, so it always sends a release when the file is closed. For such a recall, only
+    /// readers count, because a file that is open for writing is always registered already.
     fn is_open(&self, inode: InodeId, last_name: bool) -> bool {
         let Some(file) = self.shared.files.get(inode) else { return false };
         let mut inner = file.lock();
@@ -229,7 +223,7 @@ impl Recalls {
         }
         let reading = inner.registration(OpenMode::Read);
         let is_read = reading.references > 0;
-        reading.registered |= is_read;
+        reading.may_be_registered |= is_read;
         is_read
     }
 }

@@ -1,7 +1,7 @@
 //! Releases unused registrations of open files in batches. The release is delayed after the last close, so that
 //! reopening a file needs no request. A registration for writing is released only after the file has been flushed, and
 //! releasing it also ends the exclusive lease. This module also returns the shared leases of inodes that the cache has
-//! evicted.
+//! evicted, and drops the last known attributes of inodes that the kernel does not use.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -38,6 +38,7 @@ async fn release_periodically(registrations: Weak<Registrations>) {
         let began = Instant::now();
         release_idle(&registrations, false).await;
         return_surplus(&registrations);
+        registrations.cache.drop_unused_attributes();
         took = began.elapsed();
     }
 }
@@ -56,19 +57,19 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
             OpenMode::Read => settings.read_release_delay,
             OpenMode::Write => settings.write_release_delay,
         };
-        let (used, registered, idle_for, is_needed) = {
+        let (used, needs_release, idle_for, is_needed) = {
             let mut inner = file.lock();
             let is_needed = !inner.is_clean() || has_unknown_reader(registrations, file.inode, &mut inner);
             let registration = inner.registration(mode);
             registration.queued = false;
             let idle_for = registration.idle_since.map_or(Duration::ZERO, |since| since.elapsed());
-            (registration.references > 0, registration.registered, idle_for, is_needed)
+            (registration.references > 0, registration.needs_release(), idle_for, is_needed)
         };
         if used {
             // The registration is queued again when its last reference is dropped.
             continue;
         }
-        if !registered {
+        if !needs_release {
             registrations.shared.files.forget_if_idle(&file);
             continue;
         }
@@ -85,13 +86,21 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
     registrations.shared.files.put_back_idle(later);
     // Each file is checked again, because an application may have started to use the file before the file's
     // `registering` lock was taken.
-    let mut locked = Vec::new();
+    let (mut locked, mut twice) = (Vec::new(), Vec::new());
     batch.retain(|(file, mode, _)| {
         let mut inner = file.lock();
         let clean = *mode == OpenMode::Read || inner.is_clean();
         let is_needed = *mode == OpenMode::Write && has_unknown_reader(registrations, file.inode, &mut inner);
         let registration = inner.registration(*mode);
-        let mut released = clean && registration.references == 0 && registration.registered;
+        let mut released = clean && registration.references == 0 && registration.needs_release();
+        if released && std::mem::take(&mut registration.may_be_registered) {
+            // The cluster counts two opens if the client registered the file after a removal had registered it.
+            if registration.registered {
+                twice.push((file.inode, *mode));
+            }
+            // While this flag is set, a new open waits for the end of the release and then registers the file again.
+            registration.registered = true;
+        }
         if released && *mode == OpenMode::Write && (is_needed || !registrations.shared.locks.end_keeping(file.inode)) {
             // The registration is kept, because an application has just opened the file for reading, or has locked the
             // file through a read-only descriptor.
@@ -110,24 +119,30 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
     });
     registrations.shared.files.put_back_idle(locked);
     if !batch.is_empty() {
-        release(registrations, batch).await;
+        release(registrations, batch, twice).await;
     }
 }
 
-/// Returns whether an application has the file open for reading, although the client has neither a registration for
-/// reading nor a shared lease. Such an open is possible while the client holds the file's exclusive lease. In that
-/// case, only the registration for writing prevents another client from deleting the file.
+/// Returns whether an application has the file open for reading, and only the registration for writing prevents the
+/// deletion of the file. This can happen if the file was opened under its exclusive lease. A shared lease protects the
+/// reader only if the file still has a name, because the leader asks about readers only when it removes the last name.
 fn has_unknown_reader(registrations: &Registrations, inode: InodeId, inner: &mut FileInner) -> bool {
     let reading = inner.registration(OpenMode::Read);
-    reading.references > 0 && !reading.registered && registrations.shared.leases.lock().remembered(inode).is_none()
+    let will_be_asked = || registrations.shared.leases.lock().remembered(inode).is_some_and(|known| known.links > 0);
+    reading.references > 0 && !reading.registered && !will_be_asked()
 }
 
-async fn release(registrations: &Registrations, mut batch: Vec<Candidate>) {
+/// Releases the registrations in `batch`, and releases those in `twice` a second time. The cluster ignores the release
+/// of a registration that does not exist.
+async fn release(registrations: &Registrations, mut batch: Vec<Candidate>, twice: Vec<(InodeId, OpenMode)>) {
     batch.sort_by_key(|(file, mode, _)| (file.inode, *mode));
     batch.dedup_by_key(|(file, mode, _)| (file.inode, *mode));
     let opens: Vec<(InodeId, OpenMode)> = batch.iter().map(|(file, mode, _)| (file.inode, *mode)).collect();
     let count = opens.len();
     let mut released = registrations.router.submit(RequestId::random(), Mutation::Release { opens }).await.map(drop);
+    if released.is_ok() && !twice.is_empty() {
+        released = registrations.router.submit(RequestId::random(), Mutation::Release { opens: twice }).await.map(drop);
+    }
     // The release of a registration for reading is stored immediately instead of waiting in the operation log. A
     // delayed release would allow the following race. An application reopens the file, and then the file is unlinked.
     // The cluster still has the old registration, so the unlink adds no new registration. Finally, the delayed release

@@ -115,8 +115,8 @@ impl SuspendedEntries {
         self.inner.lock().change.take()
     }
 
-    /// Marks a file as registered for reading if the mutation removed the file's last name while an application had the
-    /// file open. The leader keeps such a file for this client instead of deleting it.
+    /// Records that a file may be registered for reading if the mutation removed the file's last name while an
+    /// application had the file open. The leader keeps such a file for this client instead of deleting it.
     pub(super) async fn register_readers(&self, backend: &dyn Backend, outcome: &Result<Changed, ClientError>) {
         let readers = std::mem::take(&mut self.inner.lock().readers);
         let Ok(Changed { result: Ok(_), effects }) = outcome else { return };
@@ -130,7 +130,7 @@ impl SuspendedEntries {
                 None => has_name(backend, inode).await,
             };
             if !has_name {
-                reader.file().lock().registration(OpenMode::Read).registered = true;
+                reader.file().lock().registration(OpenMode::Read).may_be_registered = true;
             }
         }
     }

@@ -81,7 +81,6 @@ impl Updates {
         match self.change_attributes(request, inode, Mutation::SetAttributes { inode, changes }).await {
             Err(ClientError::Fs(FsError::Stale)) => self
                 .cache
-                .unlinked()
                 .gone(inode)
                 .and_then(|_| self.cache.unlinked().change(inode, &changes))
                 .ok_or(FsError::Stale.into()),
@@ -179,15 +178,26 @@ impl Updates {
             self.writeback.flush_inode(caller.request, inode).await?;
         }
         self.cache.mark_capability_stale(inode);
-        let result = self.router.submit(caller.request, Mutation::SetXattr { inode, name, value, mode }).await;
+        let result = self.change_xattr(caller.request, inode, Mutation::SetXattr { inode, name, value, mode }).await;
         self.cache.mark_capability_stale(inode);
-        result.map(|_| ())
+        result
     }
 
     /// Removes an extended attribute.
     pub async fn remove_xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<(), ClientError> {
         check_name(&name)?;
-        self.router.submit(caller.request, Mutation::RemoveXattr { inode, name }).await.map(|_| ())
+        self.change_xattr(caller.request, inode, Mutation::RemoveXattr { inode, name }).await
+    }
+
+    /// Submits a change of an extended attribute. The change must not overlap with a flush of buffered attribute
+    /// changes. If the cluster applied that flush second, the ctime would change again after this call has returned.
+    async fn change_xattr(&self, request: RequestId, inode: InodeId, mutation: Mutation) -> Result<(), ClientError> {
+        let file = self.shared.files.get(inode).filter(|file| file.lock().pending.is_some());
+        let _ordering = match &file {
+            Some(file) => Some(self.delegations.hurry(&file.ordering).await),
+            None => None,
+        };
+        self.router.submit(request, mutation).await.map(drop)
     }
 
     /// Removes a file's capabilities, which must happen before a write may be buffered. Linux itself removes

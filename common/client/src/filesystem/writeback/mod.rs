@@ -267,15 +267,21 @@ impl Writeback {
     /// Sends the buffered attribute changes. They must be sent after the data, because a commit also sets some
     /// attributes.
     async fn send_pending(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
-        let Some(pending) = file.lock().pending else { return Ok(()) };
+        let pending = {
+            let mut inner = file.lock();
+            inner.is_sending_pending = inner.pending.is_some();
+            inner.pending
+        };
+        let Some(pending) = pending else { return Ok(()) };
         if pending.atime.is_some() {
             self.access_times.access_time_is_set(file.inode).await;
         }
         let mutation = Mutation::SetAttributes { inode: file.inode, changes: pending.to_send() };
-        match self.router.submit(request, mutation).await? {
+        match self.router.submit(request, mutation).await.inspect_err(|_| file.lock().is_sending_pending = false)? {
             MutationResult::Attributes(attributes) => {
                 let mut inner = file.lock();
                 inner.merge(attributes);
+                inner.is_sending_pending = false;
                 if inner.pending != Some(pending) {
                     inner.dirty_since.get_or_insert_with(Instant::now);
                 } else {

@@ -164,7 +164,7 @@ tunables! {
     held_inodes: usize = 4096, small 2..=8;
     /// The client tracks the inodes that no other client has seen yet. This is the maximum number of tracked inodes.
     unseen_inodes: usize = 1 << 17, small 2..=8;
-    /// The maximum number of recalled inodes whose last attributes are remembered.
+    /// The client keeps the last attributes of this many inodes without asking whether the kernel still uses them.
     recalled_inodes: usize = 4096, small 1..=4;
     /// The maximum number of pending operations in the operation log. Further callers wait until some of the pending
     /// operations have been committed.

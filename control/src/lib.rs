@@ -13,6 +13,7 @@ mod cluster;
 mod command_line;
 mod connect;
 mod create;
+mod defrag;
 mod dev;
 mod directories;
 mod disk_removal;
@@ -128,6 +129,14 @@ enum Command {
     /// Show or set the replication factor of directories.
     #[command(subcommand)]
     Replicas(replicas::ReplicasCommand),
+    /// Show the progress of defragmentation, or switch it on or off.
+    ///
+    /// The cluster merges small extents and rewrites partly unused blocks in the background.
+    #[command(after_help = examples(&[
+        ("Show how much work is left", "cairnctl defrag"),
+        ("Stop the background writes", "cairnctl defrag --off"),
+    ]))]
+    Defrag(defrag::DefragArguments),
     /// Show the leases under which clients cache files and directories.
     #[command(after_help = examples(&[
         ("Show which clients cache a file", "cairnctl leases --path /teams/one/report.txt"),
@@ -231,6 +240,7 @@ async fn execute(command: Command) -> Result<ExitCode, ControlError> {
         Command::Disk(command) => drain::run(&command).await,
         Command::Repair(arguments) => repair::run(&arguments).await,
         Command::Replicas(command) => replicas::run(&command).await,
+        Command::Defrag(arguments) => defrag::run(&arguments).await,
         Command::Dev(command) => dev::run(command).await,
         Command::Cluster(command) => cluster::run(command).await,
         Command::Join(arguments) => join::run(&arguments).await,

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use cairn_proto::block::BlockId;
 use cairn_proto::block_tree::BlockTree;
-use cairn_proto::ids::Generation;
+use cairn_proto::ids::{Generation, PoolId};
 use cairn_proto::protocol::chunk::Encoding;
 
 use super::index_entry::IndexEntry;
@@ -33,7 +33,17 @@ impl PreparedBlock {
             return None;
         }
         let tree = BlockTree::of(&data);
-        (tree.hash == block.hash).then_some(Self {
+        (tree.hash == block.hash).then(|| Self::hashed(block, encoding, logical_bytes, data, tree))
+    }
+
+    /// Hashes data that this server has assembled from verified pieces. The length must be valid for a block.
+    pub(crate) fn composed(pool: PoolId, data: Bytes) -> Self {
+        let tree = BlockTree::of(&data);
+        Self::hashed(BlockId { pool, hash: tree.hash }, Encoding::Plain, data.len() as u32, data, tree)
+    }
+
+    fn hashed(block: BlockId, encoding: Encoding, logical_bytes: u32, data: Bytes, tree: BlockTree) -> Self {
+        Self {
             block,
             encoding,
             logical_bytes,
@@ -43,7 +53,7 @@ impl PreparedBlock {
             generation: FIRST_GENERATION,
             at_least: Generation(0),
             moved_from: None,
-        })
+        }
     }
 
     /// Sets whether the block may use the disk's write reserve. That is allowed if the write has already been

@@ -84,38 +84,36 @@ impl Replicator {
 
     /// Fetches a block's data from a disk that has a replica in `pool`, and verifies the data against the block hash.
     pub(crate) async fn fetch(&self, block: BlockId, pool: PoolId, disk: DiskId) -> Result<PreparedBlock, String> {
-        let table = self.tables.current();
-        let location = table.disks.get(&disk).ok_or("not in the partition table")?;
         let whole = GetRange { block: BlockId { pool, ..block }, disk, offset: 0, length: u32::MAX };
-        let message = ChunkRequest::Get { ranges: vec![whole] };
-        let answer: (ChunkReply, Bytes) = request(
-            &*self.transport,
-            location.address,
-            Service::Chunk,
-            RequestId::random(),
-            SOURCE_BOUND,
-            &message,
-            Vec::new(),
-        )
-        .await
-        .map_err(|error| error.to_string())?;
-        match answer {
-            (ChunkReply::Got(got), data) => match got.as_slice() {
-                [GotRange::Found { data_offset: 0, .. }] => {
-                    let prepare = move || PreparedBlock::check(block, Encoding::Plain, data.len() as u32, data);
-                    cairn_runtime::blocking::run(prepare).await.map_err(|_| "the server is shutting down")?.ok_or_else(
-                        || {
-                            format!(
-                                "{} ({}) sent data that does not match the block hash",
-                                location.name, location.address
-                            )
-                        },
-                    )
-                }
-                other => Err(format!("{} ({}) responded with {other:?}", location.name, location.address)),
-            },
-            _ => Err(format!("{} ({}) sent an unexpected response", location.name, location.address)),
+        let (got, data) = self.get(disk, vec![whole], SOURCE_BOUND).await?;
+        if !matches!(got[..], [GotRange::Found { data_offset: 0, .. }]) {
+            return Err(format!("{} responded with {got:?}", self.server_of(disk)));
         }
+        let prepare = move || PreparedBlock::check(block, Encoding::Plain, data.len() as u32, data);
+        let prepared = cairn_runtime::blocking::run(prepare).await.map_err(|_| "the server is shutting down")?;
+        prepared.ok_or_else(|| format!("{} sent data that does not match the block hash", self.server_of(disk)))
+    }
+
+    /// Requests ranges of blocks from a disk. The caller must verify the data.
+    pub(crate) async fn get(
+        &self,
+        disk: DiskId,
+        ranges: Vec<GetRange>,
+        timeout: Duration,
+    ) -> Result<(Vec<GotRange>, Bytes), String> {
+        let address = self.tables.current().disks.get(&disk).ok_or("not in the partition table")?.address;
+        let (id, message) = (RequestId::random(), ChunkRequest::Get { ranges });
+        match request(&*self.transport, address, Service::Chunk, id, timeout, &message, Vec::new()).await {
+            Ok((ChunkReply::Got(got), data)) => Ok((got, data)),
+            Ok(_) => Err(format!("{} sent an unexpected response", self.server_of(disk))),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Names the server of a disk in an error message.
+    fn server_of(&self, disk: DiskId) -> String {
+        let table = self.tables.current();
+        table.disks.get(&disk).map_or_else(|| "the server".to_owned(), |at| format!("{} ({})", at.name, at.address))
     }
 }
 

@@ -33,9 +33,8 @@ impl Need {
             ChunkRequest::Get { .. } => (Some(Self::Grant), Some(Self::Registration), None),
             // `local_attachment` applies the specific rules for the two local sockets.
             ChunkRequest::AttachLocal(_) => (Some(Self::Grant), None, None),
-            ChunkRequest::Put { .. } | ChunkRequest::PutNewer { .. } | ChunkRequest::Fetch { .. } => {
-                (Some(Self::SpaceReservation), None, None)
-            }
+            ChunkRequest::Put { .. } | ChunkRequest::PutNewer { .. } => (Some(Self::SpaceReservation), None, None),
+            ChunkRequest::Fetch { .. } => (Some(Self::SpaceReservation), None, Some(Self::Nothing)),
             ChunkRequest::Has { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), None),
             ChunkRequest::Held { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), Some(Self::Nothing)),
             // Knowing a block hash is enough to read the block, so a client must not be able to list hashes.
@@ -44,6 +43,7 @@ impl Need {
             | ChunkRequest::Collect { .. }
             | ChunkRequest::Inventory { .. }
             | ChunkRequest::Convert { .. }
+            | ChunkRequest::Compose { .. }
             | ChunkRequest::Describe => (None, None, Some(Self::Nothing)),
         };
         match role {

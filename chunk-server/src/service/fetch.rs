@@ -30,6 +30,11 @@ impl ChunkService {
         Self { replicator: Some(replicator), ..self }
     }
 
+    pub(super) fn replicator(&self) -> Result<&Replicator, ServiceError> {
+        let reason = "this server does not fetch blocks from other servers";
+        self.replicator.as_deref().ok_or_else(|| ServiceError::Unavailable { reason: reason.to_owned() })
+    }
+
     /// Fetches and stores a block. Returns the outcome and the generation of the replica.
     pub(super) async fn fetch(
         &self,
@@ -39,10 +44,7 @@ impl ChunkService {
         from: Source,
     ) -> Result<(PutOutcome, Generation), ServiceError> {
         let unavailable = |reason: String| ServiceError::Unavailable { reason };
-        let replicator = self
-            .replicator
-            .as_ref()
-            .ok_or_else(|| unavailable("this server does not fetch blocks from other servers".into()))?;
+        let replicator = self.replicator()?;
         let newest = self.generations.newest();
         let table = self.confirm_table(epoch).await?;
         let Some(store) = self.disks.store(disk) else { return Ok((PutOutcome::NoDisk, Generation(0))) };

@@ -4,6 +4,7 @@
 mod access;
 mod block_gc;
 mod claims;
+mod compose;
 mod fetch;
 mod get;
 mod inventory;
@@ -110,6 +111,10 @@ impl ChunkService {
                 self.confirm_generations(peer.role, [at_least]).await?;
                 let stored = self.fetch(table, (block, disk), at_least, fetch::Source::Pool(from)).await?;
                 Answer::message(&ChunkReply::PutNewer(vec![stored]))
+            }
+            ChunkRequest::Compose { table, pool, pieces, at_least } => {
+                self.confirm_generations(peer.role, [at_least]).await?;
+                Answer::message(&self.compose(table, pool, pieces, at_least).await?)
             }
             ChunkRequest::Held { table, disk, blocks } => {
                 check_count(blocks.len())?;

@@ -61,6 +61,7 @@ fn requests(server: &Running, data: &Bytes) -> Vec<(&'static str, ChunkRequest)>
         ("describe", ChunkRequest::Describe),
         ("convert", ChunkRequest::Convert { table, block, disk, at_least, from: PoolId::DEFAULT }),
         ("attach", ChunkRequest::AttachLocal(LocalConnection { challenge: 0, origin: 0, for_files: false })),
+        ("compose", ChunkRequest::Compose { table, pool: PoolId::DEFAULT, pieces: Vec::new(), at_least }),
     ];
     // The first byte is the number of the variant. All zeros decode as any variant's fields.
     let numbers: Vec<u8> = all.iter().map(|(_, request)| codec::encode(request).unwrap()[0]).collect();
@@ -88,7 +89,7 @@ async fn each_role_and_grant_may_send_only_its_own_requests() {
         (Role::Mount, "removed", ""),
         (Role::Chunk, "registered", "get has held list"),
         (Role::Chunk, "unregistered", ""),
-        (Role::Metadata, "meta2", "identify describe held collect inventory convert"),
+        (Role::Metadata, "meta2", "identify describe held collect inventory convert fetch compose"),
         (Role::Admin, "admin", ""),
     ];
     let checks = peers.into_iter().zip(1..).map(async |((role, name, expected), seed)| {

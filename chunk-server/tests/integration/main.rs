@@ -2,6 +2,7 @@
 
 mod access;
 mod collection;
+mod compose;
 mod crash_points;
 mod damage;
 mod deleted_blocks;

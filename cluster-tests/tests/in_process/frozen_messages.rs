@@ -8,7 +8,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cairn_meta::namespace::command::{Action, Command};
+use cairn_meta::namespace::command::{Action, Command, DefragItem};
 use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_meta::raft::records::{
     AppendAnswer, AppliedRecord, Content, EntryRecord, HandoverRefusal, SnapshotRecord, VoteRecord,
@@ -139,6 +139,7 @@ fn log_entries() -> Tracer {
         Mutation,
         MutationResult,
         Weighed,
+        DefragItem,
         Action,
         Command,
         Content,

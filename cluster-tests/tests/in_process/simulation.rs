@@ -35,6 +35,13 @@ fn numbers_of_replicas_change_and_nothing_is_lost() {
 }
 
 #[test]
+fn files_are_defragmented_and_nothing_is_lost() {
+    let seeds = size("CAIRN_DEFRAG_SEEDS", (3, 60, 60)).to_string();
+    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--story", "defragmentation"]);
+    assert!(well && said.contains("no violation"), "see above");
+}
+
+#[test]
 fn the_same_seed_leaves_the_same_trace() {
     let first = simulate(&["replay", "7"]);
     assert!(first.1.contains("trace"), "it prints the hash");
@@ -135,6 +142,11 @@ mod long_searches {
     #[test]
     fn a_commit_that_skips_the_floor_is_found() {
         is_found("commit-skips-floor", "5");
+    }
+
+    #[test]
+    fn defragmentation_that_undoes_a_write_is_found() {
+        is_found("defrag-without-comparison", "20");
     }
 
     #[test]

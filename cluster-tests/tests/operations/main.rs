@@ -3,6 +3,7 @@
 mod authentication;
 mod backups;
 mod boot_and_shutdown;
+mod defrag;
 mod drained_server;
 mod encryption;
 mod exit_status;

@@ -12,6 +12,7 @@ use super::cluster::backup_expiry::BackupExpiry;
 use super::cluster::feature_level::InitialFeatureLevel;
 use super::cluster::gauges::{self, Gauges};
 use super::context::{Context, broken};
+use super::defrag::worker::Defragmenter;
 use super::gc::collector::{Condemner, Deleter};
 use super::gc::garbage::ExtentCollector;
 use super::gc::inventory::Inventory;
@@ -79,6 +80,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(Deleter::default())
         .with(Inventory::default())
         .with(Conversion)
+        .with(Defragmenter::default())
         .with(BackupExpiry::default())
         .with(Gauges::default())
         .with(InitialFeatureLevel)

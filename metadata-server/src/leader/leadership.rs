@@ -13,6 +13,7 @@ use super::access::key_changes::KeyChanges;
 use super::cluster::backups::Backups;
 use super::cluster::second_group::SecondGroup;
 use super::context::{Context, broken};
+use super::defrag::progress::DefragProgress;
 use super::gc::collection::Collection;
 use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
@@ -68,6 +69,8 @@ pub(crate) struct Leader {
     pub(crate) backups: Backups,
     /// The progress of moving the blocks of files to the pools that the files' directories require.
     pub(crate) conversion: ConversionProgress,
+    /// The progress of defragmentation.
+    pub(crate) defrag: DefragProgress,
     /// Counts the replicas of blocks.
     pub(crate) replica_counter: ReplicaCounter,
     /// A task holds this lock while it changes the owners of partitions, or while it needs the owners to stay
@@ -99,6 +102,7 @@ impl Leader {
             collection: Collection::default(),
             backups: Backups::default(),
             conversion: ConversionProgress::default(),
+            defrag: DefragProgress::default(),
             replica_counter: ReplicaCounter::new(cluster.replicas),
             cluster,
             table_changes: Mutex::new(()),

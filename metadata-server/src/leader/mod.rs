@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod background;
 pub(crate) mod cluster;
 pub(crate) mod context;
+pub(crate) mod defrag;
 pub(crate) mod gc;
 pub(crate) mod leadership;
 pub(crate) mod options;

@@ -44,6 +44,8 @@ pub struct ServiceTimings {
     pub inventory_interval: Duration,
     /// The delay between finding an unreferenced block and deleting it. An upload in progress may still need the block.
     pub orphan_age: Duration,
+    /// Defragmentation leaves a file alone for this long after each change.
+    pub defrag_delay: Duration,
 }
 
 impl Default for ServiceTimings {
@@ -58,6 +60,7 @@ impl Default for ServiceTimings {
             chunk_lost: Duration::from_secs(600),
             inventory_interval: Duration::from_secs(1800),
             orphan_age: Duration::from_secs(600),
+            defrag_delay: Duration::from_secs(10),
         }
     }
 }

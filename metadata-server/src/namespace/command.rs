@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_proto::block::BlockId;
+use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{
     BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
@@ -261,6 +261,15 @@ pub enum Action {
         /// The last block of the disk that has been compared.
         after: Option<BlockId>,
     },
+    /// Switches defragmentation on or off. Outcome: `Done`.
+    SetDefrag {
+        /// Whether defragmentation may rewrite data.
+        enabled: bool,
+    },
+    /// Continues the scan that queues the extents from before feature level 6 for defragmentation. Outcome: `Done`.
+    ScanForDefrag,
+    /// Completes one step of defragmentation. A rewrite that is no longer valid is skipped. Outcome: `Done`.
+    Defragment(Defragmented),
 }
 
 /// Blocks that are on stable storage on all of their owners.
@@ -272,6 +281,47 @@ pub struct ConvertedBlocks {
     pub table: TableEpoch,
     /// Every replica of these blocks has at least this generation.
     pub generation: Generation,
+}
+
+/// Something that defragmentation examines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DefragItem {
+    /// A part of a file whose extents may be merged.
+    Range {
+        /// The file.
+        file: InodeId,
+        /// The offset at which the part starts. It ends at the next multiple of `defrag_range_bytes`.
+        from: u64,
+    },
+    /// A block whose extents may be relocated.
+    Block(BlockId),
+}
+
+/// A new block for the data of an item. The block is on stable storage on all of its owners.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rewrite {
+    /// The item.
+    pub item: DefragItem,
+    /// The digest of the recipe from which the block was built.
+    pub digest: BlockHash,
+    /// The new block.
+    pub block: BlockId,
+}
+
+/// The result of one step of defragmentation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Defragmented {
+    /// The new blocks.
+    pub rewrites: Vec<Rewrite>,
+    /// The items that need no work, each with the value that it had in the queue.
+    pub finished: Vec<(DefragItem, u64)>,
+    /// The epoch of the partition table from which the owners of the new blocks were taken.
+    pub table: TableEpoch,
+    /// The lower bound on the generations of the new replicas.
+    pub generation: Generation,
+    /// The newest session whose client the leader has checked. A later session may belong to an older client, so it
+    /// makes all rewrites invalid.
+    pub newest_session: SessionId,
 }
 
 impl Action {

@@ -47,6 +47,9 @@ pub enum Feature {
     StrictAccessTimes,
     /// The state records the position of the inventory, so that a new leader continues the round.
     InventoryPosition,
+    /// The state contains the defragmentation queue. An extent keeps its commit sequence when its data moves to another
+    /// block.
+    Defragmentation,
 }
 
 impl Feature {
@@ -57,7 +60,7 @@ impl Feature {
             Self::BlockGc => 3,
             Self::AccessControl => 4,
             Self::OperationLog | Self::Weights | Self::Tokens | Self::Backups | Self::DirectoryPools => 5,
-            Self::KeyRecords | Self::InventoryPosition | Self::StrictAccessTimes => 6,
+            Self::KeyRecords | Self::InventoryPosition | Self::StrictAccessTimes | Self::Defragmentation => 6,
         }
     }
 }

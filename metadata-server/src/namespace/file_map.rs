@@ -164,8 +164,16 @@ pub(crate) fn refer_to(
     extent: &Extent,
     reference: BlockReference,
 ) -> Result<(), StorageError> {
+    let (key, content) = (keys::extent(id, extent.offset), ExtentContent::Block(reference));
+    let old = read::latest::<StoredExtent>(state.view(), &key)?;
     forget(state, id, extent)?;
-    store(state, id, &Extent { content: ExtentContent::Block(reference), ..*extent });
+    store(state, id, &Extent { content: content.clone(), ..*extent });
+    // The extent keeps its commit sequence, because its bytes are not new. A truncated extent therefore stays hidden.
+    if let Some((written_at, old)) = old
+        && state.features()?.has(Feature::Defragmentation)
+    {
+        state.put_as_of(key, written_at, &StoredExtent { content, ..old });
+    }
     Ok(())
 }
 

@@ -87,6 +87,9 @@ pub(crate) enum Table {
     /// `{is directory u8}{inode}` → the position (a file offset or a directory cookie) at which the search for blocks
     /// in the wrong pool continues.
     Conversion = 0x27,
+    /// Defragmentation. `{1 u8}{inode}{offset}` for a file's range or `{2 u8}{pool u16}{hash}` for a block → the time at
+    /// which it was queued. `{3 u8}` → the next key of the initial scan. `{4 u8}`: defragmentation is off.
+    Defrag = 0x2d,
     /// Cluster-wide: `{session}` → session.
     Session = 0x30,
     /// Cluster-wide: `{session}{slot u16}` → the sequence number and the result of the last mutation that used this
@@ -124,7 +127,7 @@ pub(crate) enum Table {
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 42] = [
+    pub(crate) const ALL: [Self; 43] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -151,6 +154,7 @@ impl Table {
         Self::Backup,
         Self::KeptBlock,
         Self::Conversion,
+        Self::Defrag,
         Self::Session,
         Self::Slot,
         Self::LockCount,
@@ -541,6 +545,30 @@ pub(crate) fn conversion(is_directory: bool, inode: InodeId) -> Vec<u8> {
 
 pub(crate) fn conversions(of_directories: bool) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Conversion, VOLUME, &[&[u8::from(of_directories)]]))
+}
+
+/// The first field of the key of a file's range in the table `Defrag`.
+pub(crate) const DEFRAG_RANGE: u8 = 1;
+
+pub(crate) fn defrag_range(inode: InodeId, offset: u64) -> Vec<u8> {
+    key(Table::Defrag, VOLUME, &[&[DEFRAG_RANGE], &inode.0.to_be_bytes(), &offset.to_be_bytes()])
+}
+
+pub(crate) fn defrag_block(block: &BlockId) -> Vec<u8> {
+    key(Table::Defrag, VOLUME, &[&[2], &block.pool.0.to_be_bytes(), &block.hash.0])
+}
+
+/// Returns the key range of the ranges and blocks that are queued for defragmentation.
+pub(crate) fn defrag_items() -> (Vec<u8>, Vec<u8>) {
+    (defrag_range(NO_INODE, 0), defrag_scan())
+}
+
+pub(crate) fn defrag_scan() -> Vec<u8> {
+    key(Table::Defrag, VOLUME, &[&[3]])
+}
+
+pub(crate) fn defrag_disabled() -> Vec<u8> {
+    key(Table::Defrag, VOLUME, &[&[4]])
 }
 
 pub(crate) fn weight(of: &Weighed) -> Vec<u8> {

@@ -13,6 +13,7 @@ pub mod batch_paths;
 pub mod cluster;
 pub mod command;
 pub mod condemned;
+pub mod defrag;
 pub mod dry_run;
 mod fault;
 pub mod feature_level;
@@ -103,6 +104,9 @@ fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize
         Action::WalkFolders => ops::walk_directories(state).map(|()| Outcome::Done),
         Action::ConvertFiles { files, stored } => ops::convert_files(state, files, stored).map(|()| Outcome::Done),
         Action::RemovePool { pool } => ops::remove_pool(state, *pool).map(|()| Outcome::Done),
+        Action::SetDefrag { enabled } => ops::set_defrag(state, *enabled).map(|()| Outcome::Done),
+        Action::ScanForDefrag => ops::scan_for_defrag(state).map(|()| Outcome::Done),
+        Action::Defragment(step) => ops::defragment(state, step).map(|()| Outcome::Done),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),

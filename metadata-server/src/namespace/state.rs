@@ -135,6 +135,11 @@ impl<'t, 'base> State<'t, 'base> {
         }
     }
 
+    /// Stores a versioned record as if the earlier command `sequence` had written it.
+    pub(crate) fn put_as_of<R: Versioned>(&mut self, key: Vec<u8>, sequence: CommitSequence, record: &R) {
+        self.tx.put(key, records::encode_versioned(sequence, record));
+    }
+
     pub(crate) fn delete(&mut self, key: Vec<u8>) {
         self.tx.delete(key);
     }

@@ -72,6 +72,9 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::SetReplicas { .. } => "set_replicas",
         Action::WalkFolders => "walk_folders",
         Action::ConvertFiles { .. } => "convert_files",
+        Action::SetDefrag { .. } => "set_defrag",
+        Action::ScanForDefrag => "scan_for_defrag",
+        Action::Defragment(_) => "defragment",
         Action::RemovePool { .. } => "remove_pool",
     }
 }

@@ -12,10 +12,12 @@ use cairn_proto::protocol::{Role, ServiceError};
 use super::{access_report, block_report, folder_replicas, identities, lease_report, lock_report, status, tokens};
 use crate::leader::cluster::{backups, feature_level, members};
 use crate::leader::context::{Context, broken, unexpected};
+use crate::leader::defrag;
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::{availability, drain, early_repair};
 use crate::leader::sessions::session_end;
 use crate::namespace::command::{Action, Outcome};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::{self, access, cluster};
 
 /// Handles one administrative request.
@@ -144,6 +146,15 @@ pub(super) async fn handle(
             Ok(AdminReply::RepairStarted(servers))
         }
         AdminRequest::Workers => Ok(AdminReply::Workers(current.get()?.workers.list(context.clock.monotonic()))),
+        AdminRequest::Defrag { enable } => {
+            let leader = current.get()?;
+            if let Some(enabled) = enable {
+                context.require(Feature::Defragmentation)?;
+                tracing::warn!(request = incoming.request.0, by = peer.name, enabled, "switching defragmentation");
+                context.group.propose(incoming.request, Action::SetDefrag { enabled }).await?;
+            }
+            Ok(AdminReply::Defrag(defrag::status::report(context, &leader).await?))
+        }
         AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
         AdminRequest::RemoveChunkServer { name } => {
             let leader = current.get()?;

@@ -18,6 +18,7 @@ mod network;
 mod observer;
 mod planted;
 mod planted_collection;
+mod planted_defrag;
 mod planted_fence;
 mod planted_log;
 mod planted_past;

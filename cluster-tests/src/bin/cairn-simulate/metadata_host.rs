@@ -255,7 +255,7 @@ fn group_timings(planted: Option<Planted>) -> GroupTimings {
 
 /// As in production, but sessions that are silent, or hold something exclusively and do nothing, end
 /// sooner, and so does the patience with chunk servers.
-pub(crate) fn service_timings(shared: Duration, is_patient: bool) -> ServiceTimings {
+pub(crate) fn service_timings(shared: Duration, is_patient: bool, defrag_delay: Duration) -> ServiceTimings {
     let (session_timeout, exclusive) = match is_patient {
         true => (SESSION_TIMEOUT, EXCLUSIVE_LEASE),
         false => (Duration::from_secs(4), Duration::from_secs(3)),
@@ -267,6 +267,7 @@ pub(crate) fn service_timings(shared: Duration, is_patient: bool) -> ServiceTimi
         chunk_lost: Duration::from_secs(8),
         inventory_interval: Duration::from_secs(4),
         orphan_age: Duration::from_secs(4),
+        defrag_delay,
         ..ServiceTimings::default()
     }
 }

@@ -19,6 +19,7 @@ use crate::invariants::equal_states::{Applied, EqualStates};
 use crate::invariants::fenced_sessions::FencedSessions;
 use crate::planted::Planted;
 use crate::planted_collection;
+use crate::planted_defrag;
 use crate::planted_fence::Reopened;
 use crate::workload::Workload;
 
@@ -103,6 +104,9 @@ impl StateMachineLogic for Observed {
             let outcome = match self.observer.planted {
                 Some(Planted::FencedFlushAccepted) => self.reopened.lock().apply(&mut own, command)?,
                 Some(Planted::CommitSkipsFloor) => namespace::apply(&mut own, &planted_collection::newest(command))?,
+                Some(Planted::DefragWithoutComparison) => {
+                    namespace::apply(&mut own, &planted_defrag::without_comparison(&*tx, command)?)?
+                }
                 _ => namespace::apply(&mut own, command)?,
             };
             (outcome, own.into_changes())

@@ -58,6 +58,8 @@ pub(crate) enum Planted {
     NumbersGivenTwice,
     /// A directory is removed while another mount makes names in it by itself.
     RemovedUnderHolder,
+    /// Defragmentation replaces extents without checking that they still hold the bytes that it has copied.
+    DefragWithoutComparison,
     /// The leader recalls no shared leases for a writer that waits for its turn.
     TurnWithoutRecalls,
 }
@@ -74,6 +76,7 @@ impl Planted {
             Self::LogTrustsCache | Self::DiskTrustsCache => Story::FailedWriteback,
             Self::EmptyDiskBelieved | Self::RepairRevives => Story::ReplacedDisks,
             Self::TurnWithoutRecalls => Story::StreamingWriters,
+            Self::DefragWithoutComparison => Story::Defragmentation,
             Self::PastForgotten => Story::WipedMetadata,
             Self::ClocksNotCompared => Story::WrongClocks,
             Self::LeaseEndsSilently => Story::WatchedNames,

@@ -2,9 +2,11 @@
 //! must make progress, and the invariants are checked.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cairn_cluster_tests::checker::{Operation, check};
 use cairn_meta::namespace::{condemned, invariants};
+use cairn_meta::service::ServiceTimings;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -57,7 +59,12 @@ pub(crate) fn run(options: Options) -> Report {
     let layout = story.layout(&mut dice);
     let is_alone = story.is_alone(&mut dice);
     let faults = if is_alone { Vec::new() } else { plan(layout, FAULTS.0, FAULTS.1, &mut dice) };
-    let mut world = World::new(layout, dice.random(), options.planted, options.tell, folder.path(), is_alone);
+    let defrag_delay = match story {
+        Story::Defragmentation => Duration::from_millis(dice.random_range(0..200)),
+        _ => ServiceTimings::default().defrag_delay,
+    };
+    let mut world =
+        World::new(layout, dice.random(), options.planted, options.tell, folder.path(), is_alone, defrag_delay);
     if story == Story::FewContents {
         // Only a late commit can refer to a block that was deleted after its upload.
         world.late_clients = 2;

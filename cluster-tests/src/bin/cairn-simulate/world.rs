@@ -88,6 +88,7 @@ impl World {
         tell: bool,
         folder: &Path,
         is_patient: bool,
+        defrag_delay: Duration,
     ) -> Self {
         let mut dice = StdRng::seed_from_u64(seed);
         let cell_bytes = [512, 2048, 24 * 1024][dice.random_range(0..3)];
@@ -110,7 +111,7 @@ impl World {
         let network = Network::new(peers, fair_weather(), fork(), Trace::new(tell));
         // As in production, or longer, so that failovers meet leases more often.
         let shared = Duration::from_secs([1, 3][usize::from(seed.is_multiple_of(2))]);
-        let timings = service_timings(shared, is_patient);
+        let timings = service_timings(shared, is_patient, defrag_delay);
         let metadata = (0..layout.metadata)
             .map(|node| MetadataHost::new(node, layout.metadata, folder, fork(), timings.clone(), planted));
         let metadata: Vec<_> = metadata.collect();

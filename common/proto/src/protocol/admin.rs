@@ -20,6 +20,7 @@ use crate::protocol::backups::{BackupHead, BackupPage, BackupStatus};
 use crate::protocol::block_report::{CheckedPage, SpaceReport};
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
+use crate::protocol::defrag::DefragStatus;
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 use crate::protocol::locks::{HeldLock, LockRequest};
@@ -247,6 +248,11 @@ pub enum AdminRequest {
     },
     /// Lists the background workers (leader only). Response: `Workers`.
     Workers,
+    /// Returns the state of defragmentation (leader only). Response: `Defrag`.
+    Defrag {
+        /// If given, defragmentation is first switched on or off.
+        enable: Option<bool>,
+    },
 }
 
 impl Versioned for AdminRequest {
@@ -290,6 +296,7 @@ impl Versioned for AdminRequest {
             | Self::RepairOutlook
             | Self::StartRepair { .. }
             | Self::Workers
+            | Self::Defrag { .. }
             | Self::AccessStatus => WireVersion::V3,
             _ => WireVersion::V1,
         }
@@ -630,4 +637,6 @@ pub enum AdminReply {
     RepairStarted(Vec<String>),
     /// The leader's background workers.
     Workers(Vec<WorkerStatus>),
+    /// The state of defragmentation.
+    Defrag(DefragStatus),
 }

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
+use crate::extent::Extent;
 use crate::ids::{DiskId, Generation, Incarnation, PartitionId, PoolId, TableEpoch};
 use crate::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
 use crate::protocol::programs::Program;
@@ -105,7 +106,7 @@ pub enum ChunkRequest {
         limit: u32,
     },
     /// Asks the server to fetch a block from another disk that owns the block's partition, and to store the block. The
-    /// request has no payload. Clients on low-bandwidth links use this request. Response: `PutNewer`, with one outcome.
+    /// request has no payload. Clients on low-bandwidth links and the leader use this request. Response: `PutNewer`, with one outcome.
     Fetch {
         /// As in `Put`.
         table: TableEpoch,
@@ -136,6 +137,18 @@ pub enum ChunkRequest {
     /// Authenticates a connection to one of the server's local sockets. The server treats the local connection as
     /// belonging to the certificate with which this request was sent. Response: `Attached`.
     AttachLocal(LocalConnection),
+    /// Builds a block from inline data and ranges of other blocks. The server stores the block if one of its disks owns
+    /// it. Only the metadata leader sends this. Response: `Composed`.
+    Compose {
+        /// As in `Put`.
+        table: TableEpoch,
+        /// The pool of the new block.
+        pool: PoolId,
+        /// The contents of the new block, which start at offset 0 and have no gaps.
+        pieces: Vec<Extent>,
+        /// The minimum generation of the replica.
+        at_least: Generation,
+    },
 }
 
 /// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
@@ -270,6 +283,13 @@ pub enum ChunkReply {
     // The following variants were added in cairn/3.
     /// Whether the local connection may be used. If not, the client uses the network.
     Attached(bool),
+    /// The result of a `Compose` request.
+    Composed {
+        /// The new block.
+        block: BlockId,
+        /// The disk, the outcome and the generation of the replica, or `None` if no disk of the server owns the block.
+        stored: Option<(DiskId, PutOutcome, Generation)>,
+    },
 }
 
 impl Versioned for ChunkRequest {
@@ -284,7 +304,7 @@ impl Versioned for ChunkRequest {
             | Self::Fetch { .. }
             | Self::Convert { .. }
             | Self::Describe => WireVersion::V2,
-            Self::AttachLocal(_) => WireVersion::V3,
+            Self::AttachLocal(_) | Self::Compose { .. } => WireVersion::V3,
         }
     }
 }

@@ -13,6 +13,7 @@ pub mod block_report;
 pub mod certificates;
 pub mod chunk;
 pub mod chunk_control;
+pub mod defrag;
 pub mod errors;
 pub mod folder_replicas;
 pub mod join_token;

@@ -119,6 +119,9 @@ metrics! {
     MOUNT_REFUSED_OPERATIONS = "cairn_mount_refused_operations_total", Counter, Count, "Operations that the client performed under a delegation and the cluster later rejected. This indicates a bug; please report it.";
     MOUNT_NAME_WAITS = "cairn_mount_name_waits_total", Counter, Count, "Requests and renames delayed, for about a second at most, until the kernel had dropped a directory entry that another client changed.";
 
+    DEFRAG_MERGED_EXTENTS = "cairn_defrag_merged_extents_total", Counter, Count, "Small extents that defragmentation has merged.";
+    DEFRAG_RELOCATED_BLOCKS = "cairn_defrag_relocated_blocks_total", Counter, Count, "Partly unused blocks whose remaining data defragmentation has moved to a new block.";
+    DEFRAG_WRITTEN_BYTES = "cairn_defrag_written_bytes_total", Counter, Bytes, "Size of the blocks that defragmentation has written, without their replicas.";
     BLOCKS_CONDEMNED = "cairn_blocks_condemned_total", Counter, Count, "Unreferenced blocks that were marked for deletion.";
     BLOCKS_DEAD_BYTES = "cairn_blocks_dead_bytes", Gauge, Bytes, "Space that deleted blocks still occupy on all disks.";
     REPAIR_QUEUE_BLOCKS = "cairn_repair_queue_blocks", Gauge, Count, "Blocks known to have too few replicas.";

@@ -5,8 +5,9 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::Generation;
 
 use super::repair;
-use crate::namespace::command::Outcome;
+use crate::namespace::command::{DefragItem, Outcome};
 use crate::namespace::condemned::{recorded, watermark};
+use crate::namespace::defrag::queue;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter, KeyFields};
 use crate::namespace::read;
@@ -23,6 +24,9 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
         for block in blocks {
             state.delete(keys::unreferenced(block));
             let is_referenced = read::any(state.view(), keys::backrefs_of(block))?;
+            if is_referenced {
+                queue::add(state, [DefragItem::Block(*block)])?;
+            }
             let condemned = match batch {
                 Some(generation) if !is_referenced => Some(generation),
                 _ => watermark.condemn(is_referenced),

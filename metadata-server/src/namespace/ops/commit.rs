@@ -14,6 +14,7 @@ use super::set_attributes::stamped;
 use super::{conversion, privileges};
 use crate::block_gc::Verdict;
 use crate::namespace::condemned;
+use crate::namespace::defrag::queue;
 use crate::namespace::fault::Fault;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::file_map;
@@ -51,6 +52,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
         file_map::replace(state, id, &mut inode, extent)?;
     }
     conversion::written(state, id, &extents)?;
+    queue::written(state, id, inode.allocated, &extents)?;
     let mut owners = Owners::default();
     for new in commit.extents {
         if let ExtentContent::Block(reference) = &new.extent.content

@@ -14,6 +14,7 @@ use cairn_proto::tunables::tunables;
 use super::repair::Owners;
 use crate::block_gc::Verdict;
 use crate::namespace::command::ConvertedBlocks;
+use crate::namespace::defrag;
 use crate::namespace::folder_pools::{self, Misplaced, Target};
 use crate::namespace::keys::{self, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
@@ -158,7 +159,11 @@ pub(crate) fn convert_files(
         if let Some(Misplaced { pool, extents, rest }) = folder_pools::misplaced(state.view(), *id, &mut left)? {
             for extent in extents {
                 match in_pool(state, &mut owners, &extent, pool, stored)? {
-                    Some(reference) => file_map::refer_to(state, *id, &extent, reference)?,
+                    Some(reference) => {
+                        file_map::refer_to(state, *id, &extent, reference)?;
+                        let converted = Extent { content: ExtentContent::Block(reference), ..extent };
+                        defrag::queue::add(state, defrag::queue::suspects(*id, &converted, true))?;
+                    }
                     None => from = from.or(Some(extent.offset)),
                 }
             }

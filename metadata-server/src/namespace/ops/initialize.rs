@@ -5,7 +5,7 @@ use cairn_proto::ids::{ClusterId, DataVersion, InodeId, MetadataNodeId};
 use cairn_proto::name_rules;
 use cairn_proto::protocol::metadata::NodeKind;
 
-use super::names;
+use super::{defrag, names};
 use crate::namespace::feature_level::{self, FIRST_FEATURE_LEVEL, Feature, Features};
 use crate::namespace::keys::Counter;
 use crate::namespace::records::{Cluster, FIRST_COOKIE, Inode};
@@ -74,6 +74,9 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
         let enables = |feature| after.has(feature) && !before.has(feature);
         if enables(Feature::AccessControl) {
             names::begin_index(state)?;
+        }
+        if enables(Feature::Defragmentation) {
+            defrag::begin_scan(state)?;
         }
         if enables(Feature::KeyRecords) {
             state.next(Counter::Revocations, 0)?;

@@ -10,6 +10,7 @@ mod chunk_servers;
 mod commit;
 mod conversion;
 mod create;
+mod defrag;
 mod directory;
 mod folder_replicas;
 mod initialize;
@@ -37,6 +38,7 @@ pub(crate) use backups::{begin as begin_backup, end as end_backup, forget as for
 pub(crate) use block_gc::{close as close_condemned, condemn};
 pub(crate) use chunk_servers::register;
 pub(crate) use conversion::{convert_files, walk_directories};
+pub(crate) use defrag::{defragment, scan as scan_for_defrag, set_enabled as set_defrag};
 pub(crate) use folder_replicas::{remove_pool, set_replicas};
 pub(crate) use initialize::{allocate_metadata_node, initialize, raise_feature_level};
 pub(crate) use key_records::{put_key, record_keys, require_records};

@@ -10,6 +10,7 @@ use cairn_proto::protocol::metadata::{AllocateMode, MutationResult};
 use cairn_proto::tunables::tunables;
 
 use super::{conversion, privileges};
+use crate::namespace::defrag::queue;
 use crate::namespace::fault::Fault;
 use crate::namespace::file_map;
 use crate::namespace::read;
@@ -103,6 +104,7 @@ pub(super) fn copy(
         file_map::replace(state, to.inode, &mut inode, copy)?;
     }
     conversion::written(state, to.inode, &copies)?;
+    queue::written(state, to.inode, inode.allocated, &copies)?;
     inode.size = inode.size.max(end);
     changed(state, to, inode, end - to.offset)
 }

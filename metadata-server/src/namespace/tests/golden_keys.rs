@@ -44,6 +44,10 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::counter(Counter::InventoryPosition), "02 00000000 13");
     assert_golden(&keys::folder_replicas(inode), "1f 00000001 0102030405060708");
     assert_golden(&keys::conversion(true, inode), "27 00000001 01 0102030405060708");
+    assert_golden(&keys::defrag_range(inode, 4096), "2d 00000001 01 0102030405060708 0000000000001000");
+    assert_golden(&keys::defrag_block(&block), &format!("2d 00000001 02 0a0b {hash}"));
+    assert_golden(&keys::defrag_scan(), "2d 00000001 03");
+    assert_golden(&keys::defrag_disabled(), "2d 00000001 04");
     assert_golden(&keys::inode(inode), "10 00000001 0102030405060708");
     assert_golden(&keys::entry(inode, b"name"), "11 00000001 0102030405060708 6e616d65");
     assert_golden(&keys::entry_order(inode, 3), "12 00000001 0102030405060708 0000000000000003");

@@ -2,6 +2,7 @@
 //! would outlive the deletes of its block. The inventory would hide it in the end, so it is looked for as deletes arrive.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
@@ -12,7 +13,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::codec;
 use cairn_proto::ids::Generation;
 use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::chunk::ChunkRequest;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use parking_lot::Mutex;
 
 /// What a writer stores may be of any generation.
@@ -25,6 +26,8 @@ pub(crate) struct OldCopies {
     generations: Arc<Generations>,
     /// How new replicas may be, besides the floor.
     allowed: Mutex<BTreeMap<BlockId, Generation>>,
+    /// The `Compose` requests that may have stored a block which no response has named.
+    composing: AtomicUsize,
     violation: Arc<Mutex<Option<String>>>,
 }
 
@@ -36,7 +39,7 @@ impl OldCopies {
         violation: Arc<Mutex<Option<String>>>,
     ) -> Self {
         let allowed = Mutex::new(replicas(store).into_iter().map(|(block, _)| (block, ANY)).collect());
-        Self { service, store: Arc::downgrade(store), generations, allowed, violation }
+        Self { service, store: Arc::downgrade(store), generations, allowed, composing: AtomicUsize::new(0), violation }
     }
 
     fn allow(&self, block: BlockId, generation: Generation) {
@@ -44,7 +47,7 @@ impl OldCopies {
     }
 
     fn check(&self) {
-        let Some(store) = self.store.upgrade() else { return };
+        let Some(store) = self.store.upgrade().filter(|_| self.composing.load(Ordering::Relaxed) == 0) else { return };
         let (allowed, floor) = (self.allowed.lock(), self.generations.floor());
         for (block, generation) in replicas(&store) {
             if generation > floor && allowed.get(&block).is_none_or(|most| generation > *most) {
@@ -76,6 +79,15 @@ impl RequestHandler for OldCopies {
             Ok(ChunkRequest::Convert { block, .. }) => self.allow(block, ANY),
             Ok(ChunkRequest::Held { blocks, .. }) => {
                 blocks.into_iter().for_each(|(block, at_least)| self.allow(block, at_least))
+            }
+            Ok(ChunkRequest::Compose { .. }) => {
+                self.composing.fetch_add(1, Ordering::Relaxed);
+                let answer = self.service.handle(peer, incoming).await?;
+                if let Ok(ChunkReply::Composed { block, .. }) = codec::decode(&answer.header) {
+                    self.allow(block, ANY);
+                    self.composing.fetch_sub(1, Ordering::Relaxed);
+                }
+                return Ok(answer);
             }
             Ok(ChunkRequest::Collect { .. }) => self.check(),
             Ok(_) | Err(_) => {}

@@ -14,10 +14,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     if run.dice.random_bool(0.5) {
         run.world.workload.write_few_contents();
     }
-    // A cluster that got files before all its metadata servers had answered waits for this.
-    let is_newest =
-        |reply: &AdminReply| matches!(reply, AdminReply::FeatureLevel(status) if status.level == status.newest);
-    until(run, "raising the feature level", &AdminRequest::FeatureLevel { raise: true }, is_newest)?;
+    raise_feature_level(run)?;
     for left in (0..run.dice.random_range(2..=4)).rev() {
         let pause = run.dice.random_range(SECOND / 4..4 * SECOND);
         run.pass(pause)?;
@@ -33,7 +30,20 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     replaced_disks::replace(run, node)
 }
 
-fn until(run: &mut Run, what: &str, message: &AdminRequest, is_it: fn(&AdminReply) -> bool) -> Result<(), Over> {
+/// A cluster that got files before all its metadata servers had answered waits for this.
+pub(super) fn raise_feature_level(run: &mut Run) -> Result<(), Over> {
+    let is_newest =
+        |reply: &AdminReply| matches!(reply, AdminReply::FeatureLevel(status) if status.level == status.newest);
+    until(run, "raising the feature level", &AdminRequest::FeatureLevel { raise: true }, is_newest)
+}
+
+/// Repeats an administrator's request until the response is the expected one.
+pub(super) fn until(
+    run: &mut Run,
+    what: &str,
+    message: &AdminRequest,
+    is_it: fn(&AdminReply) -> bool,
+) -> Result<(), Over> {
     run.wait(what, BOUND, |run| {
         run.pass(SECOND / 4)?;
         Ok(run.ask(message)?.as_ref().is_some_and(is_it))

@@ -34,6 +34,8 @@ pub(crate) enum Story {
     FewContents,
     /// The number of replicas of all files changes again and again, and a disk is replaced.
     FolderReplicas,
+    /// Files are defragmented while programs use them, and leaders are killed.
+    Defragmentation,
     /// Programs look at the same few names again and again, and change one now and then.
     WatchedNames,
     /// Nothing goes wrong, so no session may end and no call may wait for long.
@@ -59,6 +61,7 @@ const DRAWN: &[Story] = &[
     Story::ThinLinks,
     Story::FewContents,
     Story::FolderReplicas,
+    Story::Defragmentation,
     Story::WatchedNames,
     Story::Calm,
     Story::SwappedFiles,
@@ -89,7 +92,7 @@ impl Story {
     /// The machines that it needs.
     pub(crate) fn layout(self, dice: &mut StdRng) -> Layout {
         let chunk = match self {
-            Self::ReplacedDisks => dice.random_range(3..=4),
+            Self::ReplacedDisks | Self::Defragmentation => dice.random_range(3..=4),
             Self::MissingDisk | Self::LostServer | Self::ClonedServer | Self::FolderReplicas => 4,
             _ => 3,
         };

@@ -3,6 +3,7 @@
 //! at most; each is a file here, and reads as what happens, one thing after another.
 
 mod cloned_server;
+mod defragmentation;
 mod failed_writeback;
 mod few_contents;
 mod folder_replicas;
@@ -27,6 +28,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
     match story {
         Story::Plain | Story::Calm => Ok(()),
         Story::FolderReplicas => folder_replicas::play(run),
+        Story::Defragmentation => defragmentation::play(run),
         Story::ReplacedDisks => replaced_disks::play(run),
         Story::MissingDisk => missing_disk::play(run),
         Story::LostServer => lost_server::play(run),

@@ -1,5 +1,5 @@
-//! Handles reads of blocks that the leader has converted, that is, moved to another pool. Moving a block recalls no
-//! lease, because the block's contents are the same in every pool.
+//! Handles reads of blocks that the leader has replaced, either to convert them to another pool or to defragment them.
+//! The file's bytes and data version stay the same, so the client may still have the old extents.
 
 use std::collections::HashSet;
 use std::pin::pin;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::RequestId;
+use cairn_proto::ids::{DataVersion, RequestId};
 use cairn_proto::protocol::metadata::Query;
 
 use super::Reader;
@@ -20,6 +20,9 @@ use crate::open_files::extent_map::ExtentMap;
 /// When a read takes longer than this, the client suspects that the block has moved. The read may be waiting for a
 /// former owner that is down, or for a pool that no longer exists.
 const SLOW_READ: Duration = Duration::from_millis(500);
+/// A slow read of a file that has been overwritten is restarted only from this check on, which is after 5 s. If it were
+/// restarted at once, a reader on a slow link could never finish while another client keeps writing.
+const PATIENT_ROUNDS: u32 = 4;
 
 impl Reader {
     /// Waits for a read of these extents. If the data has moved to other blocks, drops the cached extents and returns
@@ -31,10 +34,12 @@ impl Reader {
         extents: &[Extent],
         reading: impl Future<Output = Result<(), ClientError>>,
     ) -> Option<Result<(), ClientError>> {
+        let version = file.lock().version();
         let converted = pin!(async {
             for round in 1.. {
                 tokio::time::sleep(SLOW_READ * round).await;
-                if let Ok(true) = self.are_converted(request, file, extents).await {
+                let only_in = version.filter(|_| round < PATIENT_ROUNDS);
+                if let Ok(true) = self.are_converted(request, file, extents, only_in).await {
                     break;
                 }
             }
@@ -42,7 +47,7 @@ impl Reader {
         tokio::select! {
             biased;
             read = reading => match read {
-                Err(ClientError::NoReplica { .. }) => match self.are_converted(request, file, extents).await {
+                Err(ClientError::NoReplica { .. }) => match self.are_converted(request, file, extents, None).await {
                     Ok(true) => {}
                     Ok(false) => return Some(read),
                     // The client could not ask the leader whether the blocks have moved. It returns the error of that
@@ -58,12 +63,14 @@ impl Reader {
         None
     }
 
-    /// Returns whether some blocks of these extents have been replaced by identical blocks in another pool.
+    /// Returns whether the range of these extents no longer uses one of their blocks. If `only_in` is given, the result
+    /// is false for any other data version.
     async fn are_converted(
         &self,
         request: RequestId,
         file: &FileState,
         extents: &[Extent],
+        only_in: Option<DataVersion>,
     ) -> Result<bool, ClientError> {
         let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(false) };
         let (mut now, mut from) = (HashSet::new(), first.offset);
@@ -75,11 +82,13 @@ impl Reader {
                 return Ok(false);
             };
             let page = ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))?;
+            if only_in.is_some_and(|version| version != page.version()) {
+                return Ok(false);
+            }
             now.extend(blocks(page.extents()));
             from = page.covered().end;
         }
-        let hashes: HashSet<_> = now.iter().map(|block| block.hash).collect();
-        Ok(blocks(extents).any(|old| hashes.contains(&old.hash) && !now.contains(&old)))
+        Ok(blocks(extents).any(|old| !now.contains(&old)))
     }
 }
 

@@ -1,0 +1,29 @@
+//! Files are defragmented as soon as they rest, so new blocks race with writes, reads and garbage collection, while
+//! leaders are killed. When the programs stop writing, the queue must become empty.
+
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use rand::Rng;
+
+use super::folder_replicas::{raise_feature_level, until};
+use crate::run::{Over, Run, SECOND};
+use crate::workload::Activity;
+
+pub(super) fn play(run: &mut Run) -> Result<(), Over> {
+    if run.dice.random_bool(0.5) {
+        run.world.workload.write_few_contents();
+    }
+    raise_feature_level(run)?;
+    for _ in 0..2 {
+        let pause = run.dice.random_range(3 * SECOND..7 * SECOND);
+        run.pass(pause)?;
+        if let Some(leader) = run.world.leader() {
+            run.world.kill(leader, false);
+            run.world.boot(leader);
+        }
+    }
+    run.world.workload.set_activity(Activity::WatchNames);
+    let is_done = |reply: &AdminReply| matches!(reply, AdminReply::Defrag(now) if now.queued == 0 && !now.scanning);
+    let done = until(run, "defragmentation", &AdminRequest::Defrag { enable: None }, is_done);
+    run.world.workload.set_activity(Activity::Anything);
+    done
+}

@@ -1,0 +1,6 @@
+//! The leader's side of defragmentation (`docs/design/defragmentation.md`).
+
+mod new_blocks;
+pub(crate) mod progress;
+pub(crate) mod status;
+pub(crate) mod worker;

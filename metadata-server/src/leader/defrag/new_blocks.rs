@@ -1,0 +1,112 @@
+//! Has the chunk servers build and store the block of a recipe. No file data passes through the leader, except for
+//! inline extents.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::Service;
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, PutBlock, PutOutcome};
+use futures::future::join_all;
+
+use crate::leader::context::Context;
+use crate::namespace::defrag::recipe::Recipe;
+
+/// The timeout of a request to a chunk server, which may have to read many blocks.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Stores the blocks of one step.
+pub(super) struct NewBlocks<'s> {
+    pub(super) context: &'s Context,
+    pub(super) table: &'s PartitionTable,
+    pub(super) live: BTreeSet<DiskId>,
+    /// The minimum generation of the new replicas.
+    pub(super) generation: Generation,
+}
+
+impl NewBlocks<'_> {
+    /// Stores a recipe's block on all of its owners. A write quorum is not enough, because the new block must not have
+    /// fewer replicas than the blocks that it replaces. Adds the block to `created` as soon as it may exist on a disk.
+    pub(super) async fn store(&self, recipe: &Recipe, created: &mut Vec<BlockId>) -> Result<BlockId, String> {
+        // The owners of a block depend on its hash, which is unknown until some server has built the block.
+        let (block, mut stored) = self.compose(self.builder(recipe)?, recipe).await?;
+        created.push(block);
+        let owners = self.owners(&block);
+        if let Some(down) = owners.iter().find(|disk| !self.live.contains(disk)) {
+            return Err(format!("{} is down or has a failed disk; see `cairnctl status`", self.name(*down)));
+        }
+        if let (None, Some(owner)) = (stored, owners.first()) {
+            let (again, outcome) = self.compose(*owner, recipe).await?;
+            stored = outcome.filter(|_| again == block);
+        }
+        let (first, outcome, generation) = stored.ok_or_else(|| format!("no owner has stored block {block}"))?;
+        self.check(first, outcome, generation)?;
+        let length = recipe.length() as u32;
+        let others = owners.into_iter().filter(|disk| *disk != first);
+        let copied = join_all(others.map(|disk| self.copy(block, length, first, disk))).await;
+        copied.into_iter().collect::<Result<(), String>>().map(|()| block)
+    }
+
+    /// Chooses the disk whose server builds the block. An owner of the first piece can read at least that piece locally.
+    fn builder(&self, recipe: &Recipe) -> Result<DiskId, String> {
+        let near = match recipe.pieces.first().map(|piece| &piece.content) {
+            Some(ExtentContent::Block(reference)) => self.owners(&reference.block),
+            _ => Vec::new(),
+        };
+        let live = near.iter().chain(self.table.disks.keys()).copied().find(|disk| self.live.contains(disk));
+        live.ok_or_else(|| "no chunk server is up; see `cairnctl status`".to_owned())
+    }
+
+    async fn compose(
+        &self,
+        near: DiskId,
+        recipe: &Recipe,
+    ) -> Result<(BlockId, Option<(DiskId, PutOutcome, Generation)>), String> {
+        let (table, at_least) = (self.table.epoch, self.generation);
+        let message = ChunkRequest::Compose { table, pool: recipe.pool, pieces: recipe.pieces.clone(), at_least };
+        match self.send(near, &message).await? {
+            ChunkReply::Composed { block, stored } => Ok((block, stored)),
+            _ => Err(format!("{} sent an unexpected response", self.name(near))),
+        }
+    }
+
+    async fn copy(&self, block: BlockId, length: u32, from: DiskId, disk: DiskId) -> Result<(), String> {
+        let encoding = Encoding::Plain;
+        let block = PutBlock { block, disk, encoding, logical_bytes: length, stored_bytes: length, reserve: false };
+        let message = ChunkRequest::Fetch { table: self.table.epoch, block, at_least: self.generation, from };
+        match self.send(disk, &message).await? {
+            ChunkReply::PutNewer(stored) if stored.len() == 1 => self.check(disk, stored[0].0, stored[0].1),
+            _ => Err(format!("{} sent an unexpected response", self.name(disk))),
+        }
+    }
+
+    fn check(&self, disk: DiskId, outcome: PutOutcome, generation: Generation) -> Result<(), String> {
+        match outcome {
+            PutOutcome::Durable if generation >= self.generation => Ok(()),
+            PutOutcome::NoSpace => Err(format!("{} is full; delete files or add disks", self.name(disk))),
+            _ => Err(format!("{} did not store a block: {outcome:?} in generation {generation}", self.name(disk))),
+        }
+    }
+
+    async fn send(&self, disk: DiskId, message: &ChunkRequest) -> Result<ChunkReply, String> {
+        let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
+        let (transport, id) = (&*self.context.transport, RequestId::random());
+        match request(transport, at.address, Service::Chunk, id, REQUEST_TIMEOUT, message, Vec::new()).await {
+            Ok((reply, _)) => Ok(reply),
+            Err(TransportError::TooOld { .. }) => Err(format!("{} runs an older version; upgrade it", at.name)),
+            Err(error) => Err(format!("{} did not store a block: {error}", at.name)),
+        }
+    }
+
+    fn owners(&self, block: &BlockId) -> Vec<DiskId> {
+        self.table.row_of(block).map(|row| row.write_set()).unwrap_or_default()
+    }
+
+    fn name(&self, disk: DiskId) -> String {
+        self.table.disks.get(&disk).map_or_else(|| format!("disk {disk}"), |at| at.name.clone())
+    }
+}

@@ -1,0 +1,33 @@
+//! The progress of defragmentation during one leader's term, for administrators and the metrics.
+
+use cairn_proto::protocol::defrag::DefragWork;
+use cairn_runtime::telemetry::metric_names as names;
+use parking_lot::Mutex;
+
+use crate::namespace::command::DefragItem;
+use crate::namespace::defrag::recipe::Recipe;
+
+/// The progress during one leader's term.
+#[derive(Default)]
+pub(crate) struct DefragProgress {
+    pub(super) done: Mutex<DefragWork>,
+    /// The reason why a block could not be stored during the current or the last pass through the queue.
+    pub(super) failure: Mutex<Option<String>>,
+}
+
+impl DefragProgress {
+    /// Counts a rewrite that the state machine has performed.
+    pub(super) fn count(&self, item: &DefragItem, recipe: &Recipe) {
+        let (extents, blocks) = match item {
+            DefragItem::Range { .. } => (recipe.moves.len() as u64, 0),
+            DefragItem::Block(_) => (0, 1),
+        };
+        metrics::counter!(names::DEFRAG_MERGED_EXTENTS).increment(extents);
+        metrics::counter!(names::DEFRAG_RELOCATED_BLOCKS).increment(blocks);
+        metrics::counter!(names::DEFRAG_WRITTEN_BYTES).increment(recipe.length());
+        let mut done = self.done.lock();
+        done.merged_extents += extents;
+        done.relocated_blocks += blocks;
+        done.written_bytes += recipe.length();
+    }
+}

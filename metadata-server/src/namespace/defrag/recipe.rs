@@ -1,0 +1,163 @@
+//! A recipe lists the bytes of a new block and the extents that will reference it. The leader reads a recipe and has the
+//! block stored. The state machine later reads the recipe again, and uses the block only if the recipe still lists the
+//! same bytes. A concurrent write can therefore never be undone. Recipes affect the replicated state, so changing how
+//! they are read needs a new feature level.
+
+use std::ops::{ControlFlow, Range};
+
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::codec;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
+use cairn_proto::ids::{InodeId, PoolId};
+use cairn_proto::tunables::tunables;
+
+use crate::namespace::command::DefragItem;
+use crate::namespace::fault::corrupt;
+use crate::namespace::file_map;
+use crate::namespace::folder_pools;
+use crate::namespace::keys::{self, KeyFields};
+use crate::namespace::read::{self, Direction};
+use crate::namespace::records::StoredExtent;
+use crate::storage::{ReadView, StorageError};
+
+/// A new block, and the extents that will reference it.
+#[derive(Debug)]
+pub struct Recipe {
+    /// The pool of the new block.
+    pub pool: PoolId,
+    /// The contents of the new block. The offsets of these extents are offsets in that block.
+    pub pieces: Vec<Extent>,
+    /// The current extents whose data the new block contains.
+    pub moves: Vec<Move>,
+}
+
+/// An extent whose data moves to a new block.
+#[derive(Debug)]
+pub struct Move {
+    /// The file of the extent.
+    pub file: InodeId,
+    /// The extent. For a merge, it is clipped to the merged range.
+    pub extent: Extent,
+    /// The offset of the extent's data in the new block.
+    pub to: u32,
+}
+
+/// The position of an extent: its file and its offset.
+pub(super) type Position = (InodeId, u64);
+
+impl Recipe {
+    /// Returns the recipe that merges a range or relocates a block, or `None` if the item cannot be rewritten now.
+    pub fn of(view: &dyn ReadView, item: &DefragItem) -> Result<Option<Self>, StorageError> {
+        let recipe = match item {
+            DefragItem::Range { file, from } => Self::merge(view, *file, *from)?.map(|(recipe, _)| recipe),
+            DefragItem::Block(block) => Some(Self::relocate(view, block, &references(view, block, None)?)?),
+        };
+        Ok(recipe.filter(|recipe| !recipe.pieces.is_empty()))
+    }
+
+    /// Returns the length of the new block.
+    pub fn length(&self) -> u64 {
+        self.pieces.last().map_or(0, Extent::end)
+    }
+
+    /// Returns a hash of the pieces. Two recipes with the same digest produce the same bytes.
+    pub fn digest(&self) -> Result<BlockHash, StorageError> {
+        let encoded = codec::encode(&self.pieces).map_err(|error| corrupt(format!("unencodable extents: {error}")))?;
+        Ok(BlockHash::of(&encoded))
+    }
+
+    /// Gathers a file's data from an offset to the end of that offset's range, or as much of it as one command may
+    /// change. Holes stay holes. Also returns the offset at which the recipe ends. Returns `None` if the file is gone, or
+    /// if a truncation or a conversion has to finish first.
+    pub(super) fn merge(view: &dyn ReadView, file: InodeId, from: u64) -> Result<Option<(Self, u64)>, StorageError> {
+        let Some(inode) = read::inode(view, file)?.filter(|inode| inode.trim.is_none()) else { return Ok(None) };
+        let (mut extents, mut inline, mut end) = (Vec::new(), 0, end_of_range(from));
+        file_map::visit(view, file, &inode, (from, end), &mut |extent| {
+            if let ExtentContent::Inline(bytes) = &extent.content {
+                inline += bytes.len();
+            }
+            let is_full = extents.len() == tunables().defrag_step || inline > tunables().extent_page_inline_bytes;
+            if is_full && !extents.is_empty() {
+                end = extent.offset;
+                return ControlFlow::Break(());
+            }
+            extents.push(extent);
+            ControlFlow::Continue(())
+        })?;
+        let pool = match folder_pools::pools(view)?.is_empty() {
+            true => Some(PoolId::DEFAULT),
+            false => folder_pools::Target::of(view, file)?.map(|target| target.pool),
+        };
+        let Some(pool) = pool else { return Ok(None) };
+        let mut recipe = Self { pool, pieces: Vec::new(), moves: Vec::new() };
+        for extent in extents.iter().filter_map(|extent| extent.slice(from, end)) {
+            match &extent.content {
+                ExtentContent::Unwritten => continue,
+                ExtentContent::Block(reference) if reference.block.pool != pool => return Ok(None),
+                ExtentContent::Block(_) | ExtentContent::Inline(_) => {}
+            }
+            let offset = recipe.length();
+            recipe.pieces.push(Extent { offset, ..extent.clone() });
+            recipe.moves.push(Move { file, extent, to: offset as u32 });
+        }
+        Ok(Some((recipe, end)))
+    }
+
+    /// Gathers the parts of a block that these extents use. Bytes that several extents share stay shared.
+    pub(super) fn relocate(view: &dyn ReadView, block: &BlockId, users: &[Position]) -> Result<Self, StorageError> {
+        let mut extents: Vec<(InodeId, Extent, BlockReference)> = Vec::new();
+        for (file, offset) in users {
+            let stored = read::latest::<StoredExtent>(view, &keys::extent(*file, *offset))?;
+            match stored.map(|(_, stored)| stored.at(*offset)) {
+                Some(extent @ Extent { content: ExtentContent::Block(reference), .. }) if reference.block == *block => {
+                    extents.push((*file, extent, reference));
+                }
+                _ => return Err(corrupt(format!("the back-reference from {block} to inode {file} has no extent"))),
+            }
+        }
+        extents.sort_by_key(|(_, _, reference)| reference.block_offset);
+        let mut recipe = Self { pool: block.pool, pieces: Vec::new(), moves: Vec::new() };
+        // The range of the old block that the last piece covers.
+        let mut covered: Range<u64> = 0..0;
+        for (file, extent, reference) in extents {
+            let start = u64::from(reference.block_offset);
+            if covered.is_empty() || start > covered.end {
+                let offset = recipe.length();
+                recipe.pieces.push(Extent { offset, ..extent.clone() });
+                covered = start..start;
+            }
+            covered.end = covered.end.max(start + extent.length);
+            if let Some(piece) = recipe.pieces.last_mut() {
+                piece.length = covered.end - covered.start;
+                recipe.moves.push(Move { file, extent, to: (piece.offset + start - covered.start) as u32 });
+            }
+        }
+        Ok(recipe)
+    }
+}
+
+/// Returns the end of the range that contains an offset.
+pub(super) fn end_of_range(offset: u64) -> u64 {
+    let size = tunables().defrag_range_bytes;
+    (offset - offset % size).saturating_add(size)
+}
+
+/// Returns as many of the extents that reference a block as one command may change, starting after `after`.
+pub(super) fn references(
+    view: &dyn ReadView,
+    block: &BlockId,
+    after: Option<Position>,
+) -> Result<Vec<Position>, StorageError> {
+    // The reference of the backups sorts first. It cannot be relocated, because the backups are outside the cluster.
+    let (file, offset) = after.unwrap_or((keys::NO_INODE, 0));
+    let range = (keys::end_of(&keys::backref(block, file, offset)), keys::backrefs_of(block).1);
+    let mut found = Vec::new();
+    read::scan(view, range, Direction::Forward, &mut |key, _| {
+        let mut fields = KeyFields::of(key);
+        fields.block()?;
+        fields.u32()?;
+        found.push((InodeId(fields.u64()?), fields.u64()?));
+        Ok(if found.len() < tunables().defrag_step { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,184 @@
+//! Examines the next items of the queue and decides which are worth rewriting. Only the leader runs these heuristics,
+//! so they may change without a new feature level.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_proto::block::BlockId;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::InodeId;
+use cairn_proto::tunables::tunables;
+
+use super::queue;
+use super::recipe::{Move, Recipe, end_of_range, references};
+use crate::namespace::command::DefragItem;
+use crate::namespace::records::Inode;
+use crate::namespace::{condemned, partition_blocks, read};
+use crate::storage::{ReadView, StorageError};
+
+/// A merge must remove one separate read for each such fraction of a range that it copies. In production, the limit is
+/// 512 KiB per read, so a full range is merged once it has 10 pieces.
+const READS_PER_RANGE: u64 = 8;
+/// A block is relocated if files use less than this percentage of it. The remaining blocks then take at most 1.25 times
+/// the space of their data.
+const MIN_USED_PERCENT: u64 = 80;
+/// A step ends once its new blocks are as large as this many ranges.
+const RANGES_PER_STEP: u64 = 4;
+/// The maximum number of items that one step examines.
+const ITEMS_PER_STEP: usize = 256;
+
+/// The conditions under which a step runs.
+#[derive(Clone, Copy)]
+pub struct Conditions {
+    /// The cluster time.
+    pub now: Timestamp,
+    /// A file is left alone for this long after each change.
+    pub delay: Duration,
+    /// If false, the step only finds the items whose file or block is gone, so that the queue cannot grow without limit.
+    pub may_rewrite: bool,
+}
+
+/// The work of one command.
+#[derive(Debug, Default)]
+pub struct Step {
+    /// The items to rewrite. They stay in the queue until a later step finds nothing more to do.
+    pub rewrites: Vec<(DefragItem, Recipe)>,
+    /// The items that need no work, each with its mark.
+    pub finished: Vec<(DefragItem, u64)>,
+    /// The item after which the next step starts, or `None` if the step reached the end of the queue.
+    pub last: Option<DefragItem>,
+}
+
+enum Finding {
+    Rewrite(DefragItem, Recipe),
+    Finished,
+    Later,
+}
+
+impl Step {
+    /// Examines the items that follow `after`.
+    pub fn read(view: &dyn ReadView, after: Option<DefragItem>, conditions: Conditions) -> Result<Self, StorageError> {
+        let (mut step, mut bytes) = (Self::default(), 0);
+        let mut examiner = Examiner { view, conditions, extents: 0 };
+        let items = queue::items(view, after, ITEMS_PER_STEP)?;
+        for (item, mark) in &items {
+            let finding = match *item {
+                _ if conditions.is_recent(*mark) => Finding::Later,
+                DefragItem::Range { file, from } => examiner.range(file, from)?,
+                DefragItem::Block(block) => examiner.block(block)?,
+            };
+            match finding {
+                Finding::Rewrite(part, recipe) => {
+                    bytes += recipe.length();
+                    step.rewrites.push((part, recipe));
+                }
+                Finding::Finished => step.finished.push((*item, *mark)),
+                Finding::Later => {}
+            }
+            if examiner.extents >= tunables().defrag_step || bytes >= RANGES_PER_STEP * tunables().defrag_range_bytes {
+                return Ok(Self { last: Some(*item), ..step });
+            }
+        }
+        Ok(Self { last: items.get(ITEMS_PER_STEP - 1).map(|(item, _)| *item), ..step })
+    }
+}
+
+impl Conditions {
+    /// A time far in the future is not recent, so a wrong clock cannot block a file for years.
+    fn is_recent(&self, mark: u64) -> bool {
+        u128::from(queue::mark(self.now).abs_diff(mark)) < self.delay.as_nanos()
+    }
+
+    fn allows(&self, inode: &Inode) -> bool {
+        self.may_rewrite && inode.trim.is_none() && !self.is_recent(queue::mark(inode.ctime))
+    }
+}
+
+struct Examiner<'v> {
+    view: &'v dyn ReadView,
+    conditions: Conditions,
+    /// The number of extents that this step has read.
+    extents: usize,
+}
+
+impl Examiner<'_> {
+    fn range(&mut self, file: InodeId, start: u64) -> Result<Finding, StorageError> {
+        let Some(inode) = read::inode(self.view, file)? else { return Ok(Finding::Finished) };
+        if !self.conditions.allows(&inode) {
+            return Ok(Finding::Later);
+        }
+        let mut from = start;
+        while from < end_of_range(start) {
+            let Some((recipe, end)) = Recipe::merge(self.view, file, from)? else { return Ok(Finding::Later) };
+            self.extents += recipe.moves.len();
+            if is_fragmented(&recipe) && !self.is_mostly_shared(&recipe)? {
+                return Ok(Finding::Rewrite(DefragItem::Range { file, from }, recipe));
+            }
+            from = end;
+        }
+        Ok(Finding::Finished)
+    }
+
+    /// Returns whether most of the data is a large part of a block that another file also uses. Merging such ranges
+    /// would give every clone of a disk image its own copy of the image.
+    fn is_mostly_shared(&self, recipe: &Recipe) -> Result<bool, StorageError> {
+        let mut bytes: BTreeMap<Option<BlockId>, u64> = BTreeMap::new();
+        for piece in &recipe.pieces {
+            *bytes.entry(block_of(piece)).or_default() += piece.length;
+        }
+        let least = (recipe.length() / 2).max(tunables().defrag_range_bytes / READS_PER_RANGE);
+        match bytes.into_iter().find(|(_, bytes)| *bytes > least) {
+            Some((Some(block), _)) => Ok(partition_blocks::users_of(self.view, &block, 2)?.len() > 1),
+            _ => Ok(false),
+        }
+    }
+
+    /// If a block has more references than one command may change, each page of references gets its own new block. The
+    /// sizes of all these blocks count as used, so that relocation always saves space.
+    fn block(&mut self, block: BlockId) -> Result<Finding, StorageError> {
+        if !self.conditions.may_rewrite {
+            return Ok(if condemned::is_referenced(self.view, &block)? { Finding::Later } else { Finding::Finished });
+        }
+        let (mut first, mut used, mut after) = (None, 0, None);
+        loop {
+            let page = references(self.view, &block, after)?;
+            let Some(last) = page.last() else { break };
+            (after, self.extents) = (Some(*last), self.extents + page.len());
+            for file in page.iter().map(|(file, _)| *file).collect::<BTreeSet<_>>() {
+                if !read::inode(self.view, file)?.is_some_and(|inode| self.conditions.allows(&inode)) {
+                    return Ok(Finding::Later);
+                }
+            }
+            let recipe = Recipe::relocate(self.view, &block, &page)?;
+            used += recipe.length();
+            if let Some(Extent { content: ExtentContent::Block(old), .. }) = recipe.pieces.first()
+                && used * 100 >= u64::from(old.block_length) * MIN_USED_PERCENT
+            {
+                return Ok(Finding::Finished);
+            }
+            first.get_or_insert(recipe);
+        }
+        Ok(first.map_or(Finding::Finished, |recipe| Finding::Rewrite(DefragItem::Block(block), recipe)))
+    }
+}
+
+/// Returns whether a merge saves enough reads. Extents of one block that only holes separate cannot be improved, and
+/// neither can data that is small enough to stay inline.
+fn is_fragmented(recipe: &Recipe) -> bool {
+    let is_saved = |pair: &&[Move]| {
+        let (one, next) = (&pair[0].extent, &pair[1].extent);
+        one.end() == next.offset || block_of(one).is_none() || block_of(one) != block_of(next)
+    };
+    let saved = recipe.moves.windows(2).filter(is_saved).count() as u64;
+    let is_inline = recipe.pieces.iter().all(|piece| block_of(piece).is_none());
+    let stays_inline = is_inline && recipe.length() <= tunables().inline_bytes as u64;
+    !stays_inline && saved * tunables().defrag_range_bytes > recipe.length() * READS_PER_RANGE
+}
+
+fn block_of(extent: &Extent) -> Option<BlockId> {
+    match &extent.content {
+        ExtentContent::Block(reference) => Some(reference.block),
+        ExtentContent::Inline(_) | ExtentContent::Unwritten => None,
+    }
+}

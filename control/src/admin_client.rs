@@ -1,6 +1,7 @@
 //! Sends an administrator's requests to the metadata servers. Queries go to all servers in parallel, so that
 //! unresponsive servers cause no delay. Changes go only to the leader.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -99,6 +100,35 @@ impl AdminClient {
     /// Fetches additional details about the cluster from the leader. Waits at most `timeout`.
     pub(crate) async fn details(&self, leader: SocketAddr, timeout: Duration) -> Details {
         Details::ask(|message| async move { self.send(leader, &message, timeout).await.ok() }).await
+    }
+
+    /// Returns the status and its details. The leader waits for the chunk servers' heartbeats before it answers either
+    /// request, so the details are requested from all servers before the leader is known.
+    pub(crate) async fn status_with_details(
+        &self,
+        timeout: Duration,
+    ) -> Result<(ClusterStatus, Details), ControlError> {
+        let ask = |address| async move { (address, self.details(address, timeout).await) };
+        let asked = self.metadata.list();
+        let mut waiting: FuturesUnordered<_> = asked.iter().copied().map(ask).collect();
+        let (mut status, mut arrived) = (std::pin::pin!(self.status(timeout)), BTreeMap::new());
+        let (leader, status) = loop {
+            tokio::select! {
+                status = &mut status => break status?,
+                Some(details) = waiting.next() => arrived.extend([details]),
+            }
+        };
+        while asked.contains(&leader)
+            && !arrived.contains_key(&leader)
+            && let Some(details) = waiting.next().await
+        {
+            arrived.extend([details]);
+        }
+        // The leader may be a server that was not asked, or may have been elected after it was asked.
+        match arrived.remove(&leader).filter(|details| details.redundancy.is_some()) {
+            Some(details) => Ok((status, details)),
+            None => Ok((status, self.details(leader, timeout).await)),
+        }
     }
 
     /// Returns whether files could still be read and written if these chunk servers were down.
@@ -494,6 +524,40 @@ mod tests {
                 let client = AdminClient::new(servers, vec![address(1), address(2)].into());
                 assert_eq!(client.execute("a test", &AdminRequest::Tokens).await.is_ok(), succeeds, "{election:?}");
             }
+        }
+    }
+
+    /// Server 1 is silent, and server 2 knows the leader. The leader needs 600 ms for each response.
+    struct SlowLeader(SocketAddr);
+
+    #[async_trait]
+    impl Transport for SlowLeader {
+        async fn call(&self, server: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+            if server == address(1) {
+                return std::future::pending().await;
+            }
+            if server != self.0 {
+                let error = ServiceError::NotLeader { leader: Some(self.0) };
+                return Err(TransportError::Refused { address: server, error });
+            }
+            tokio::time::sleep(Duration::from_millis(600)).await;
+            let reply = match codec::decode(&call.header).unwrap() {
+                AdminRequest::Status => AdminReply::Status(Box::new(empty_status())),
+                _ => AdminReply::Redundancy(Box::default()),
+            };
+            Ok(Answer::message(&reply).unwrap())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_status_and_its_details_share_one_wait_if_the_leader_is_listed() {
+        for (leader, waits) in [(3, 1), (4, 2)] {
+            let servers = vec![address(1), address(2), address(3)];
+            let client = AdminClient::new(Arc::new(SlowLeader(address(leader))), servers.into());
+            let begun = Instant::now();
+            let (_, details) = client.status_with_details(STATUS_TIMEOUT).await.unwrap();
+            assert!(details.redundancy.is_some());
+            assert_eq!(begun.elapsed().as_millis() / 600, waits);
         }
     }
 

@@ -9,13 +9,15 @@ use std::time::Duration;
 use cairn_admin::cluster_report::{bytes, counted, json_text};
 use cairn_proto::ids::{DiskId, InodeId};
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::admin::ClusterStatus;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus};
 use cairn_proto::protocol::block_report::{CheckedPage, MAX_FINDINGS};
 use cairn_proto::protocol::redundancy::Redundancy;
 use clap::Args;
+use futures::stream::{FuturesUnordered, StreamExt};
 use serde::Serialize;
+use tokio::time::Instant;
 
-use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
+use crate::admin_client::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::progress::Progress;
@@ -23,6 +25,10 @@ use crate::target::Target;
 
 /// The timeout for one page of a disk check or of the search for paths.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The number of disks that are checked at the same time.
+const DISKS_AT_ONCE: usize = 8;
+/// The progress of one disk is measured in this many steps.
+const STEPS_PER_DISK: u64 = 256;
 /// The exit code if the check finds a problem.
 const EXIT_PROBLEM_FOUND: u8 = 4;
 
@@ -44,6 +50,8 @@ pub(crate) struct FsckArguments {
 struct Findings {
     /// Whether every disk was checked completely and nothing is missing or damaged.
     sound: bool,
+    /// Whether the leader has counted all blocks. If not, the next two numbers are approximate, and `sound` is false.
+    counted: bool,
     /// The number of blocks without a usable replica. The files that reference these blocks have lost data.
     lost_blocks: u64,
     /// The number of blocks with too few replicas, including the lost blocks.
@@ -136,6 +144,11 @@ impl fmt::Display for Findings {
                 )
             }
             (true, _) => writeln!(f, "every file has all replicas of its data"),
+            (false, _) if !self.counted && self.disks.iter().all(DiskFindings::is_intact) => writeln!(
+                f,
+                "the leader could not count all blocks, so more may be lost: wait until `cairnctl status` shows that \
+                 every block has all replicas, then run this check again"
+            ),
             (false, true) => writeln!(
                 f,
                 "repair is in progress: follow it with `cairnctl status`, then run this check \
@@ -149,26 +162,7 @@ impl fmt::Display for Findings {
 /// Checks the cluster. The exit code indicates whether a problem was found.
 pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
-    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
-    let redundancy = client.details(leader, STATUS_TIMEOUT).await.redundancy.unwrap_or_default();
-    let mut findings = Findings {
-        lost_blocks: redundancy.blocks_by_copies.first().copied().unwrap_or(0),
-        under_replicated: status.under_replicated_blocks,
-        repairing: arguments.repair,
-        ..Findings::default()
-    };
-    let mut progress = Progress::new();
-    let mut files = lost_files(&redundancy);
-    for (disk, server) in disks(&status) {
-        progress.step(format!("checking disk {disk} of {server}"));
-        findings.disks.push(check(&client, &progress, (disk, server), arguments.repair, &mut files).await);
-    }
-    if !files.is_empty() {
-        progress.step("looking up the paths of the affected files");
-        findings.files = paths(&client, &files).await?;
-    }
-    progress.finish();
-    findings.sound = findings.lost_blocks == 0 && findings.disks.iter().all(DiskFindings::is_intact);
+    let findings = check(&client, arguments.repair).await?;
     if arguments.json {
         output::line(json_text(&findings));
     } else {
@@ -177,46 +171,94 @@ pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlEr
     Ok(if findings.sound { ExitCode::SUCCESS } else { ExitCode::from(EXIT_PROBLEM_FOUND) })
 }
 
+async fn check(client: &AdminClient, repair: bool) -> Result<Findings, ControlError> {
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let redundancy = count_replicas(client).await;
+    let mut findings = Findings {
+        counted: redundancy.is_complete,
+        lost_blocks: redundancy.blocks_by_copies.first().copied().unwrap_or(0),
+        under_replicated: if redundancy.is_complete {
+            redundancy.under_replicated()
+        } else {
+            status.under_replicated_blocks
+        },
+        disks: disks(&status),
+        repairing: repair,
+        ..Findings::default()
+    };
+    let mut progress = Progress::new();
+    let mut files = lost_files(&redundancy);
+    progress.step(format!("checking {}", counted(findings.disks.len() as u64, "disk")));
+    files.extend(check_disks(client, &mut progress, &mut findings.disks, repair).await);
+    if !files.is_empty() {
+        progress.step("looking up the paths of the affected files");
+        findings.files = paths(client, &files).await?;
+    }
+    progress.finish();
+    // The check of a disk skips the replicas in the repair queue, so only a complete count can rule out lost blocks.
+    findings.sound =
+        findings.counted && findings.lost_blocks == 0 && findings.disks.iter().all(DiskFindings::is_intact);
+    Ok(findings)
+}
+
+/// Returns the leader's count of replicas. A new leader is given time to receive reports from all servers.
+async fn count_replicas(client: &AdminClient) -> Redundancy {
+    let started = Instant::now();
+    loop {
+        let count = match client.request("count the replicas", &AdminRequest::Redundancy, STATUS_TIMEOUT).await {
+            Ok(AdminReply::Redundancy(count)) => *count,
+            _ => Redundancy::default(),
+        };
+        if count.is_complete || started.elapsed() > STATUS_TIMEOUT {
+            return count;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 fn lost_files(redundancy: &Redundancy) -> BTreeSet<InodeId> {
     redundancy.lost.iter().flat_map(|lost| &lost.files).copied().collect()
 }
 
-/// Returns all disks, each with the name of its server.
-fn disks(status: &ClusterStatus) -> Vec<(DiskId, String)> {
-    let of_server = |server: &cairn_proto::protocol::admin::ChunkStatus| {
-        let name = server.name.clone();
-        server.disks.iter().map(|disk| (disk.disk, name.clone())).collect::<Vec<_>>()
-    };
-    status.chunk.iter().flat_map(of_server).collect()
+/// Returns empty findings for all disks.
+fn disks(status: &ClusterStatus) -> Vec<DiskFindings> {
+    let disks = status.chunk.iter().flat_map(|server| server.disks.iter().map(move |disk| (disk.disk.0, &server.name)));
+    disks.map(|(disk, server)| DiskFindings { disk, server: server.clone(), ..DiskFindings::default() }).collect()
 }
 
-/// Checks a disk page by page. An error ends the check of this disk, but the other disks are still checked.
-async fn check(
+/// Checks the disks page by page, several disks at a time, and returns the affected files. An error ends the check of
+/// one disk, but the other disks are still checked.
+async fn check_disks(
     client: &AdminClient,
-    progress: &Progress,
-    (disk, server): (DiskId, String),
+    progress: &mut Progress,
+    disks: &mut [DiskFindings],
     repair: bool,
-    files: &mut BTreeSet<InodeId>,
-) -> DiskFindings {
-    let mut findings = DiskFindings { disk: disk.0, server, ..DiskFindings::default() };
-    let mut after = None;
+) -> BTreeSet<InodeId> {
+    let ask = |index: usize, disk: u32, after| async move {
+        (index, client.check(DiskId(disk), after, repair, PAGE_TIMEOUT).await)
+    };
+    let (mut waiting, mut pages) = (0..disks.len(), FuturesUnordered::new());
+    let (mut files, mut steps) = (BTreeSet::new(), vec![0; disks.len()]);
     loop {
-        match client.check(disk, after, repair, PAGE_TIMEOUT).await {
-            Ok(page) => {
-                findings.add(&page);
-                files.extend(page.findings.iter().flat_map(|finding| &finding.files));
-                let Some(next) = page.next else { return findings };
-                // Block hashes are uniformly distributed and are checked in order, so the next hash indicates how much
-                // of the disk has been checked.
-                let [high, low] = [next.hash.0[0], next.hash.0[1]];
-                progress.percent(f64::from(u16::from_be_bytes([high, low])) / 655.36);
-                after = Some(next);
-            }
-            Err(error) => {
-                findings.problem = Some(error.to_string());
-                return findings;
-            }
+        for index in waiting.by_ref().take(DISKS_AT_ONCE - pages.len()) {
+            pages.push(ask(index, disks[index].disk, None));
         }
+        let Some((index, page)) = pages.next().await else { return files };
+        steps[index] = STEPS_PER_DISK;
+        match page {
+            Ok(page) => {
+                disks[index].add(&page);
+                files.extend(page.findings.iter().flat_map(|finding| &finding.files));
+                if let Some(next) = page.next {
+                    // Block hashes are uniformly distributed and are checked in order, so the next hash indicates how
+                    // much of the disk has been checked.
+                    steps[index] = u64::from(next.hash.0[0]);
+                    pages.push(ask(index, disks[index].disk, Some(next)));
+                }
+            }
+            Err(error) => disks[index].problem = Some(error.to_string()),
+        }
+        progress.part(steps.iter().sum(), disks.len() as u64 * STEPS_PER_DISK, None);
     }
 }
 
@@ -249,7 +291,70 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+
+    use cairn_net::transport::{Answer, Call, Transport, TransportError};
+    use cairn_proto::block::{BlockHash, BlockId};
+    use cairn_proto::codec;
+    use cairn_proto::ids::PoolId;
+    use cairn_proto::protocol::ServiceError;
+
     use super::*;
+    use crate::admin_client::empty_status;
+
+    /// A leader whose count is complete from the given time on. A disk has two pages, and a page takes a second. The
+    /// server of disk 3 is down.
+    struct Leader(Instant);
+
+    #[async_trait::async_trait]
+    impl Transport for Leader {
+        async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+            let reply = match codec::decode(&call.header).unwrap() {
+                AdminRequest::Check { disk: DiskId(3), .. } => {
+                    let error = ServiceError::Unavailable { reason: "the server is down".into() };
+                    return Err(TransportError::Refused { address, error });
+                }
+                AdminRequest::Check { disk, after, .. } => {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    let next = after.is_none().then_some(BlockId { pool: PoolId::DEFAULT, hash: BlockHash([9; 32]) });
+                    AdminReply::Checked(Box::new(CheckedPage { next, blocks: disk.0.into(), ..CheckedPage::default() }))
+                }
+                AdminRequest::Redundancy => {
+                    let is_complete = Instant::now() >= self.0;
+                    AdminReply::Redundancy(Box::new(Redundancy { is_complete, ..Redundancy::default() }))
+                }
+                _ => AdminReply::Status(Box::new(empty_status())),
+            };
+            Ok(Answer::message(&reply).unwrap())
+        }
+    }
+
+    fn client(counting: Duration) -> AdminClient {
+        AdminClient::new(
+            Arc::new(Leader(Instant::now() + counting)),
+            vec![SocketAddr::from(([127, 0, 0, 1], 1))].into(),
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn eight_disks_are_checked_at_once() {
+        for (count, seconds) in [(9, 2), (10, 4), (41, 10)] {
+            let mut disks: Vec<_> = (0..count).map(|disk| DiskFindings { disk, ..DiskFindings::default() }).collect();
+            let begun = Instant::now();
+            check_disks(&client(Duration::ZERO), &mut Progress::new(), &mut disks, false).await;
+            assert_eq!(begun.elapsed().as_secs(), seconds);
+            assert!(disks.remove(3).problem.is_some());
+            assert!(disks.iter().all(|disk| disk.is_intact() && disk.blocks == 2 * u64::from(disk.disk)), "{disks:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_incomplete_count_is_not_sound() {
+        assert!(check(&client(STATUS_TIMEOUT / 2), false).await.unwrap().sound);
+        let findings = check(&client(STATUS_TIMEOUT * 2), false).await.unwrap();
+        assert!(!findings.sound && findings.to_string().contains("could not count all blocks"), "{findings}");
+    }
 
     #[test]
     fn findings_are_said_in_plain_words() {

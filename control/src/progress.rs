@@ -48,11 +48,6 @@ impl Progress {
         (self.step, self.logged) = (Some((what, Instant::now())), None);
     }
 
-    /// Shows the progress of the current step as a percentage.
-    pub(crate) fn percent(&self, percent: f64) {
-        self.detail(&format!("{percent:.0} %"));
-    }
-
     /// Shows the progress of the current step as text, for steps whose total amount of work is unknown.
     pub(crate) fn detail(&self, text: &str) {
         if let (Some((what, _)), Some(bar)) = (&self.step, &self.bar) {

@@ -37,26 +37,29 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<ExitCode, Control
         output::show(&health, arguments.json);
         return Ok(health.exit_code());
     }
-    output::show(&Assessed::of(&report(&client, target).await?), arguments.json);
+    output::show(&Assessed::of(&report(&client, target).await?.0), arguments.json);
     Ok(ExitCode::SUCCESS)
 }
 
-async fn report(client: &AdminClient, target: &Target) -> Result<Report, ControlError> {
-    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
-    let details = client.details(leader, STATUS_TIMEOUT).await;
-    Ok(Report { target: target.to_string(), ..Report::of(&status, &details) })
+/// Returns the report, and whether waiting would change little. That is the case if all chunk servers have reported or
+/// are down, and the leader has already found under-replicated blocks.
+async fn report(client: &AdminClient, target: &Target) -> Result<(Report, bool), ControlError> {
+    let (status, details) = client.status_with_details(STATUS_TIMEOUT).await?;
+    let is_settled = details.availability.as_ref().is_some_and(|availability| availability.is_complete)
+        && details.redundancy.as_ref().is_some_and(|copies| copies.blocks_by_copies.iter().any(|blocks| *blocks > 0));
+    Ok((Report { target: target.to_string(), ..Report::of(&status, &details) }, is_settled))
 }
 
 /// Assesses the health of the cluster. A newly elected leader is given time to receive reports from all servers.
 async fn check(client: &AdminClient, target: &Target) -> Result<Health, ControlError> {
     let started = Instant::now();
     loop {
-        let report = match report(client, target).await {
-            Err(error @ ControlError::NoResponse { .. }) => leaderless(client, error).await?,
+        let (report, is_settled) = match report(client, target).await {
+            Err(error @ ControlError::NoResponse { .. }) => (leaderless(client, error).await?, false),
             other => other?,
         };
         let health = assess(&report);
-        if !health.has("copies-unknown") || started.elapsed() > STATUS_TIMEOUT {
+        if is_settled || !health.has("copies-unknown") || started.elapsed() > STATUS_TIMEOUT {
             return Ok(health);
         }
         tokio::time::sleep(RETRY_DELAY).await;

@@ -8,14 +8,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
 use crate::ids::{ChunkNodeId, DiskId, PartitionId, PoolId, TableEpoch};
-use crate::limits::MAX_HEADER_BYTES;
+use crate::limits::{MAX_HEADER_BYTES, MAX_REPLICAS};
 
 /// The next three constants are the sizes of a row without its owners, of one owner, and of the location of one disk.
 /// Each size is the amount that the part uses of the decoder's size limit. The decoder counts the full width of each
 /// integer, not the encoded length.
 const ROW_BYTES: usize = 16;
 const OWNER_BYTES: usize = 4;
-const LOCATION_BYTES: usize = 128;
+/// A location with a name of 63 bytes and an IPv6 address uses 101 bytes.
+const LOCATION_BYTES: usize = 104;
+
+/// The [capacity](PartitionTable::capacity_for_owners) that the location of a disk uses.
+pub const LOCATION_CAPACITY: usize = LOCATION_BYTES / OWNER_BYTES;
+/// The capacity that new disks and new pools must leave free, so that partitions can always move.
+pub const CAPACITY_FOR_MOVES: usize = 4096;
+
+/// Returns the capacity of a table that has no rows and lists the locations of `disks` disks. The size of one further
+/// location covers the other fields of the message.
+fn capacity_without_rows(disks: usize) -> usize {
+    let used = usize::from(MAX_REPLICAS) * ROW_BYTES + (disks + 1) * LOCATION_BYTES;
+    MAX_HEADER_BYTES.saturating_sub(used) / OWNER_BYTES
+}
 
 /// Returns the maximum number of partitions for a replication factor. The table must fit into one message, and an
 /// eighth of that message is reserved for moving partitions and disk locations.
@@ -41,6 +54,12 @@ impl PartitionRow {
         let mut set = self.current.clone();
         set.extend(self.next.iter().filter(|disk| !self.current.contains(disk)));
         set
+    }
+
+    /// Returns the [capacity](PartitionTable::capacity_for_owners) that the row uses. A row without owners is not part
+    /// of a table and uses none.
+    pub fn capacity_used(&self) -> usize {
+        if self.current.is_empty() { 0 } else { ROW_BYTES / OWNER_BYTES + self.current.len() + self.next.len() }
     }
 
     /// Returns whether the disk is a current or future owner of the partition.
@@ -150,18 +169,23 @@ impl PartitionTable {
 
     /// Returns how much of the [remaining capacity](Self::capacity_for_owners) the rows of a new pool would use.
     pub fn capacity_needed_by_pool(&self, pool: PoolId) -> usize {
-        let rows = pool.partitions(self.rows.len() as u32).len();
-        rows * (ROW_BYTES / OWNER_BYTES + usize::from(self.replicas_of(pool)))
+        self.capacity_at_rest(pool, self.rows.len() as u32)
+    }
+
+    fn capacity_at_rest(&self, pool: PoolId, partitions: u32) -> usize {
+        pool.partitions(partitions).len() * (ROW_BYTES / OWNER_BYTES + usize::from(self.replicas_of(pool)))
+    }
+
+    /// Returns the maximum number of disks that may own partitions, if the default pool has `partitions` partitions.
+    pub fn most_disks(&self, partitions: u32) -> usize {
+        let rows: usize = self.pools().map(|pool| self.capacity_at_rest(pool, partitions)).sum();
+        capacity_without_rows(0).saturating_sub(rows + CAPACITY_FOR_MOVES) / LOCATION_CAPACITY
     }
 
     /// Returns how many more owners can be added to the rows before the table is too large for one message. The
     /// calculation assumes that the table lists the locations of `disks` disks.
     pub fn capacity_for_owners(&self, disks: usize) -> usize {
-        let owners: usize = self.all_rows().map(|row| row.current.len() + row.next.len()).sum();
-        let used = (self.all_rows().count() + self.folder_pools.len()) * ROW_BYTES
-            + owners * OWNER_BYTES
-            + (disks + 1) * LOCATION_BYTES;
-        MAX_HEADER_BYTES.saturating_sub(used) / OWNER_BYTES
+        capacity_without_rows(disks).saturating_sub(self.all_rows().map(PartitionRow::capacity_used).sum())
     }
 
     /// Returns the row of a block, or `None` if the table has no rows for the block's pool yet.
@@ -195,6 +219,17 @@ mod tests {
 
     fn travels(table: &PartitionTable) -> bool {
         codec::encode(table).is_ok_and(|bytes| codec::decode::<PartitionTable>(&bytes).is_ok())
+    }
+
+    #[test]
+    fn a_table_of_most_disks_has_room_for_moves_and_is_a_message() {
+        for (partitions, replicas, most) in [(65_536, 3, 22_525), (131_072, 3, 4_881), (65_536, 8, 9_922)] {
+            let mut full = table(partitions, replicas, CAPACITY_FOR_MOVES / usize::from(replicas));
+            assert_eq!(full.most_disks(partitions), most);
+            let location = full.disks.pop_first().unwrap().1;
+            full.disks = (0..most as u32).map(|disk| (DiskId(disk), location.clone())).collect();
+            assert!(travels(&full) && full.capacity_for_owners(most) < 2 * LOCATION_CAPACITY);
+        }
     }
 
     #[test]

@@ -107,11 +107,14 @@ pub(super) fn path<E>(
 /// Returns an absolute path of an inode, which is empty for the root. Returns `None` if the inode has no directory
 /// entry, its entries are not indexed yet, or it is nested too deeply.
 pub fn path_of(view: &dyn ReadView, inode: InodeId) -> Result<Option<Vec<u8>>, StorageError> {
-    let (top, path) = path::<StorageError>(inode, MAX_DEPTH - 1, |at| {
-        let Some((parent, cookie)) = entries_of(view, at, 1)?.pop() else { return Ok(None) };
-        Ok(Some((parent, name_at(view, parent, cookie)?)))
-    })?;
+    let (top, path) = path(inode, MAX_DEPTH - 1, |at| indexed_entry(view, at))?;
     Ok((top == InodeId::ROOT).then_some(path))
+}
+
+/// Returns the directory and the name of an inode's first indexed entry.
+pub(super) fn indexed_entry(view: &dyn ReadView, inode: InodeId) -> Result<Option<(InodeId, Bytes)>, StorageError> {
+    let Some((parent, cookie)) = entries_of(view, inode, 1)?.pop() else { return Ok(None) };
+    Ok(Some((parent, name_at(view, parent, cookie)?)))
 }
 
 /// Returns the first `limit` directory entries that refer to an inode. Each entry is returned as its directory and its

@@ -1,14 +1,17 @@
-//! Finds the paths of inodes by scanning all directory entries, one page at a time. This is for administrative commands
-//! and must never run on a request path.
+//! Finds all paths of some inodes, one page at a time. The paths come from the index of directory entries. A cluster
+//! whose index is not complete yet scans all entries instead, so this must never run on a request path. Both methods
+//! return the paths in the same order, so a search can continue after the index has been completed.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 
 use super::ancestry;
 use super::fault::corrupt;
+use super::feature_level::{Feature, Features};
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
 use super::records::{self, Entry};
@@ -16,6 +19,13 @@ use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of directories in a path. For a deeper path, the directories closest to the root are omitted.
 const DEPTH_MAX: usize = 256;
+/// The maximum number of paths in a page, so that the page fits into a message.
+const PATHS_MAX: usize = 512;
+
+/// A directory entry: its directory and its name.
+type Position = (InodeId, Bytes);
+/// The entries of the wanted inodes in one page, and the entry after which the next page begins.
+type Page = (Vec<(Position, InodeId)>, Option<Position>);
 
 /// The paths that were found in one page of directory entries.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -33,37 +43,73 @@ pub fn paths_of(
     after: Option<(InodeId, &Name)>,
     limit: usize,
 ) -> Result<Paths, StorageError> {
+    let is_indexed = Features::read(view)?.has(Feature::AccessControl) && ancestry::names_are_indexed(view)?;
+    let (entries, last) =
+        if is_indexed { look_up(view, wanted, after, limit)? } else { scan(view, wanted, after, limit)? };
+    let entry_of = if is_indexed { ancestry::indexed_entry } else { ancestry::scan_for_entry };
+    let mut found = Vec::with_capacity(entries.len());
+    for ((parent, name), inode) in entries {
+        let (_, mut path) = ancestry::path(parent, DEPTH_MAX, |at| entry_of(view, at))?;
+        path.push(b'/');
+        path.extend(name);
+        found.push((inode, path));
+    }
+    let next = last.map(|(parent, name)| match Name::new(name.to_vec()) {
+        Ok(name) => Ok((parent, name)),
+        Err(error) => Err(corrupt(format!("invalid file name in directory {parent}: {error}"))),
+    });
+    Ok(Paths { found, next: next.transpose()? })
+}
+
+fn look_up(
+    view: &dyn ReadView,
+    wanted: &BTreeSet<InodeId>,
+    after: Option<(InodeId, &Name)>,
+    limit: usize,
+) -> Result<Page, StorageError> {
+    let (limit, mut entries, mut has_more) = (limit.min(PATHS_MAX), BTreeSet::new(), false);
+    for inode in wanted {
+        for (parent, cookie) in ancestry::entries_of(view, *inode, usize::MAX)? {
+            let name = ancestry::name_at(view, parent, cookie)?;
+            if after.is_none_or(|(directory, last)| (parent, &name[..]) > (directory, last.as_bytes())) {
+                entries.insert(((parent, name), *inode));
+            }
+            if entries.len() > limit {
+                entries.pop_last();
+                has_more = true;
+            }
+        }
+    }
+    let last = entries.last().filter(|_| has_more).map(|(position, _)| position.clone());
+    Ok((entries.into_iter().collect(), last))
+}
+
+fn scan(
+    view: &dyn ReadView,
+    wanted: &BTreeSet<InodeId>,
+    after: Option<(InodeId, &Name)>,
+    limit: usize,
+) -> Result<Page, StorageError> {
     let (mut from, to) = keys::table_range(Table::Entry, VOLUME);
     if let Some((parent, name)) = after {
         from = keys::entry(parent, name.as_bytes());
         from.push(0);
     }
-    let (mut names, mut seen, mut last) = (Vec::new(), 0, None);
+    let (mut entries, mut seen, mut last) = (Vec::new(), 0, None);
     read::scan(view, (from, to), Direction::Forward, &mut |key, value| {
         let mut fields = KeyFields::of(key);
         let parent = InodeId(fields.u64()?);
         let name = fields.rest();
         let (_, entry) = records::decode_versioned::<Entry>(value)?;
         if wanted.contains(&entry.inode) {
-            names.push((entry.inode, parent, name.to_vec()));
+            entries.push(((parent, Bytes::copy_from_slice(name)), entry.inode));
         }
         seen += 1;
-        if seen < limit {
+        if seen < limit && entries.len() < PATHS_MAX {
             return Ok(ControlFlow::Continue(()));
         }
-        last = Some((parent, name.to_vec()));
+        last = Some((parent, Bytes::copy_from_slice(name)));
         Ok(ControlFlow::Break(()))
     })?;
-    let mut found = Vec::with_capacity(names.len());
-    for (inode, parent, name) in names {
-        let (_, mut path) = ancestry::path(parent, DEPTH_MAX, |at| ancestry::scan_for_entry(view, at))?;
-        path.push(b'/');
-        path.extend(name);
-        found.push((inode, path));
-    }
-    let next = last.map(|(parent, name)| match Name::new(name) {
-        Ok(name) => Ok((parent, name)),
-        Err(error) => Err(corrupt(format!("invalid file name in directory {parent}: {error}"))),
-    });
-    Ok(Paths { found, next: next.transpose()? })
+    Ok((entries, last))
 }

@@ -17,11 +17,13 @@ mod balance;
 mod eligibility;
 mod plan;
 mod rendezvous;
+mod size_limit;
 mod topology;
 
 pub use assignment::assign;
 pub use eligibility::may_drain;
-pub use plan::{Plan, plan};
+pub use plan::plan;
+pub use size_limit::{Plan, fit, lacks_owner};
 pub use topology::PlacementDisk;
 
 /// No disk owns more than this multiple of its fair share of replicas (rounded up).

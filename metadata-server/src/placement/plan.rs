@@ -10,19 +10,8 @@ use cairn_proto::partition_table::PartitionRow;
 use super::eligibility::eligible_disks;
 use super::{PlacementDisk, assign};
 
-/// The changes to make to the partition table.
-#[derive(Debug, Default)]
-pub struct Plan {
-    /// Rows that must change.
-    pub changes: Vec<(PartitionId, PartitionRow)>,
-    /// The plan is partial: more rows must change after some of these moves have finished.
-    pub is_part: bool,
-    /// The number of owner entries that the changes add to the table.
-    pub more_owners: usize,
-}
-
-/// Returns the rows that must change so that the table matches the disks. `rows` is the current table, or is empty. The
-/// size of a table is limited, so the changes add at most `max_more_owners` owners in total.
+/// Returns the rows that must change so that the table matches the disks. `rows` is the current table, or is empty.
+/// [`super::fit`] then selects the changes for which the table has space.
 ///
 /// A partition is never changed to have fewer owners than a write quorum of `replicas`. If there are too few disks, the
 /// partition keeps its owners and accepts no writes. If it accepted writes on so few disks, one more disk failure would
@@ -32,12 +21,11 @@ pub fn plan(
     partitions: u32,
     replicas: u8,
     rows: &[PartitionRow],
-    max_more_owners: usize,
-) -> Plan {
+) -> Vec<(PartitionId, PartitionRow)> {
     let present: BTreeSet<DiskId> = disks.iter().map(|disk| disk.disk).collect();
     let old: Vec<Vec<DiskId>> = rows.iter().map(|row| goal(row, &present)).collect();
     let owners = assign(&eligible_disks(disks, replicas), partitions, replicas, &old);
-    let mut plan = Plan::default();
+    let mut changes = Vec::new();
     for (partition, owners) in (0u32..).map(PartitionId).zip(owners) {
         let row = rows.get(partition.0 as usize);
         let wanted = match row {
@@ -46,19 +34,11 @@ pub fn plan(
             Some(row) if !row.current.is_empty() => towards(row, owners, &present, replicas),
             _ => PartitionRow { current: owners, next: Vec::new() },
         };
-        if row == Some(&wanted) {
-            continue;
+        if row != Some(&wanted) {
+            changes.push((partition, wanted));
         }
-        let owners = |row: &PartitionRow| row.current.len() + row.next.len();
-        let more = row.map_or(0, |row| owners(&wanted).saturating_sub(owners(row)));
-        if more > max_more_owners - plan.more_owners {
-            plan.is_part = true;
-            continue;
-        }
-        plan.more_owners += more;
-        plan.changes.push((partition, wanted));
     }
-    plan
+    changes
 }
 
 /// Returns the disks that a partition should end up on. If one of these disks is gone, it is replaced by a current
@@ -115,8 +95,7 @@ mod tests {
 
     /// Returns the single row of a table with three replicas, after planning for the disks in `present`.
     fn after(before: PartitionRow, present: &[PlacementDisk]) -> PartitionRow {
-        let plan = plan(present, 1, 3, std::slice::from_ref(&before), 100);
-        plan.changes.into_iter().next().map_or(before, |(_, row)| row)
+        plan(present, 1, 3, std::slice::from_ref(&before)).pop().map_or(before, |(_, row)| row)
     }
 
     #[test]
@@ -141,14 +120,6 @@ mod tests {
     fn a_row_never_shrinks_below_a_write_quorum() {
         assert_eq!(after(row(&[1, 2, 3], &[]), &disks(&[1])), row(&[1, 2, 3], &[]));
         assert_eq!(after(row(&[1, 2, 3], &[]), &disks(&[1, 4])), row(&[1], &[1, 4]));
-    }
-
-    #[test]
-    fn only_so_many_rows_move_at_once() {
-        let rows = vec![row(&[1, 2, 3], &[]); 8];
-        let plan = plan(&disks(&[1, 2, 4]), 8, 3, &rows, 5);
-        // Each row loses one current owner and gets three next owners.
-        assert_eq!((plan.changes.len(), plan.is_part), (2, true));
     }
 
     #[test]

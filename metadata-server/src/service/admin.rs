@@ -72,7 +72,8 @@ pub(super) async fn handle(
         AdminRequest::Abilities => Ok(AdminReply::Abilities(feature_level::abilities(context))),
         AdminRequest::Redundancy => {
             let leader = current.get()?;
-            Ok(AdminReply::Redundancy(Box::new(leader.replica_counter.report(context).await)))
+            let count = leader.replica_counter.count_now(context, &leader.chunk_servers).await?;
+            Ok(AdminReply::Redundancy(Box::new(count.result)))
         }
         AdminRequest::Certificates => {
             let leader = current.get()?;

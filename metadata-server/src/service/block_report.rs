@@ -41,9 +41,9 @@ pub(super) async fn check(
     (disk, after): (DiskId, Option<BlockId>),
     repair: bool,
 ) -> Result<CheckedPage, ServiceError> {
-    let location = leader.chunk_servers.locations().remove(&disk);
-    let address = location
-        .map(|at| at.address)
+    let address = leader
+        .chunk_servers
+        .address_of(disk)
         .ok_or_else(|| ServiceError::Invalid { reason: format!("no chunk server has disk {disk}") })?;
     // The leader takes its view of the metadata first, and only then asks the disk for a list of blocks. In the
     // opposite order, a block that was stored and committed between the two steps would wrongly appear to be missing
@@ -102,7 +102,7 @@ fn compare(
     Ok((page, differences.missing))
 }
 
-/// Scans one range of the directory entries, and returns the paths that it finds for the given inodes.
+/// Returns one page of the paths of the given inodes.
 pub(super) async fn paths(
     context: &Context,
     mut inodes: Vec<InodeId>,

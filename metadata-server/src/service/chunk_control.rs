@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, TableEpoch};
-use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::partition_table::{LOCATION_CAPACITY, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::NodeState;
 use cairn_proto::protocol::availability::Availability;
@@ -74,14 +74,11 @@ async fn check_stop(context: &Arc<Context>, leader: &Leader, name: &str) -> Resu
 fn table(context: &Context, leader: &Leader, known: TableEpoch) -> Result<Option<PartitionTable>, ServiceError> {
     let Some(mut table) = newer_table(context, known)? else { return Ok(None) };
     // Repair also reads from disks that own no partition, so the chunk server needs the addresses of these disks. The
-    // leader adds these addresses to the partition table in the response, provided that the table stays within its size
-    // limit.
-    let locations = leader.chunk_servers.locations();
-    if table.capacity_for_owners(table.disks.len() + locations.len()) > 0 {
-        for (disk, at) in locations {
-            table.disks.entry(disk).or_insert(at);
-        }
-    }
+    // leader adds these addresses to the partition table in the response, as many as fit within the size limit.
+    let free = table.capacity_for_owners(table.disks.len()) / LOCATION_CAPACITY;
+    let mut others = leader.chunk_servers.locations();
+    others.retain(|disk, _| !table.disks.contains_key(disk));
+    table.disks.extend(others.into_iter().take(free));
     Ok(Some(table))
 }
 

@@ -25,8 +25,9 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
     context.group.linearize().await?;
     let group = context.group.status();
     let members = group.members.iter().map(|member| metadata_status(context, member, &group));
-    let metadata = join_all(members).await;
-    let redundancy = leader.replica_counter.report(context).await;
+    let count = leader.replica_counter.count_now(context, &leader.chunk_servers);
+    let (metadata, count) = tokio::join!(join_all(members), count);
+    let redundancy = count?.result;
     let now = context.clock.monotonic();
     let view = context.group.view();
     let record = cluster::cluster(&*view).map_err(broken)?.unwrap_or_else(|| leader.cluster.clone());

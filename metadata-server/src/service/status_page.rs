@@ -50,14 +50,14 @@ impl StatusPage {
     async fn report(&self) -> Report {
         let group = self.context.group.status();
         let problem = match group.leader {
-            Some(leader) => match self.ask(leader.address, &AdminRequest::Status).await {
-                Ok(AdminReply::Status(status)) => {
-                    let ask = |message| async move { self.ask(leader.address, &message).await.ok() };
-                    return Report::of(&status, &Details::ask(ask).await);
+            Some(leader) => {
+                let ask = |message| async move { self.ask(leader.address, &message).await.ok() };
+                match tokio::join!(self.ask(leader.address, &AdminRequest::Status), Details::ask(ask)) {
+                    (Ok(AdminReply::Status(status)), details) => return Report::of(&status, &details),
+                    (Ok(_), _) => format!("{} sent an unexpected response", leader.name),
+                    (Err(error), _) => error.to_string(),
                 }
-                Ok(_) => format!("{} sent an unexpected response", leader.name),
-                Err(error) => error.to_string(),
-            },
+            }
             None => "no metadata server is the leader".to_owned(),
         };
         let members = group.members.iter().map(|member| member.member.address);

@@ -170,7 +170,7 @@ proptest! {
         let is_drained = |disk: DiskId| drained[disk.0 as usize / 100];
         disks.iter_mut().filter(|disk| is_drained(disk.disk)).for_each(|disk| disk.weight = 0);
         let mut after = rows.clone();
-        for (partition, row) in plan(&disks, 256, replicas, &rows, usize::MAX).changes {
+        for (partition, row) in plan(&disks, 256, replicas, &rows) {
             prop_assert_eq!(&row.current, &rows[partition.0 as usize].current, "a copy is given up too early");
             after[partition.0 as usize] = row;
         }

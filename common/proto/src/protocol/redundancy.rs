@@ -18,7 +18,7 @@ pub struct Redundancy {
     /// with one, and so on.
     pub blocks_by_copies: Vec<u64>,
     /// Whether the counts are complete. The value is false while blocks are being counted or servers have not reported
-    /// yet. The counts may then be too small.
+    /// yet. The counts may then be too small, or come from an earlier count.
     pub is_complete: bool,
     /// Up to [`MAX_LOST_BLOCKS`] of the blocks that have no replica.
     pub lost: Vec<LostBlock>,

@@ -18,8 +18,8 @@ use crate::namespace::cluster;
 use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL};
 use crate::raft::MemberStatus;
 
-/// The timeout of a request to a server.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout of a request to a server. `cairnctl status` waits this long for a server that has just failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Returns the description of this server's software version.
 pub(crate) fn own_program() -> Program {
@@ -75,11 +75,15 @@ async fn metadata_server(context: &Context, member: &MemberStatus, own: &str) ->
 async fn chunk_server(context: &Context, server: &Server) -> Member {
     let (transport, address) = (&*context.transport, server.record.address);
     let (id, message) = (RequestId::random(), ChunkRequest::Describe);
-    let program =
+    let is_down = server.silence(context.clock.monotonic()) > context.options.timings.chunk_timeout;
+    let program = if is_down {
+        None
+    } else {
         match transport::request(transport, address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new()).await {
             Ok((ChunkReply::Described(program), _)) => Some(program),
             Err(TransportError::TooOld { .. }) => Some(Program::first_release(None)),
             Ok(_) | Err(_) => None,
-        };
+        }
+    };
     Member { role: Role::Chunk, name: server.record.name.clone(), session: None, program, room: None }
 }

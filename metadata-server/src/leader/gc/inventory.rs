@@ -1,4 +1,6 @@
-//! Compares the blocks on the chunk servers with the blocks that files reference, one disk at a time.
+//! Compares the blocks on the chunk servers with the blocks that files reference. Each run compares one page of each of
+//! a few disks ([`super::inventory_schedule`]), so the leader's load does not grow with the cluster. A larger cluster
+//! has a longer round instead.
 //!
 //! Unreferenced blocks are left behind when a chunk server is disconnected during a deletion, or when a client crashes.
 //! Such a block is marked for deletion once it is so old that no upload can still need it. A block that is missing from
@@ -7,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_net::transport::{TransportError, request};
@@ -18,40 +19,41 @@ use cairn_proto::protocol::block_gc::{HeldBlock, MAX_INVENTORY_PAGE};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::{Service, ServiceError};
 use cairn_proto::tunables::tunables;
+use futures::future::join_all;
 
 use super::collector;
+use super::inventory_schedule::{Comparison, Schedule};
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
-use crate::leader::replication::chunk_server_registry::Server;
 use crate::leader::replication::repair;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::{cluster, condemned, partition_blocks};
+use crate::namespace::{cluster, condemned, inventory_position, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
-/// The pause between two pages.
-const PAGE_INTERVAL: Duration = Duration::from_millis(20);
+/// The position is stored after this many consecutive runs that compared pages. A shorter round writes nothing.
+const RUNS_PER_POSITION: u32 = 5;
 /// The timeout of a request for a page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A chunk server that was unresponsive for this long may have missed deletes.
-const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of unreferenced blocks that are kept in memory. Later comparisons find the remaining blocks.
 const ORPHANS_MAX: usize = 262_144;
 /// The inventory adds nothing to the repair queue once the queue has this many entries. A later comparison finds the
 /// missing blocks again.
 const QUEUE_MAX: u64 = 16_384;
-/// The delay before a disk is compared again if the repair queue was too long.
-const QUEUE_FULL_DELAY: Duration = Duration::from_secs(60);
+/// The delay before a disk is compared again if the repair queue was too long, or if another leader compared
+/// the first part of the disk.
+const INCOMPLETE_DELAY: Duration = Duration::from_secs(60);
 /// The delay before a disk is compared again if its server did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The inventory worker. Each run compares the blocks on at most one disk with the blocks that files reference. The
-/// worker also marks for deletion the unreferenced blocks that earlier runs have found.
+/// The inventory worker. It also marks for deletion the unreferenced blocks that earlier runs have found.
 #[derive(Default)]
 pub(crate) struct Inventory {
-    /// The time of each disk's next comparison. A disk without an entry is due immediately.
-    due: BTreeMap<DiskId, Duration>,
+    /// None until the chunk servers have reported to this leader.
+    schedule: Option<Schedule>,
+    /// The number of runs that have compared pages since the position was stored or the worker was idle.
+    busy_runs: u32,
     /// The unreferenced blocks, each with the time at which it was first found and the disks that have it.
     orphans: BTreeMap<BlockId, (Duration, Vec<DiskId>)>,
 }
@@ -70,44 +72,68 @@ impl Worker for Inventory {
             return Ok(Next::Idle);
         }
         let (now, timings) = (context.clock.monotonic(), &context.options.timings);
-        let servers = leader.chunk_servers.servers();
-        self.reschedule_unresponsive(&servers, now);
+        if self.schedule.is_none() && !leader.chunk_servers.is_learning(timings.chunk_timeout, |_| true, now) {
+            let position = inventory_position::read(&*context.group.view()).map_err(broken)?;
+            self.schedule = Some(Schedule::starting_at(position));
+        }
         // If this fails, the next comparison finds the blocks again.
-        let mut result = condemn(context, leader, self.take_old(timings.orphan_age, now)).await.map_err(Failure::new);
-        if let Some((disk, address)) = self.next(&servers, now) {
-            let delay = match compare(context, leader, self, disk, address).await {
-                Ok(true) => timings.inventory_interval,
-                Ok(false) => QUEUE_FULL_DELAY,
+        let result = condemn(context, leader, self.take_old(timings.orphan_age, now)).await.map_err(Failure::new);
+        let Some(mut schedule) = self.schedule.take() else { return Ok(Next::Idle) };
+        schedule.start_due(&leader.chunk_servers.servers(), context.clock.monotonic());
+        let stored = self.store_position(context, &schedule).await.map_err(Failure::new);
+        let compared = self.compare_pages(context, leader, &mut schedule).await;
+        self.schedule = Some(schedule);
+        result.and(stored).and(compared).map(|()| Next::Idle)
+    }
+}
+
+impl Inventory {
+    /// Stores the position of the round if that is due.
+    async fn store_position(&mut self, context: &Context, schedule: &Schedule) -> Result<(), ServiceError> {
+        self.busy_runs = if schedule.running.is_empty() { 0 } else { self.busy_runs + 1 };
+        if self.busy_runs < RUNS_PER_POSITION || !context.features()?.has(Feature::InventoryPosition) {
+            return Ok(());
+        }
+        self.busy_runs = 0;
+        let position = schedule.position();
+        context.propose(Action::RecordInventoryPosition { disk: position.disk, after: position.after }).await.map(drop)
+    }
+
+    /// Compares the next page of every running comparison. An error ends only the comparison of that disk.
+    async fn compare_pages(
+        &mut self,
+        context: &Context,
+        leader: &Leader,
+        schedule: &mut Schedule,
+    ) -> Result<(), Failure> {
+        let (disks, mut pages) = (schedule.running.len() as u64, Vec::new());
+        for comparison in &mut schedule.running {
+            pages.push(compare_page(context, leader, comparison, disks));
+        }
+        let (pages, mut ended, mut result) = (join_all(pages).await, Vec::new(), Ok(()));
+        let now = context.clock.monotonic();
+        for (&Comparison { disk, after, missed, is_complete, .. }, page) in schedule.running.iter().zip(pages) {
+            let delay = match page {
+                Ok(orphans) => {
+                    self.note_orphans(disk, orphans, now);
+                    if after.is_some() {
+                        continue;
+                    }
+                    let interval = context.options.timings.inventory_interval;
+                    if is_complete { interval } else { INCOMPLETE_DELAY.min(interval) }
+                }
                 Err(error) => {
                     result = result.and(Err(Failure::expected(format!("disk {disk}: {error}"))));
                     RETRY_DELAY
                 }
             };
-            self.due.insert(disk, context.clock.monotonic() + delay);
-        }
-        result.map(|()| Next::Idle)
-    }
-}
-
-impl Inventory {
-    /// Schedules the disks of unresponsive servers to be compared as soon as the servers respond again.
-    fn reschedule_unresponsive(&mut self, servers: &[Server], now: Duration) {
-        for server in servers.iter().filter(|server| server.silence(now) > SERVER_TIMEOUT) {
-            for (disk, _, _) in &server.record.disks {
-                self.due.remove(disk);
+            if missed > 0 {
+                tracing::warn!(%disk, blocks = missed, "a disk is missing blocks that it should store; repairing them");
             }
+            ended.push((disk, now + delay));
         }
-    }
-
-    /// Returns the next disk that is due.
-    fn next(&self, servers: &[Server], now: Duration) -> Option<(DiskId, SocketAddr)> {
-        let responsive = servers.iter().filter(|server| server.seen.is_some() && server.silence(now) <= SERVER_TIMEOUT);
-        let disks = responsive.flat_map(|server| {
-            let working = server.reports.iter().filter(|report| report.failure.is_none());
-            working.map(|report| (self.due.get(&report.disk), report.disk, server.record.address))
-        });
-        let (due, disk, address) = disks.min()?;
-        due.is_none_or(|due| now >= *due).then_some((disk, address))
+        ended.into_iter().for_each(|(disk, due)| schedule.end(disk, due));
+        result
     }
 
     fn note_orphans(&mut self, disk: DiskId, blocks: Vec<BlockId>, now: Duration) {
@@ -179,42 +205,31 @@ fn strays(
     Ok(strays)
 }
 
-/// Compares a whole disk, page by page. Returns whether all its missing blocks are in the repair queue.
-async fn compare(
-    context: &Arc<Context>,
+/// Compares the next page of a disk, and returns its unreferenced blocks. After the last page, `comparison.after` is
+/// None. The free space of the repair queue is divided among `disks` comparisons.
+async fn compare_page(
+    context: &Context,
     leader: &Leader,
-    inventory: &mut Inventory,
-    disk: DiskId,
-    address: SocketAddr,
-) -> Result<bool, CompareError> {
-    let (mut after, mut missed, mut is_complete) = (None, 0, true);
-    loop {
-        // The view of the metadata is taken before the disk is asked for its list of blocks. In the opposite order, a
-        // block that was stored and committed between the two steps would wrongly appear to be missing from the disk.
-        context.group.linearize().await?;
-        let (view, table, deleting) = (context.group.view(), context.partition_table()?, leader.collection.deleting());
-        let (stored, end) = page(context, address, disk, after).await?;
-        let upto = if end { None } else { stored.last().map(|last| last.block) };
-        let range = (after, upto);
-        let (Differences { orphans, missing }, max_missing) = read_state(move || {
-            let max_missing = QUEUE_MAX.saturating_sub(cluster::under_replicated_blocks(&*view)?) as usize;
-            Ok((differences(&*view, &table, disk, (&stored, &deleting), range, max_missing)?, max_missing))
-        })
-        .await?;
-        inventory.note_orphans(disk, orphans, context.clock.monotonic());
-        is_complete &= missing.len() < max_missing;
-        let damaged = missing.into_iter().map(|block| (block, disk)).collect();
-        missed += repair::record_findings(context, RequestId::random(), damaged).await?;
-        if upto.is_none() {
-            break;
-        }
-        after = upto;
-        tokio::time::sleep(PAGE_INTERVAL).await;
-    }
-    if missed > 0 {
-        tracing::warn!(%disk, blocks = missed, "a disk is missing blocks that it should store; repairing them");
-    }
-    Ok(is_complete)
+    comparison: &mut Comparison,
+    disks: u64,
+) -> Result<Vec<BlockId>, CompareError> {
+    let Comparison { disk, address, after, .. } = *comparison;
+    // The view of the metadata is taken before the disk is asked for its list of blocks. In the opposite order, a block
+    // that was stored and committed between the two steps would wrongly appear to be missing from the disk.
+    context.group.linearize().await?;
+    let (view, table, deleting) = (context.group.view(), context.partition_table()?, leader.collection.deleting());
+    let (stored, end) = page(context, address, disk, after).await?;
+    let upto = if end { None } else { stored.last().map(|last| last.block) };
+    let (Differences { orphans, missing }, max_missing) = read_state(move || {
+        let max_missing = QUEUE_MAX.saturating_sub(cluster::under_replicated_blocks(&*view)?).div_ceil(disks) as usize;
+        Ok((differences(&*view, &table, disk, (&stored, &deleting), (after, upto), max_missing)?, max_missing))
+    })
+    .await?;
+    comparison.is_complete &= missing.len() < max_missing;
+    let damaged = missing.into_iter().map(|block| (block, disk)).collect();
+    comparison.missed += repair::record_findings(context, RequestId::random(), damaged).await?;
+    comparison.after = upto;
+    Ok(orphans)
 }
 
 /// The reason why the contents of a disk could not be compared.

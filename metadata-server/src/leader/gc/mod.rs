@@ -5,3 +5,4 @@ pub(crate) mod collector;
 pub(crate) mod condemned_batches;
 pub(crate) mod garbage;
 pub(crate) mod inventory;
+mod inventory_schedule;

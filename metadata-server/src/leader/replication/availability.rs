@@ -9,8 +9,10 @@ use std::sync::Arc;
 use cairn_proto::ids::{ChunkNodeId, DiskId, PartitionId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::availability::Availability;
+use cairn_proto::tunables::tunables;
 
-use super::redundancy::{DiskView, Observation};
+use super::redundancy::Observation;
+use super::tally::DiskView;
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::missing;
@@ -23,20 +25,23 @@ pub(crate) async fn report(
     without: &[ChunkNodeId],
 ) -> Result<Availability, ServiceError> {
     let requested = context.clock.monotonic();
-    let Observation { is_complete, disk_view, .. } =
-        leader.replica_counter.observe(context, &leader.chunk_servers, || requested).await?;
+    let Observation { is_complete, disk_view } =
+        leader.replica_counter.observe(context, &leader.chunk_servers, requested).await?;
     let stopped: BTreeSet<DiskId> = without.iter().flat_map(|node| leader.chunk_servers.disks_of(*node)).collect();
     let (shared, all) = (context.clone(), without.is_empty());
-    let read = move || assess(&*shared.group.view(), disk_view, (!all).then_some(&stopped));
+    // The status must be fast, but the decision to stop a server needs the whole queue.
+    let limit = if all { tunables().counted_per_request } else { usize::MAX };
+    let read = move || assess(&*shared.group.view(), disk_view, (!all).then_some(&stopped), limit);
     Ok(Availability { is_complete, ..read_state(read).await? })
 }
 
 /// Computes the availability. The disks in `stopped` are treated as missing, and only their partitions are counted. If
-/// `stopped` is None, all partitions are counted.
+/// `stopped` is None, all partitions are counted. The function reads about `limit` entries of the repair queue.
 fn assess(
     view: &dyn ReadView,
     disk_view: DiskView,
     stopped: Option<&BTreeSet<DiskId>>,
+    mut limit: usize,
 ) -> Result<Availability, StorageError> {
     let present = disk_view.present.iter().filter(|disk| !stopped.is_some_and(|stopped| stopped.contains(disk)));
     let disk_view = DiskView { present: present.copied().collect(), ..disk_view };
@@ -68,7 +73,8 @@ fn assess(
             let partition = block.partition(partitions);
             let is_short = counts(partition) && disk_view.copies(partition, lacking) < quorum;
             found.short_blocks += u64::from(is_short);
-            ControlFlow::Continue(())
+            limit = limit.saturating_sub(lacking.len());
+            if limit > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
     }
     Ok(found)
@@ -115,7 +121,7 @@ mod tests {
 
     fn found(state: &Machine, present: &[u32], stopped: Option<&[u32]>) -> (u64, u64, u64, u8, u64) {
         let stopped = stopped.map(|stopped| stopped.iter().map(|number| DiskId(*number)).collect());
-        let found = assess(&state.base, disk_view(present), stopped.as_ref()).unwrap();
+        let found = assess(&state.base, disk_view(present), stopped.as_ref(), usize::MAX).unwrap();
         assert_eq!(found.owners, [1, 2, 3, 4].map(ChunkNodeId));
         let Availability { partitions, unwritable_partitions, moving_partitions, fewest_copies, short_blocks, .. } =
             found;
@@ -142,5 +148,9 @@ mod tests {
         state.act(Action::RecordDamage { damaged: vec![(block, DiskId(2)), (block, DiskId(3))] });
         assert_eq!(found(&state, &[1, 2, 3, 4], None), (2, 0, 1, 3, 1));
         assert_eq!(found(&state, &[1, 2, 3, 4], Some(&[4])), (1, 0, 1, 2, 0), "no matter of this server");
+        let block = BlockId { hash: BlockHash([1; 32]), ..block };
+        state.act(Action::RecordDamage { damaged: vec![(block, DiskId(2)), (block, DiskId(3))] });
+        let short = |limit| assess(&state.base, disk_view(&[1, 2, 3, 4]), None, limit).unwrap().short_blocks;
+        assert_eq!([2, 3].map(short), [1, 2]);
     }
 }

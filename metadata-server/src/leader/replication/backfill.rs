@@ -18,9 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{DiskId, PartitionId};
+use cairn_proto::ids::{DiskId, PartitionId, TableEpoch};
 use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
+use cairn_proto::tunables::tunables;
 
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::{rebalance, repair, repair_tasks};
@@ -29,11 +30,9 @@ use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 use crate::namespace::command::Action;
 use crate::namespace::{cluster, missing, partition_blocks};
+use crate::placement::lacks_owner;
 use crate::storage::{ReadView, StorageError};
 
-/// While unfinished moves have this many entries in the repair queue, the blocks of further moves are not queued. This
-/// keeps the queue short.
-const OPEN_ENTRIES: usize = 16_384;
 /// The number of blocks that one read of the back-references returns.
 const PAGE: usize = 1024;
 /// The number of partitions that one blocking read covers.
@@ -48,6 +47,8 @@ pub(crate) struct Backfill {
     /// The last move that was checked. The next step starts with the following move, so that every move is eventually
     /// checked.
     last_checked: PartitionId,
+    /// The epoch of the table that `moves` was last compared with.
+    followed: TableEpoch,
 }
 
 struct Move {
@@ -67,7 +68,9 @@ impl Backfill {
         if self.moves.is_empty() {
             return Ok(false);
         }
-        self.enqueue(context, &table).await?;
+        let owners = Owners::now(&leader.chunk_servers, &table, &context.options.timings, now);
+        self.enqueue(context, &table, |partition| lacks_owner(&table, partition, &owners.eligible)).await?;
+        self.enqueue(context, &table, |_| true).await?;
         leader.replica_counter.queued(table.epoch, self.queued());
         let spread = context.options.timings.table_spread;
         let candidates = self.candidates(spread, now);
@@ -105,10 +108,18 @@ impl Backfill {
         candidates
     }
 
-    /// Returns the moves whose blocks are not in the repair queue yet.
-    pub(crate) fn waiting(&self) -> Vec<PartitionId> {
-        let waiting = self.moves.iter().filter(|(_, m)| m.entries.is_none());
-        waiting.map(|(partition, _)| *partition).take(PER_STEP).collect()
+    /// Looks at the moves that `is_selected` accepts. Returns those whose blocks are not in the repair queue yet, and
+    /// the number of entries that the others have added to the queue.
+    pub(crate) fn waiting(&self, is_selected: impl Fn(PartitionId) -> bool) -> (Vec<PartitionId>, usize) {
+        let (mut waiting, mut open) = (Vec::new(), 0);
+        for (partition, known) in self.moves.iter().filter(|(partition, _)| is_selected(**partition)) {
+            match known.entries {
+                Some(entries) => open += entries,
+                None => waiting.push(*partition),
+            }
+        }
+        waiting.truncate(PER_STEP);
+        (waiting, open)
     }
 
     /// Records the number of repair queue entries that were added for a move.
@@ -120,6 +131,9 @@ impl Backfill {
 
     /// Updates the list of moves from the partition table.
     pub(crate) fn follow(&mut self, table: &PartitionTable, now: Duration) {
+        if std::mem::replace(&mut self.followed, table.epoch) == table.epoch {
+            return;
+        }
         self.moves.retain(|partition, known| table.row(*partition).next == known.next);
         for (partition, row) in table.partitions() {
             if !row.next.is_empty() {
@@ -132,14 +146,19 @@ impl Backfill {
         }
     }
 
-    /// Adds the blocks of waiting moves to the repair queue, until `OPEN_ENTRIES` is reached.
-    async fn enqueue(&mut self, context: &Arc<Context>, table: &Arc<PartitionTable>) -> Result<(), ServiceError> {
-        let mut open: usize = self.moves.values().filter_map(|m| m.entries).sum();
-        let waiting = self.waiting();
+    /// Adds the blocks of the selected moves to the repair queue, until these moves have their limit of entries. The
+    /// limit keeps the queue short.
+    async fn enqueue(
+        &mut self,
+        context: &Arc<Context>,
+        table: &Arc<PartitionTable>,
+        is_selected: impl Fn(PartitionId) -> bool,
+    ) -> Result<(), ServiceError> {
+        let (waiting, mut open) = self.waiting(is_selected);
         let mut batch: Vec<(BlockId, DiskId)> = Vec::new();
         let mut covered: Vec<(PartitionId, usize)> = Vec::new();
         for chunk in waiting.chunks(PER_READ) {
-            if open >= OPEN_ENTRIES {
+            if open >= tunables().queued_for_moves {
                 break;
             }
             let (shared, table, chunk) = (context.clone(), table.clone(), chunk.to_vec());

@@ -293,6 +293,12 @@ impl ChunkServerRegistry {
         state.servers.values().flat_map(of).collect()
     }
 
+    /// Returns the address of the server that lists a disk.
+    pub(crate) fn address_of(&self, disk: DiskId) -> Option<SocketAddr> {
+        let lists = |server: &&Server| server.record.disks.iter().any(|(own, _, _)| *own == disk);
+        self.state.lock().servers.values().find(lists).map(|server| server.record.address)
+    }
+
     /// Returns all servers, one for each name.
     pub(crate) fn servers(&self) -> Vec<Server> {
         self.state.lock().present().cloned().collect()

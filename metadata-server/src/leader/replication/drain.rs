@@ -2,6 +2,7 @@
 //! lose replicas or could never complete.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use cairn_proto::ids::{DiskId, DiskUuid, RequestId};
 use cairn_proto::partition_table::PartitionTable;
@@ -16,8 +17,8 @@ use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, weights};
 use crate::placement::{PlacementDisk, may_drain};
 
-/// The maximum number of times that a removal asks again for a complete replica count. Each attempt takes up to a
-/// second.
+/// The maximum number of times that a removal counts the replicas again because a server has not reported. Each
+/// attempt takes up to a second.
 const MAX_COUNT_ATTEMPTS: usize = 10;
 /// When a disk receives data from a drained disk, at least 1/`SPARE_PART` of the receiving disk's free space must
 /// remain unused.
@@ -87,7 +88,7 @@ pub(crate) async fn remove(
         let reason = format!("the chunk server has not been drained; run `cairnctl node drain --wait {name}` first");
         return Err(invalid(reason));
     }
-    check_copies(context, leader, &name).await?;
+    let counted = check_copies(context, leader, &name).await?;
     // The lock prevents the server's disks from being added to the partition table during the removal.
     let _unchanged = leader.table_changes.lock().await;
     let lives: Vec<_> = {
@@ -96,7 +97,8 @@ pub(crate) async fn remove(
     };
     let table = context.partition_table()?;
     let disks = lives.iter().flat_map(|life| &life.disks).map(|(disk, _, _)| *disk).collect();
-    let partitions = partitions_of(&table, &disks);
+    // A move may have finished since the count, which then included replicas on this server.
+    let partitions = partitions_of(&table, &disks).max(partitions_of(&counted, &disks));
     if partitions > 0 {
         let reason = format!(
             "{partitions} of {} partitions have not moved to other disks yet; wait until `cairnctl status` shows \
@@ -136,7 +138,7 @@ pub(crate) async fn check_disk_removal(
             "the disk has not been drained; run `cairnctl disk drain --wait {disk}` first, on the administrator's machine"
         )));
     }
-    check_copies(context, leader, &format!("disk {disk}")).await
+    check_copies(context, leader, &format!("disk {disk}")).await.map(drop)
 }
 
 fn invalid(reason: String) -> ServiceError {
@@ -247,18 +249,19 @@ fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Resu
 }
 
 /// Returns an error unless the other servers have every replica of every block. Without this check, the removal of a
-/// server or disk could take away the last replica of a block.
-async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<(), ServiceError> {
-    let mut copies = leader.replica_counter.report(context).await;
+/// server or disk could take away the last replica of a block. Returns the table that the count was based on.
+async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<Arc<PartitionTable>, ServiceError> {
+    let mut count = leader.replica_counter.count_now(context, &leader.chunk_servers).await?;
     for _ in 0..MAX_COUNT_ATTEMPTS {
-        if copies.is_complete {
+        if count.have_reported {
             break;
         }
-        copies = leader.replica_counter.report(context).await;
+        count = leader.replica_counter.count_now(context, &leader.chunk_servers).await?;
     }
+    let copies = &count.result;
     let lost = copies.blocks_by_copies.first().copied().unwrap_or(0);
     let few: u64 = copies.blocks_by_copies.iter().sum();
-    if !copies.is_complete {
+    if !count.have_reported || !copies.is_complete && few == 0 {
         let reason = "the leader is still counting the replicas of blocks; try again later".to_owned();
         return Err(ServiceError::Unavailable { reason });
     }
@@ -274,5 +277,5 @@ async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<
              status` shows that every block is fully replicated"
         )));
     }
-    Ok(())
+    Ok(count.tally.table().clone())
 }

@@ -16,5 +16,6 @@ pub(crate) mod replica_count;
 pub(crate) mod replica_probe;
 pub(crate) mod slow_disks;
 pub(crate) mod table_cache;
+pub(crate) mod tally;
 #[cfg(test)]
 mod tests;

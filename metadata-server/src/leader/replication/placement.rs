@@ -25,7 +25,11 @@ impl Worker for Placement {
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let _changing = leader.table_changes.lock().await;
-        self.rebalance.step(context, leader).await?;
+        // A step that failed may still have cancelled a move. The backfill must see that before the move starts again,
+        // because the move's entries may have left the repair queue.
+        let table = context.partition_table()?;
+        self.backfill.follow(&table, context.clock.monotonic());
+        self.rebalance.step(context, leader, table).await?;
         let is_moving = self.backfill.step(context, leader).await?;
         Ok(if is_moving { Next::After(MOVE_INTERVAL) } else { Next::Idle })
     }

@@ -3,6 +3,7 @@
 //! blocks to these owners and makes them the `current` owners.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::{DiskId, PartitionId, PoolId, TableEpoch};
@@ -15,7 +16,7 @@ use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::folder_pools;
-use crate::placement::{PlacementDisk, Plan, plan};
+use crate::placement::{PlacementDisk, Plan, fit, plan};
 
 /// The maximum number of partition table rows in one proposal. The limit keeps a proposal well below `MAX_ENTRY_BYTES`.
 const ROWS_PER_PROPOSAL: usize = 8192;
@@ -25,20 +26,26 @@ const ROWS_PER_PROPOSAL: usize = 8192;
 pub(crate) struct Rebalance {
     /// The disks for which the current table was computed.
     placed: Option<Vec<PlacementDisk>>,
+    /// The number of disks for which the table had no space at the last check.
+    left_out: usize,
 }
 
 impl Rebalance {
     /// Computes and installs new owners for the partitions if the disks have changed since the last computation.
-    pub(crate) async fn step(&mut self, context: &Context, leader: &Leader) -> Result<(), ServiceError> {
-        let (partitions, replicas) = (leader.cluster.partitions, leader.cluster.replicas);
+    pub(crate) async fn step(
+        &mut self,
+        context: &Context,
+        leader: &Leader,
+        table: Arc<PartitionTable>,
+    ) -> Result<(), ServiceError> {
+        let partitions = leader.cluster.partitions;
         leader.second_group.check()?;
-        let table = context.partition_table()?;
         let now = context.clock.monotonic();
         let pools = folder_pools::pools(&*context.group.view()).map_err(broken)?;
         if pools.iter().any(|pool| table.rows_of(*pool).is_empty()) {
             self.placed = None;
         }
-        let Some(disks) = self.disks_to_place(&leader.chunk_servers, &table, replicas, &context.options.timings, now)
+        let Some(disks) = self.disks_to_place(&leader.chunk_servers, &table, partitions, &context.options.timings, now)
         else {
             return Ok(());
         };
@@ -63,10 +70,10 @@ impl Rebalance {
 
     /// Returns the disks for which to compute the table, or None if no computation is due.
     pub(crate) fn disks_to_place(
-        &self,
+        &mut self,
         chunk_servers: &ChunkServerRegistry,
         table: &PartitionTable,
-        replicas: u8,
+        partitions: u32,
         timings: &ServiceTimings,
         now: Duration,
     ) -> Option<Vec<PlacementDisk>> {
@@ -74,8 +81,17 @@ impl Rebalance {
         if chunk_servers.is_learning(timings.chunk_timeout, is_in_table, now) {
             return None;
         }
-        let disks =
+        let replicas = table.replicas;
+        let mut disks =
             chunk_servers.placement_disks(replicas, timings.chunk_timeout, timings.chunk_lost, is_in_table, now);
+        let left_out = leave_out_excess(&mut disks, table, table.most_disks(partitions));
+        if std::mem::replace(&mut self.left_out, left_out) < left_out {
+            tracing::warn!(
+                disks = left_out,
+                "the partition table has no space for more disks, so some disks receive no data. Replace small disks \
+                 with larger ones, or use fewer different replication factors"
+            );
+        }
         if disks.is_empty() || self.placed.as_ref() == Some(&disks) {
             return None;
         }
@@ -90,32 +106,42 @@ impl Rebalance {
     }
 }
 
+/// Removes new disks from `disks` so that the table lists at most `most` disks. Returns the number of removed disks. A
+/// drained disk would get no partitions anyway, so it takes no place.
+fn leave_out_excess(disks: &mut Vec<PlacementDisk>, table: &PartitionTable, most: usize) -> usize {
+    let (before, mut listed) = (disks.len(), table.disks.len());
+    disks.retain(|disk| {
+        let is_new = disk.weight > 0 && !table.disks.contains_key(&disk.disk);
+        listed += usize::from(is_new);
+        !is_new || listed <= most
+    });
+    before - disks.len()
+}
+
 /// Returns the changes for the default pool and the given per-directory pools. All pools share the table's size limit.
-fn plan_pools(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, folder_pools: &[PoolId]) -> Plan {
-    let mut owner_budget = table.capacity_for_owners(table.disks.len() + disks.len());
-    let mut all = Plan::default();
+pub(super) fn plan_pools(
+    disks: &[PlacementDisk],
+    partitions: u32,
+    table: &PartitionTable,
+    folder_pools: &[PoolId],
+) -> Plan {
+    let mut wanted = Vec::new();
     // The small per-directory pools are planned first, because they would otherwise wait for all moves of the default
     // pool.
     for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
         let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
-        let Some(left) =
-            owner_budget.checked_sub(if rows.is_empty() { table.capacity_needed_by_pool(pool) } else { 0 })
-        else {
-            all.is_part = true;
-            continue;
-        };
-        let part = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows, left);
+        let changes = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows);
         // A new pool is added to the table only if each of its partitions gets as many owners as the replication factor
         // requires. With fewer owners, a write quorum would be less than a majority of the replication factor. Until
         // the pool is in the table, clients use the default pool.
         let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
-        if pool != PoolId::DEFAULT && rows.is_empty() && part.changes.iter().any(|(_, row)| is_short(row)) {
+        if pool != PoolId::DEFAULT && rows.is_empty() && changes.iter().any(|(_, row)| is_short(row)) {
             continue;
         }
-        (owner_budget, all.is_part) = (left - part.more_owners, all.is_part || part.is_part);
-        all.changes.extend(part.changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row)));
+        wanted.extend(changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row)));
     }
-    all
+    let present = disks.iter().map(|disk| disk.disk).collect();
+    fit(table, wanted, &present, table.capacity_for_owners(table.disks.len()))
 }
 
 /// Returns whether partitions still have to be removed from the disks in `gone`. A partition stays on these disks if
@@ -145,7 +171,7 @@ pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTre
         if rows.iter().all(|row| owned(row) == 0) {
             return false;
         }
-        let Plan { changes, .. } = plan(disks, rows.len() as u32, table.replicas_of(pool), rows, usize::MAX);
+        let changes = plan(disks, rows.len() as u32, table.replicas_of(pool), rows);
         changes.iter().any(|(index, row)| owned(row) < owned(&rows[index.0 as usize]))
     })
 }
@@ -188,6 +214,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use cairn_proto::ids::ChunkNodeId;
+    use cairn_proto::partition_table::DiskLocation;
 
     #[test]
     fn the_first_table_never_has_fewer_owners_than_a_write_quorum() {
@@ -226,6 +253,17 @@ mod tests {
             replicas: 3,
             rows: vec![PartitionRow { current: owners.iter().copied().map(DiskId).collect(), next: vec![] }],
             disks: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn a_full_table_keeps_its_disks_and_takes_no_new_ones() {
+        let at = DiskLocation { node: ChunkNodeId(1), name: String::new(), address: ([127, 0, 0, 1], 1).into() };
+        let table = PartitionTable { disks: [2, 3, 4].map(|n| (DiskId(n), at.clone())).into(), ..table(&[2, 3, 4]) };
+        for (most, kept) in [(2, &[2, 3, 4][..]), (3, &[2, 3, 4]), (4, &[1, 2, 3, 4]), (5, &[1, 2, 3, 4, 5])] {
+            let mut disks: Vec<_> = (1..=5).map(disk).collect();
+            assert_eq!(leave_out_excess(&mut disks, &table, most), 5 - kept.len());
+            assert_eq!(disks.iter().map(|disk| disk.disk.0).collect::<Vec<_>>(), kept);
         }
     }
 

@@ -1,51 +1,85 @@
 //! The worker that counts the replicas of blocks ([`super::redundancy`]), and reports the result in gauges and the log.
+//! It also finishes the counts that are too long for a request.
 
 use std::time::Duration;
 
-use cairn_proto::protocol::redundancy::{LostBlock, Redundancy};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::redundancy::LostBlock;
+use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names::BLOCKS_BY_COPIES;
 
+use super::redundancy::Count;
+use super::tally::Tally;
+use crate::leader::context::read_state;
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
 
 /// The interval at which blocks are counted without a request, so that lost blocks appear in the log.
 const COUNT_INTERVAL: Duration = Duration::from_secs(30);
-/// After a count, the worker pauses for this many times as long as the count took. The pause is at most
-/// `COUNT_INTERVAL`.
+/// After a step of a long count, the worker pauses for this many times as long as the step took.
 const THROTTLE_FACTOR: u32 = 4;
 
-/// The worker that counts replicas on each request, and also periodically.
+/// The worker that counts replicas periodically, and whenever the count for a request did not finish.
 #[derive(Default)]
 pub(crate) struct ReplicaCount {
     /// The number of lost blocks that was last logged.
     logged: u64,
-    /// The start time of the count that has just succeeded.
-    counted: Option<Duration>,
+    /// The time at which the gauges were last set.
+    refreshed: Duration,
+    /// The count that is in progress.
+    unfinished: Option<Tally>,
+    /// Whether the last run succeeded and left no work.
+    is_idle: bool,
 }
 
 impl Worker for ReplicaCount {
     const NAME: &'static str = "replica-count";
     const TASK: &'static str = "count the replicas of blocks";
-    /// This interval applies only after a failed count.
+    /// The shortest pause between two runs.
     const INTERVAL: Duration = Duration::from_millis(50);
 
-    async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        let count = leader.replica_counter.count(context, &leader.chunk_servers).await?;
-        self.logged = log_lost_blocks(&count.result, self.logged);
-        set_gauges(&count.result.blocks_by_copies);
-        self.counted = Some(count.begun);
-        // The delay is based on the duration of the count alone. The preceding wait for the servers' reports is
-        // excluded, because waiting causes no load.
-        let took = context.clock.monotonic().saturating_sub(count.begun);
-        leader.replica_counter.publish(count);
-        Ok(Next::After((took * THROTTLE_FACTOR).min(COUNT_INTERVAL)))
+    async fn run(&mut self, term: &Term) -> Result<Next, Failure> {
+        let Term { context, leader } = term;
+        // A long count must not delay the news of another failure, so the gauges are also refreshed between its steps.
+        if self.unfinished.is_none() || context.clock.monotonic() >= self.refreshed + COUNT_INTERVAL {
+            let new = self.refresh(term).await?;
+            if new.is_finished() || self.unfinished.as_ref().is_none_or(|old| old.is_outdated_by(&new)) {
+                self.unfinished = Some(new).filter(|new| !new.is_finished());
+            }
+        }
+        let mut pause = Self::INTERVAL;
+        if let Some(mut tally) = self.unfinished.take() {
+            let (begun, view, limit) =
+                (context.clock.monotonic(), context.group.view(), tunables().counted_per_request);
+            let tally = read_state(move || tally.step(&*view, limit).map(|()| tally)).await?;
+            pause = pause.max(context.clock.monotonic().saturating_sub(begun) * THROTTLE_FACTOR);
+            if tally.is_finished() {
+                leader.replica_counter.publish(tally);
+                self.refresh(term).await?;
+            } else {
+                self.unfinished = Some(tally);
+            }
+        }
+        self.is_idle = self.unfinished.is_none();
+        Ok(Next::After(pause))
     }
 
     async fn wait(&mut self, term: &Term, delay: Duration) {
         tokio::time::sleep(delay).await;
-        if let Some(begun) = self.counted.take() {
-            term.leader.replica_counter.wait_for_request(begun, COUNT_INTERVAL).await;
+        if std::mem::take(&mut self.is_idle) {
+            let _ = tokio::time::timeout(COUNT_INTERVAL, term.leader.replica_counter.unfinished.notified()).await;
         }
+    }
+}
+
+impl ReplicaCount {
+    /// Starts a new count, and updates the gauges and the log from its first step.
+    async fn refresh(&mut self, Term { context, leader }: &Term) -> Result<Tally, ServiceError> {
+        let count = leader.replica_counter.count(context, &leader.chunk_servers, Duration::ZERO).await?;
+        self.logged = log_lost_blocks(&count, self.logged);
+        set_gauges(&count.result.blocks_by_copies);
+        self.refreshed = context.clock.monotonic();
+        Ok(count.tally)
     }
 }
 
@@ -57,9 +91,10 @@ pub(crate) fn set_gauges(blocks_by_copies: &[u64]) {
 }
 
 /// Logs lost blocks when their number changes. Returns the number that was last logged.
-fn log_lost_blocks(result: &Redundancy, logged: u64) -> u64 {
+fn log_lost_blocks(Count { have_reported, result, .. }: &Count, logged: u64) -> u64 {
     let lost = result.blocks_by_copies.first().copied().unwrap_or(0);
-    if !result.is_complete || lost == logged {
+    let is_known = result.is_complete || *have_reported && lost > 0;
+    if !is_known || lost == logged {
         return logged;
     }
     match result.lost.first() {

@@ -12,6 +12,7 @@ mod extreme_messages;
 mod extreme_values;
 mod folder_pools;
 mod garbage;
+pub(crate) mod generated;
 mod golden_keys;
 mod golden_records;
 mod key_records;

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
+use super::generated::Generated;
 use super::machine::{Machine, named};
+use crate::namespace::command::Action;
+use crate::namespace::feature_level::Feature;
 use crate::namespace::paths::paths_of;
 
 #[test]
@@ -20,18 +23,56 @@ fn every_name_of_a_file_is_found_whatever_the_size_of_the_parts() {
     make(a, "other", NewNode::File);
     machine.mutate(session, Mutation::Link { inode: file, parent: InodeId::ROOT, name: named("link") }).unwrap();
     let wanted = BTreeSet::from([file, top, InodeId(99_999)]);
-    for most in [1, 2, 3, 100] {
-        let (mut found, mut after) = (BTreeSet::new(), None);
-        loop {
-            let from = after.as_ref().map(|(parent, name)| (*parent, name));
-            let part = paths_of(&machine.base, &wanted, from, most).unwrap();
-            found.extend(part.found.into_iter().map(|(inode, path)| (inode, String::from_utf8(path).unwrap())));
-            after = part.next;
-            if after.is_none() {
-                break;
+    // The names are found without the index, while the index is being built, and with the complete index.
+    let raise = Action::RaiseFeatureLevel { level: Feature::AccessControl.level() };
+    for action in [Action::barrier(), raise, Action::IndexNames { limit: 2 }, Action::IndexNames { limit: 100 }] {
+        machine.act(action);
+        for most in [1, 2, 3, 100] {
+            let (mut found, mut after) = (Vec::new(), None);
+            loop {
+                let from = after.as_ref().map(|(parent, name)| (*parent, name));
+                let part = paths_of(&machine.base, &wanted, from, most).unwrap();
+                found.extend(part.found.into_iter().map(|(inode, path)| (inode, String::from_utf8(path).unwrap())));
+                after = part.next;
+                if after.is_none() {
+                    break;
+                }
             }
+            let expected = [(file, "/link"), (top, "/top"), (file, "/a/b/file")];
+            assert_eq!(found, expected.map(|(inode, path)| (inode, path.to_owned())), "{most} names at a time");
         }
-        let expected = [(file, "/a/b/file"), (file, "/link"), (top, "/top")];
-        assert_eq!(found, expected.map(|(inode, path)| (inode, path.to_owned())).into(), "{most} names at a time");
+    }
+}
+
+#[test]
+fn the_cost_of_a_path_does_not_depend_on_other_names() {
+    let mut machine = Machine::new();
+    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
+    let session = machine.open_session();
+    for number in 0..200 {
+        machine.create(session, InodeId::ROOT, &number.to_string(), NewNode::File, None);
+    }
+    let directory = machine.create(session, InodeId::ROOT, "z", NewNode::Directory, None).inode;
+    let file = machine.create(session, directory, "file", NewNode::File, None).inode;
+    let paths = paths_of(&Generated::new(&machine.base, 0, 10), &BTreeSet::from([file]), None, 1000).unwrap();
+    assert_eq!((paths.found, paths.next), (vec![(file, b"/z/file".to_vec())], None));
+}
+
+#[test]
+fn a_file_with_many_links_takes_several_pages() {
+    let mut machine = Machine::new();
+    let session = machine.open_session();
+    let file = machine.create(session, InodeId::ROOT, "file", NewNode::File, None).inode;
+    for number in 1..600 {
+        let name = named(&number.to_string());
+        machine.mutate(session, Mutation::Link { inode: file, parent: InodeId::ROOT, name }).unwrap();
+    }
+    for level in [1, Feature::AccessControl.level()] {
+        machine.act(Action::RaiseFeatureLevel { level });
+        machine.act(Action::IndexNames { limit: 1000 });
+        let first = paths_of(&machine.base, &BTreeSet::from([file]), None, 1000).unwrap();
+        let (parent, name) = first.next.unwrap();
+        let second = paths_of(&machine.base, &BTreeSet::from([file]), Some((parent, &name)), 1000).unwrap();
+        assert_eq!((first.found.len(), second.found.len(), second.next), (512, 88, None));
     }
 }

@@ -113,7 +113,7 @@ impl RequestHandler for Replicas {
     }
 }
 
-fn report_of(disk: DiskId, damaged_blocks: u64) -> DiskReport {
+pub(crate) fn report_of(disk: DiskId, damaged_blocks: u64) -> DiskReport {
     DiskReport {
         disk,
         capacity_bytes: CAPACITY,

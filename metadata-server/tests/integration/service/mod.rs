@@ -5,6 +5,7 @@ mod backups;
 mod chunk_control;
 mod collection;
 mod leases;
+mod maintenance;
 mod paused;
 mod sessions;
 mod status;

@@ -17,7 +17,7 @@ use cairn_meta::raft::{NodeIdentity, node_identity};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
 use cairn_net::identity::{ClusterAuthority, Identity};
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
-use cairn_net::transport::{self, PeerIdentity, Transport, TransportError};
+use cairn_net::transport::{self, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{
@@ -203,6 +203,11 @@ impl Cluster {
 
     pub(crate) fn audit_to(&self, index: usize, log: AuditLog) {
         self.nodes[index].as_ref().unwrap().service.audit_to(log);
+    }
+
+    /// Adds a server to the network of a test with paused time.
+    pub(crate) fn serve(&self, address: SocketAddr, handler: Arc<dyn RequestHandler>) {
+        self.world.as_ref().expect("the cluster runs in paused time").serve(address, handler);
     }
 
     pub(crate) fn address(&self, index: usize) -> SocketAddr {

@@ -21,16 +21,17 @@ use rand::{Rng, SeedableRng};
 use super::backfill::{self, Backfill};
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::rebalance::{self, Rebalance};
-use super::redundancy::{DiskView, count_all};
 use super::repair_tasks::{RepairInputs, RepairTasks};
+use super::tally::{DiskView, Tally};
 use crate::leader::options::ServiceTimings;
 use crate::namespace::cluster::{self, ChunkServerRecord};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::tests::machine::Machine as StateMachine;
-use crate::placement::plan as plan_table;
 
 mod drained;
 mod early_repair;
+mod full_table;
+mod large_count;
 
 const PARTITIONS: u32 = 16;
 const REPLICAS: u8 = 3;
@@ -283,8 +284,8 @@ impl World {
     fn lead(&mut self) {
         let table = self.table();
         let Leader { chunk_servers, rebalance, .. } = &mut self.leader;
-        if let Some(disks) = rebalance.disks_to_place(chunk_servers, &table, REPLICAS, &self.timings, self.now) {
-            let plan = plan_table(&disks, PARTITIONS, REPLICAS, &table.rows, usize::MAX);
+        if let Some(disks) = rebalance.disks_to_place(chunk_servers, &table, PARTITIONS, &self.timings, self.now) {
+            let plan = rebalance::plan_pools(&disks, PARTITIONS, &table, &[]);
             rebalance.placed(disks);
             self.state.act(Action::InstallRows { base: table.epoch, rows: plan.changes });
         }
@@ -301,7 +302,7 @@ impl World {
     fn fill(&mut self) {
         let table = self.table();
         self.leader.backfill.follow(&table, self.now);
-        let waiting = self.leader.backfill.waiting();
+        let (waiting, _) = self.leader.backfill.waiting(|_| true);
         // Only a random subset of the moves is queued in each step.
         let some: Vec<_> = waiting.into_iter().filter(|_| self.dice.random_bool(0.5)).collect();
         for (partition, entries) in backfill::entries_of(&self.state.base, &table, &some).unwrap() {
@@ -337,8 +338,11 @@ impl World {
         let is_complete = self.leader.chunk_servers.have_reported(self.now, timeout, is_named, self.now);
         let present = self.leader.chunk_servers.live_disks(timeout, self.now);
         let queued = if self.leader.queued.0 == table.epoch { self.leader.queued.1.clone() } else { BTreeSet::new() };
-        let disk_view = DiskView { table, replicas: REPLICAS, present, queued };
-        Redundancy { is_complete, ..count_all(&self.state.base, &disk_view) }
+        let mut tally = Tally::new(DiskView { table, replicas: REPLICAS, present, queued });
+        while !tally.is_finished() {
+            tally.step(&self.state.base, 64).unwrap();
+        }
+        Redundancy { is_complete, ..tally.result(None) }
     }
 
     /// Returns the committed blocks, each with its number of replicas on live disks.

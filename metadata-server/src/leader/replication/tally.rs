@@ -1,0 +1,211 @@
+//! Counts the replicas of blocks, in steps of limited cost. The count assumes that every owner of a block has a replica
+//! if the owner is reported as working. It then subtracts the replicas that the repair queue lists as missing or
+//! damaged. If all owners of a partition are working, reading the repair queue is enough. If an owner is missing, every
+//! referenced block of the partition must be visited. The partitions with the fewest owners are visited first, so that
+//! the first step finds the blocks that are most at risk.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::ids::{DiskId, PartitionId, PoolId};
+use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::redundancy::{LostBlock, MAX_LOST_BLOCK_FILES, MAX_LOST_BLOCKS, Redundancy};
+
+use crate::namespace::{missing, partition_blocks};
+use crate::storage::{ReadView, StorageError};
+
+const FIRST_BLOCK: BlockId = BlockId { pool: PoolId(0), hash: BlockHash([0; 32]) };
+const LAST_BLOCK: BlockId = BlockId { pool: PoolId(u16::MAX), hash: BlockHash([u8::MAX; 32]) };
+/// Looking up the files of one block is charged like reading this many consecutive records.
+const LOOKUP_COST: usize = 16;
+
+/// The inputs of a count.
+pub(crate) struct DiskView {
+    pub(crate) table: Arc<PartitionTable>,
+    pub(crate) replicas: u8,
+    /// The disks that are reported as working.
+    pub(crate) present: BTreeSet<DiskId>,
+    /// The moving partitions that are fully queued. In a fully queued partition, every block is either on the new
+    /// owners already or in the repair queue.
+    pub(crate) queued: BTreeSet<PartitionId>,
+}
+
+impl DiskView {
+    /// Returns the number of replicas of a block in the partition, given the disks that lack the block.
+    pub(crate) fn copies(&self, partition: PartitionId, lacking: &[DiskId]) -> usize {
+        let row = self.table.row(partition);
+        let has = |disk: &&DiskId| self.present.contains(disk) && !lacking.contains(disk);
+        let new = row.next.iter().filter(|disk| !row.current.contains(disk));
+        let filled = if self.queued.contains(&partition) { new.filter(has).count() } else { 0 };
+        row.current.iter().filter(has).count() + filled
+    }
+
+    /// Returns the runs whose blocks must be visited, starting with the fewest replicas.
+    fn runs(&self) -> VecDeque<Run> {
+        let mut runs = Vec::new();
+        for pool in self.table.pools() {
+            let all = pool.partitions(self.table.rows.len() as u32);
+            let mut by_copies = vec![Vec::new(); self.table.replicas_of(pool).into()];
+            for partition in all.clone() {
+                if let Some(partitions) = by_copies.get_mut(self.copies(PartitionId(partition), &[])) {
+                    partitions.push(partition);
+                }
+            }
+            for (copies, partitions) in by_copies.into_iter().enumerate() {
+                let run = |partitions| Run { partitions, copies, after: None };
+                if partitions.len() > all.len() / 8 {
+                    // One scan of all blocks is faster than thousands of small scans.
+                    runs.push(run(all.clone()));
+                } else {
+                    let adjacent = partitions.chunk_by(|a, b| a + 1 == *b);
+                    runs.extend(adjacent.map(|part| run(part[0]..part[part.len() - 1] + 1)));
+                }
+            }
+        }
+        runs.sort_by_key(|run| run.copies);
+        runs.into()
+    }
+}
+
+/// A range of partitions. A run counts the blocks of those partitions in the range that have `copies` working owners.
+struct Run {
+    partitions: Range<u32>,
+    copies: usize,
+    /// The block after which the run continues.
+    after: Option<BlockId>,
+}
+
+/// A count in progress.
+pub(crate) struct Tally {
+    disk_view: DiskView,
+    /// The block at which the scan of the repair queue continues, or None at the end of the queue.
+    next_queued: Option<BlockId>,
+    runs: VecDeque<Run>,
+    blocks: Vec<u64>,
+    lost: Vec<LostBlock>,
+}
+
+impl Tally {
+    pub(crate) fn new(disk_view: DiskView) -> Self {
+        let (runs, blocks) = (disk_view.runs(), vec![0; disk_view.table.most_replicas().into()]);
+        Self { disk_view, next_queued: Some(FIRST_BLOCK), runs, blocks, lost: Vec::new() }
+    }
+
+    /// Reads about `limit` entries of the repair queue, and at most `limit` blocks of partitions that lack an owner. A
+    /// count that takes several steps is approximate if the state changes between the steps.
+    pub(crate) fn step(&mut self, view: &dyn ReadView, limit: usize) -> Result<(), StorageError> {
+        self.count_queue(view, limit)?;
+        self.count_runs(view, limit)
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.next_queued.is_none() && self.runs.is_empty()
+    }
+
+    /// Returns the table that the count is based on.
+    pub(crate) fn table(&self) -> &Arc<PartitionTable> {
+        &self.disk_view.table
+    }
+
+    /// Returns whether a disk that was missing for this count is present for a later count.
+    pub(crate) fn is_outdated_by(&self, later: &Self) -> bool {
+        let mut appeared = later.disk_view.present.difference(&self.disk_view.present);
+        appeared.any(|disk| self.table().disks.contains_key(disk))
+    }
+
+    /// Returns what has been counted so far. If the count is unfinished, the numbers of blocks are raised to those of
+    /// an `earlier` count, and the result is still marked as incomplete.
+    pub(crate) fn result(&self, earlier: Option<&Self>) -> Redundancy {
+        let (table, mut blocks, mut lost) = (self.table(), self.blocks.clone(), &self.lost);
+        if let Some(earlier) = earlier.filter(|earlier| !self.is_finished() && !earlier.is_outdated_by(self)) {
+            blocks.iter_mut().zip(&earlier.blocks).for_each(|(now, before)| *now = (*now).max(*before));
+            if lost.is_empty() {
+                lost = &earlier.lost;
+            }
+        }
+        let found = blocks.iter().position(|blocks| *blocks > 0);
+        let fewest = found.into_iter().chain(self.runs.front().map(|run| run.copies)).min();
+        Redundancy {
+            replicas: table.replicas,
+            folder_replicas: table.pools().filter_map(PoolId::replicas).collect(),
+            is_converting: false,
+            fewest_copies: fewest.map_or(table.replicas, |copies| copies as u8),
+            blocks_by_copies: blocks,
+            is_complete: self.is_finished(),
+            lost: lost.clone(),
+        }
+    }
+
+    fn count_queue(&mut self, view: &dyn ReadView, mut limit: usize) -> Result<(), StorageError> {
+        let Some(first) = self.next_queued.take() else { return Ok(()) };
+        let (disk_view, table, mut without_copies) = (&self.disk_view, &self.disk_view.table, Vec::new());
+        missing::between(view, &first, &LAST_BLOCK, &mut |block, lacking| {
+            if limit == 0 {
+                self.next_queued = Some(block);
+                return ControlFlow::Break(());
+            }
+            limit = limit.saturating_sub(lacking.len());
+            if table.row_of(&block).is_some() {
+                let copies = disk_view.copies(block.partition(table.rows.len() as u32), lacking);
+                if copies == 0 {
+                    limit = limit.saturating_sub(LOOKUP_COST);
+                    without_copies.push(block);
+                } else if copies < table.replicas_of(block.pool).into() {
+                    self.blocks[copies] += 1;
+                }
+            }
+            ControlFlow::Continue(())
+        })?;
+        for block in without_copies {
+            // A block without replicas counts as lost only if a file references it.
+            if !partition_blocks::users_of(view, &block, 1)?.is_empty() {
+                self.add(view, block, 0)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the blocks that are not in the repair queue.
+    fn count_runs(&mut self, view: &dyn ReadView, mut limit: usize) -> Result<(), StorageError> {
+        let count = self.table().rows.len() as u32;
+        while limit > 0
+            && let Some(run) = self.runs.pop_front()
+        {
+            let blocks = partition_blocks::blocks_of_partitions(view, run.partitions.clone(), count, run.after, limit)?;
+            let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { continue };
+            // The blocks and the queue have the same order. Unreferenced blocks in the queue count against the limit.
+            let (mut queued, mut end) = (BTreeSet::new(), *last);
+            missing::between(view, first, last, &mut |block, _| {
+                queued.insert(block);
+                if queued.len() < limit {
+                    return ControlFlow::Continue(());
+                }
+                end = block;
+                ControlFlow::Break(())
+            })?;
+            for partition in blocks.chunk_by(|a, b| a.partition(count) == b.partition(count)) {
+                if self.disk_view.copies(partition[0].partition(count), &[]) == run.copies {
+                    for block in partition.iter().filter(|block| **block <= end && !queued.contains(block)) {
+                        self.add(view, *block, run.copies)?;
+                    }
+                }
+            }
+            limit -= blocks.len().max(queued.len());
+            if limit == 0 {
+                self.runs.push_front(Run { after: Some(end), ..run });
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, view: &dyn ReadView, block: BlockId, copies: usize) -> Result<(), StorageError> {
+        self.blocks[copies] += 1;
+        if copies == 0 && self.lost.len() < MAX_LOST_BLOCKS {
+            let files = partition_blocks::users_of(view, &block, MAX_LOST_BLOCK_FILES)?;
+            self.lost.push(LostBlock { block, files });
+        }
+        Ok(())
+    }
+}

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::acknowledgments::Acknowledgments;
 use super::channel::Channel;
 use super::chunk_client::TableSource;
+use super::compat;
 use super::error::ClientError;
 use super::lease_clock::LeaseClock;
 use super::metadata_settings::MetadataClientSettings;
@@ -178,7 +179,9 @@ impl MetadataClient {
     pub async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
         let message = MetadataRequest::Query { session: self.session.id, query, lease };
         self.session.asked.fetch_add(1, Ordering::Relaxed);
-        match self.session.call("read", request, &message, self.session.channel.deadline()).await? {
+        let deadline = self.session.channel.deadline();
+        let send = |message| async move { self.session.call("read", request, &message, deadline).await };
+        match compat::call(message, send).await? {
             MetadataReply::Answered { answer, sequence, grant } => Ok(Answer { result: answer, sequence, grant }),
             other => Err(unexpected("read", &other)),
         }

@@ -1,18 +1,27 @@
 //! Finds the extents for reads and seeks, in memory if possible and otherwise by a query to the leader.
 
+use std::sync::Arc;
+
 use cairn_proto::extent::Extent;
 use cairn_proto::ids::{DataVersion, RequestId};
 use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
 
-use super::Reader;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::extent_page::ExtentPage;
+use crate::filesystem::router::Router;
+use crate::filesystem::shared::Shared;
 use crate::open_files::FileState;
 use crate::open_files::extent_map::ExtentMap;
 
-impl Reader {
+/// Finds the extents of open files.
+pub(super) struct ExtentFinder {
+    pub(super) shared: Arc<Shared>,
+    pub(super) router: Arc<Router>,
+}
+
+impl ExtentFinder {
     /// Returns the extents within `[from, to)`, clipped to that range. The extents belong to `version` or to a newer
     /// data version.
     pub(super) async fn extents(

@@ -13,6 +13,7 @@ use cairn_proto::ids::{DataVersion, RequestId};
 use cairn_proto::tunables::tunables;
 use futures::future::try_join_all;
 
+use self::extents::ExtentFinder;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::lookups::Lookups;
@@ -39,7 +40,7 @@ struct View {
 pub struct Reader {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,
-    router: Arc<Router>,
+    finder: ExtentFinder,
     access_times: Arc<AccessTimes>,
     lookups: Arc<Lookups>,
     writeback: Arc<Writeback>,
@@ -59,7 +60,7 @@ impl Reader {
         Arc::new(Self {
             shared: shared.clone(),
             cache: cache.clone(),
-            router: router.clone(),
+            finder: ExtentFinder { shared: shared.clone(), router: router.clone() },
             access_times: access_times.clone(),
             lookups: lookups.clone(),
             writeback: writeback.clone(),
@@ -90,7 +91,7 @@ impl Reader {
             let remote_end = view.end.min(view.remote_size);
             if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
                 let target = &mut buffer[..(remote_end - offset) as usize];
-                let extents = self.extents(request, file, view.version, (offset, remote_end)).await?;
+                let extents = self.finder.extents(request, file, view.version, (offset, remote_end)).await?;
                 if file.lock().remote_size() < remote_end {
                     // The file was truncated after its length was read. The read starts again, because otherwise the
                     // truncated range would be returned as zeros.
@@ -171,7 +172,7 @@ impl Reader {
         let mut buffer = vec![0; (view.end - offset) as usize];
         let remote_end = view.end.min(view.remote_size);
         if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
-            for extent in self.known_extents(file, view.version?, offset, remote_end)? {
+            for extent in self.finder.known_extents(file, view.version?, offset, remote_end)? {
                 let part = &mut buffer[(extent.offset - offset) as usize..][..extent.length as usize];
                 match extent.content {
                     ExtentContent::Inline(bytes) => part.copy_from_slice(&bytes),

@@ -30,10 +30,10 @@ impl Reader {
         let (version, size) = (attributes.data_version, attributes.size);
         let (mut at, mut is_one_version) = (offset, true);
         let found = loop {
-            let step = match self.search_memory(file, version, |map| map.seek(version, at, data)) {
+            let step = match self.finder.search_memory(file, version, |map| map.seek(version, at, data)) {
                 Some(step) => step,
                 None => {
-                    let page = self.fetch_extents(request, file, (at, at + 1), size).await?;
+                    let page = self.finder.fetch_extents(request, file, (at, at + 1), size).await?;
                     is_one_version &= page.version() == version;
                     seek_among(page.extents(), at..page.covered().end, data)
                 }

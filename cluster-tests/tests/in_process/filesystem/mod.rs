@@ -14,6 +14,7 @@ mod logged_mutations;
 mod neighbours;
 mod opens;
 mod removed_directories;
+mod streaming_writers;
 mod succession;
 mod two_mounts;
 mod unleased_pages;

@@ -58,8 +58,8 @@ pub struct GroupTimings {
     /// The number of entries that the log keeps although a snapshot already includes them. With these entries, a
     /// briefly disconnected follower can catch up without receiving the snapshot.
     pub keep_entries: u64,
-    /// The maximum size of the entries that the leader retains, beyond `keep_entries`, for a member that is behind or is
-    /// receiving a snapshot. A restart reads the whole log, so this size also limits the duration of a restart.
+    /// The maximum size of the entries that the leader retains, beyond `keep_entries`, for a member that is behind or
+    /// is receiving a snapshot. A restart reads the whole log, so this size also limits the duration of a restart.
     pub retained_bytes: u64,
     /// The state is flushed to stable storage at least this often while it changes.
     pub flush_interval: Duration,

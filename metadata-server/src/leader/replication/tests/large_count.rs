@@ -62,7 +62,7 @@ fn steps_of_any_size_count_every_block_once() {
     machine.act(Action::RecordDamage { damaged: damaged.clone() });
     let table = cluster::partition_table(&machine.base).unwrap();
     for present in [&[1, 2, 3, 4][..], &[2, 3, 4], &[2, 3], &[3], &[]] {
-        let mut expected = vec![0; 4];
+        let mut expected = [0; 4];
         for block in blocks.iter().chain(damaged.iter().map(|(block, _)| block)).collect::<BTreeSet<_>>() {
             let has = |disk: &&DiskId| present.contains(&disk.0) && !damaged.contains(&(*block, **disk));
             let copies = table.row_of(block).unwrap().current.iter().filter(has).count();

@@ -1,8 +1,8 @@
 //! `cairn-meta` runs one member of the metadata group. This file parses the flags, and starts and stops the server.
 //! Everything else is in the library.
 //!
-//! The data directory must be initialized explicitly, once, with `cairn-meta format`. If a server could start with an
-//! empty directory under its old ID, it would take part in the group although it had forgotten its Raft votes.
+//! The data directory must be initialized explicitly, once, with `cairn-meta format`. A server must not start with an
+//! empty directory under its old ID. It has forgotten its Raft votes, so it cannot safely take part in the group.
 
 use std::fs::File;
 use std::io::{BufReader, IsTerminal, Read, Write};

@@ -38,8 +38,8 @@ pub struct NodeConfig {
     #[serde(default = "default_replicas")]
     pub replicas: u8,
 
-    /// `cairn-meta`: the path of the audit log, which records removals, renames and permission changes together with
-    /// the client and user that made them. No audit log is written if this key is absent.
+    /// `cairn-meta`: the path of the audit log. The log records removals, renames and permission changes, and names the
+    /// client and user behind each change. No audit log is written if this key is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit_log: Option<PathBuf>,
     /// `cairn-meta`: the host names under which the status page is served, in addition to the machine's own names. If

@@ -237,8 +237,8 @@ impl MetadataGroup {
         self.watched.leadership.clone()
     }
 
-    /// Returns a channel that holds the reason why the group stopped permanently on this server, such as a storage
-    /// error, or `None` while the group runs. A server whose group has stopped must exit.
+    /// Returns a channel that holds `None` while the group runs. If the group stops permanently on this server, the
+    /// channel holds the reason, such as a storage error. A server whose group has stopped must exit.
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.watched.failure.clone()
     }

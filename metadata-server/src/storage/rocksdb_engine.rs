@@ -1,8 +1,8 @@
 //! The production engine, based on RocksDB. RocksDB's write-ahead log is disabled, because the Raft log serves that
-//! purpose and every batch records the applied position (its mark). A batch is always in a single memtable, and
-//! memtables are flushed in order. After a crash, the database therefore contains all batches up to some point and no
-//! later batch. The state becomes durable only through [`StorageEngine::flush`], a checkpoint, or RocksDB's own
-//! flushes, each of which syncs its table file and the manifest.
+//! purpose. Every batch records the applied position in the Raft log (the batch's mark). A batch is always in a single
+//! memtable, and memtables are flushed in order. After a crash, the database therefore contains all batches up to some
+//! point and no later batch. The state becomes durable only through [`StorageEngine::flush`], a checkpoint, or
+//! RocksDB's own flushes. Each flush syncs the table file and the manifest.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -287,7 +287,7 @@ impl RocksView {
         self.snapshot.raw_iterator_opt(options)
     }
 
-    /// Records a range of deleted keys as empty, unless the range also contains keys that were not deleted.
+    /// Records a range of deleted keys as empty. Does nothing if the range also contains keys that were not deleted.
     fn record_if_empty(&self, range: ScanRange) -> Result<(), StorageError> {
         // The limit on skipped keys must be larger than the number of deleted keys. Besides the new tombstones, RocksDB
         // counts the values that the tombstones hide, and any older tombstones in the range.

@@ -16,9 +16,8 @@ use crate::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 
 /// Messages up to this size do not count against the budget. Their memory is still bounded, because a connection can
-/// carry only a limited number of messages at once. The exemption prevents a deadlock. Without it, a deadlock would be
-/// possible: requests use up the budget and wait for a small message, but the server has no budget left to receive that
-/// message.
+/// carry only a limited number of messages at once. The exemption prevents the following deadlock: requests use up the
+/// budget and wait for a small message, but the server has no budget left to receive that message.
 const SMALL_BYTES: usize = 16 << 10;
 /// The unit in which memory is counted.
 const UNIT_BYTES: usize = 1 << 10;

@@ -10,13 +10,15 @@ use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{ClusterId, DataVersion, Generation, InodeId, RequestId, SessionEpoch, SessionId, SlotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
-    Attributes, DirectoryEntry, Mutation, MutationResult, NodeKind, Query, QueryResult, Stamp,
+    Attributes, DirectoryEntry, Mutation, MutationResult, NewNode, NodeKind, Query, QueryResult, Stamp,
 };
+use cairn_proto::tunables::Tunables;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 
 use super::machine::{Base, writers_of};
 use super::model::{Answer, Model};
+use super::model_defrag::{self, Defragmenter};
 use super::random_steps::{Step, resolve, step};
 use crate::namespace::command::{Action, Command, Outcome};
 use crate::namespace::feature_level::Feature;
@@ -45,6 +47,8 @@ struct Run {
     condemns: bool,
     /// Blocks that files may refer to, less those that were condemned since.
     referenced: BTreeSet<BlockId>,
+    /// Present if the run defragments. Its first step raises the feature level.
+    defragmenter: Option<Defragmenter>,
     /// All commands so far, to apply them once more.
     commands: Vec<Command>,
 }
@@ -61,6 +65,7 @@ impl Run {
             max_removals,
             condemns,
             referenced: BTreeSet::new(),
+            defragmenter: None,
             commands: Vec::new(),
         }
     }
@@ -94,7 +99,14 @@ impl Run {
             Step::Change { session, slot, change } => {
                 let session = self.session(*session);
                 let now = self.now();
-                let mutation = resolve(change, &mut self.model, now);
+                let mut mutation = resolve(change, &mut self.model, now);
+                // The feature level of defragmentation also has directory delegations, which the model lacks.
+                match &mut mutation {
+                    _ if self.defragmenter.is_none() => {}
+                    Mutation::AcquireExclusive { inode } if self.model.directory(*inode).is_ok() => return,
+                    Mutation::Create { node: NewNode::Directory, exclusive_lease, .. } => *exclusive_lease = false,
+                    _ => {}
+                }
                 let mutation = self.stored(tx, mutation);
                 self.change(tx, session, SlotId(u16::from(*slot)), mutation);
             }
@@ -144,6 +156,7 @@ impl Run {
                     assert_eq!(self.apply(tx, Action::CloseCondemned { generation }), Outcome::Done);
                 }
             }
+            Step::Defragment => self.defragment(tx),
             Step::EndEntry => {}
         }
     }
@@ -169,6 +182,33 @@ impl Run {
             assert!(!condemned::is_referenced(tx, &block).unwrap(), "{block} is condemned, and a file refers to it");
             assert!(self.referenced.remove(&block), "{block} is condemned twice");
         }
+    }
+
+    fn defragment(&mut self, tx: &mut Transaction<'_>) {
+        let now = self.now();
+        let Some(defragmenter) = &mut self.defragmenter else { return };
+        let action = defragmenter.next(tx, &mut self.model, now);
+        self.apply(tx, Action::RaiseFeatureLevel { level: Feature::Defragmentation.level() });
+        assert_eq!(self.apply(tx, action.clone()), Outcome::Done);
+        if let Action::Defragment(step) = action {
+            let blocks = step.rewrites.iter().map(|rewrite| rewrite.block);
+            self.referenced.extend(blocks.filter(|block| condemned::is_referenced(tx, block).unwrap()));
+            self.referenced.extend(condemned::unreferenced(tx, None, usize::MAX).unwrap());
+            if !step.rewrites.is_empty() {
+                self.compare(tx);
+            }
+        }
+    }
+
+    /// Defragments until nothing is queued, which must leave no partly unused block.
+    fn defragment_all(&mut self, tx: &mut Transaction<'_>) {
+        let is_done = (0..10_000).any(|_| {
+            self.defragment(tx);
+            self.condemn(tx, u32::MAX);
+            model_defrag::is_done(tx)
+        });
+        assert!(is_done, "defragmentation does not end");
+        model_defrag::assert_no_wasted_space(tx, &self.model);
     }
 
     fn next_stamp(&self, session: SessionId, slot: SlotId) -> Stamp {
@@ -398,8 +438,12 @@ fn check_opened(view: &dyn ReadView, inode: InodeId, opened: Option<&Vec<Extent>
     assert_eq!(opened, few.then_some(&all));
 }
 
-fn run(steps: &[Step], max_removals: usize, condemns: bool) -> Result<(), TestCaseError> {
+fn run(steps: &[Step], max_removals: usize, condemns: bool, defrag_step: Option<usize>) -> Result<(), TestCaseError> {
     let mut run = Run::new(max_removals, condemns);
+    if let Some(defrag_step) = defrag_step.filter(|_| condemns) {
+        Tunables { defrag_range_bytes: 256, defrag_step, ..Tunables::PRODUCTION }.install();
+        run.defragmenter = Some(Defragmenter::default());
+    }
     let mut base = Base::default();
     let mut steps = steps.iter().enumerate().peekable();
     let mut begun = false;
@@ -448,6 +492,9 @@ fn run(steps: &[Step], max_removals: usize, condemns: bool) -> Result<(), TestCa
     run.apply(&mut tx, end);
     run.compare(&tx);
     prop_assert!(!cluster::has_garbage(&tx).unwrap());
+    if run.defragmenter.is_some() {
+        run.defragment_all(&mut tx);
+    }
     run.condemn(&mut tx, u32::MAX);
     for block in &run.referenced {
         prop_assert!(condemned::is_referenced(&tx, block).unwrap(), "{block} is forgotten");
@@ -472,7 +519,8 @@ proptest! {
         steps in prop::collection::vec(step(), 1..2000),
         max_removals in prop_oneof![Just(2usize), Just(10_000usize)],
         condemns in any::<bool>(),
+        defrag_step in prop::option::weighted(0.7, prop_oneof![2..6usize, Just(2048usize)]),
     ) {
-        run(&steps, max_removals, condemns)?;
+        run(&steps, max_removals, condemns, defrag_step)?;
     }
 }

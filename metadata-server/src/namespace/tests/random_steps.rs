@@ -26,6 +26,7 @@ pub(super) enum Step {
     CollectGarbage { limit: u8 },
     Condemn { limit: u8 },
     Close,
+    Defragment,
     EndEntry,
 }
 
@@ -71,6 +72,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         3 => (1..8u8).prop_map(|limit| Step::CollectGarbage { limit }),
         3 => (1..8u8).prop_map(|limit| Step::Condemn { limit }),
         1 => Just(Step::Close),
+        12 => Just(Step::Defragment),
         5 => Just(Step::EndEntry),
     ]
 }

@@ -4,6 +4,7 @@ mod audit;
 mod backups;
 mod chunk_control;
 mod collection;
+mod defrag;
 mod leases;
 mod maintenance;
 mod paused;

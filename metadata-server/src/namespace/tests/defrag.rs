@@ -1,0 +1,406 @@
+//! Defragmentation with the production limits: what is rewritten, what is left alone, and what makes a rewrite invalid.
+//! The blocks have no contents here. The random commands compare the bytes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{DiskId, DiskUuid, Incarnation, InodeId, PartitionId, PoolId, SessionId};
+use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode};
+use cairn_proto::tunables::tunables;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::machine::{Machine, named};
+use super::model_defrag::{command, is_done};
+use crate::namespace::command::{Action, ConvertedBlocks, Defragmented};
+use crate::namespace::defrag::queue;
+use crate::namespace::defrag::step::{Conditions, Step};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::records::StoredExtent;
+use crate::namespace::{cluster, condemned, file_map, keys, read};
+
+const RANGE: u64 = 4 << 20;
+const DELAY: Duration = Duration::from_secs(10);
+
+struct Files {
+    machine: Machine,
+    session: SessionId,
+    last_number: u64,
+}
+
+impl Files {
+    fn new() -> Self {
+        Self::at_level(Feature::Defragmentation.level())
+    }
+
+    fn at_level(level: u32) -> Self {
+        let mut machine = Machine::with(1, 3);
+        machine.act(Action::RaiseFeatureLevel { level });
+        machine.act(Action::RegisterChunkServer(Registration {
+            incarnation: Incarnation(1),
+            name: "a".into(),
+            address: ([127, 0, 0, 1], 7000).into(),
+            failure_domain: String::new(),
+            disks: vec![RegisteredDisk { uuid: DiskUuid(1), capacity_bytes: 1000 }],
+        }));
+        Self { session: machine.open_session(), machine, last_number: 0 }
+    }
+
+    fn create(&mut self) -> InodeId {
+        self.last_number += 1;
+        self.machine.create(self.session, InodeId::ROOT, &self.last_number.to_string(), NewNode::File, None).inode
+    }
+
+    /// Commits one new block that holds these ranges of the file, each given by its offset and length.
+    fn write(&mut self, inode: InodeId, ranges: &[(u64, u64)]) -> BlockId {
+        self.last_number += 1;
+        let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&self.last_number.to_le_bytes()) };
+        let (mut block_offset, block_length) = (0, ranges.iter().map(|(_, length)| *length as u32).sum());
+        let extent = |&(offset, length): &(u64, u64)| {
+            let content = ExtentContent::Block(BlockReference { block, block_offset, block_length });
+            block_offset += length as u32;
+            Extent { offset, length, content }
+        };
+        self.commit(inode, ranges.iter().map(extent).collect());
+        block
+    }
+
+    fn commit(&mut self, inode: InodeId, extents: Vec<Extent>) {
+        let table = cluster::table_epoch(&self.machine.base).unwrap();
+        let generations = vec![condemned::watermark(&self.machine.base).unwrap().generation; extents.len()];
+        let extents = extents.into_iter().map(|extent| NewExtent { extent, missed: Vec::new(), table }).collect();
+        let (append, minimum_size, clear_suid_sgid) = Default::default();
+        let mtime = Some(Timestamp { seconds: self.machine.clock, nanos: 0 });
+        self.mutate(Mutation::CommitStored {
+            inode,
+            extents,
+            generations,
+            append,
+            minimum_size,
+            mtime,
+            clear_suid_sgid,
+        });
+    }
+
+    fn mutate(&mut self, mutation: Mutation) {
+        self.machine.mutate(self.session, mutation).unwrap();
+    }
+
+    fn truncate(&mut self, inode: InodeId, size: u64) {
+        self.mutate(Mutation::SetAttributes {
+            inode,
+            changes: AttributeChanges { size: Some(size), ..Default::default() },
+        });
+    }
+
+    fn copy(&mut self, source: InodeId, length: u64) -> InodeId {
+        let inode = self.create();
+        self.mutate(Mutation::CopyRange { source, source_offset: 0, inode, offset: 0, length, clear_suid_sgid: false });
+        inode
+    }
+
+    /// Creates a file of two small blocks.
+    fn fragmented(&mut self) -> InodeId {
+        let file = self.create();
+        self.write(file, &[(0, 5000)]);
+        self.write(file, &[(5000, 5000)]);
+        file
+    }
+
+    fn extents(&self, id: InodeId) -> Vec<Extent> {
+        let base = &self.machine.base;
+        file_map::touching(base, id, &read::named_inode(base, id).unwrap(), (0, u64::MAX)).unwrap()
+    }
+
+    /// Returns a file's blocks with their lengths.
+    fn blocks(&self, id: InodeId) -> BTreeSet<(BlockId, u32)> {
+        let block = |extent: Extent| match extent.content {
+            ExtentContent::Block(reference) => Some((reference.block, reference.block_length)),
+            _ => None,
+        };
+        self.extents(id).into_iter().filter_map(block).collect()
+    }
+
+    fn space(&self, id: InodeId) -> u64 {
+        self.blocks(id).iter().map(|(_, length)| u64::from(*length)).sum()
+    }
+
+    /// Returns the first step as it is so many seconds after the last command.
+    fn step_after(&self, seconds: i64, may_rewrite: bool) -> Step {
+        let now = Timestamp { seconds: self.machine.clock + seconds, nanos: 0 };
+        Step::read(&self.machine.base, None, Conditions { now, delay: DELAY, may_rewrite }).unwrap()
+    }
+
+    fn plan(&self) -> Defragmented {
+        command(&self.machine.base, &self.step_after(100, true), |recipe| recipe.digest().unwrap())
+    }
+
+    fn condemn(&mut self) {
+        let blocks = condemned::unreferenced(&self.machine.base, None, usize::MAX).unwrap();
+        self.machine.act(Action::CondemnBlocks { blocks });
+    }
+
+    fn defragment(&mut self) {
+        for _ in 0..100 {
+            self.condemn();
+            self.machine.act(Action::ScanForDefrag);
+            self.machine.act(Action::Defragment(self.plan()));
+            if is_done(&self.machine.base) {
+                return self.machine.check();
+            }
+        }
+        panic!("defragmentation does not end");
+    }
+
+    fn assign(&mut self, pool: PoolId) {
+        let row = PartitionRow { current: vec![DiskId(1)], next: Vec::new() };
+        let (base, rows) =
+            (cluster::table_epoch(&self.machine.base).unwrap(), vec![(PartitionId(pool.partitions(1).start), row)]);
+        self.machine.act(Action::InstallRows { base, rows });
+    }
+}
+
+#[test]
+fn a_file_that_was_overwritten_at_random_becomes_whole_blocks_and_keeps_its_attributes() {
+    let (mut files, mut rng) = (Files::new(), StdRng::seed_from_u64(1));
+    let file = files.create();
+    for range in 0..6 {
+        files.write(file, &[(range * RANGE, RANGE)]);
+    }
+    assert!(is_done(&files.machine.base), "whole blocks are never queued");
+    for _ in 0..4 {
+        let pages: BTreeSet<(u64, u64)> = (0..200).map(|_| (rng.random_range(0..6 * 1024) * 4096, 4096)).collect();
+        files.write(file, &Vec::from_iter(pages));
+    }
+    let before = files.machine.attributes(file);
+    assert_eq!(files.plan().rewrites.len(), 4, "one step writes at most 16 MiB");
+    files.defragment();
+    assert_eq!((files.extents(file).len(), files.space(file)), (6, 6 * RANGE));
+    assert_eq!(files.machine.attributes(file), before);
+}
+
+#[test]
+fn a_full_range_is_merged_from_ten_pieces_on() {
+    for (pieces, left) in [(9, 9), (10, 1)] {
+        let mut files = Files::new();
+        let file = files.create();
+        for number in 0..pieces {
+            let (from, to) = (RANGE * number / pieces, RANGE * (number + 1) / pieces);
+            files.write(file, &[(from, to - from)]);
+        }
+        files.defragment();
+        assert_eq!(files.extents(file).len(), left);
+    }
+}
+
+#[test]
+fn inline_extents_are_merged_unless_the_file_is_small() {
+    for (count, left) in [(2, 2), (3, 1), (1000, 1)] {
+        let mut files = Files::new();
+        let (file, content) = (files.create(), ExtentContent::Inline(vec![7; 2048].into()));
+        for number in 0..count {
+            files.commit(file, vec![Extent { offset: number * 2048, length: 2048, content: content.clone() }]);
+        }
+        assert!(files.step_after(100, true).rewrites.iter().all(|(_, recipe)| recipe.length() <= 1 << 20));
+        files.defragment();
+        assert_eq!(files.extents(file).len(), left);
+    }
+}
+
+#[test]
+fn tiny_extents_are_gathered_and_holes_stay() {
+    for (stride, left) in [(8, 1), (1024, 3000)] {
+        let mut files = Files::new();
+        let file = files.create();
+        for first in 0..3 {
+            files.write(file, &(0..1000).map(|number| ((3 * number + first) * stride, 8)).collect::<Vec<_>>());
+        }
+        files.defragment();
+        let extents = files.extents(file);
+        assert_eq!((extents.len(), files.space(file)), (left, 24_000));
+        let block = |extent: &Extent| match extent.content {
+            ExtentContent::Block(reference) => reference.block,
+            _ => panic!("{extent:?}"),
+        };
+        assert!(extents.chunk_by(|one, next| block(one) == block(next)).count() <= 2);
+    }
+}
+
+#[test]
+fn a_block_is_relocated_below_four_fifths_and_its_sharers_keep_sharing() {
+    for (size, space) in [(800, 1000), (799, 799)] {
+        let mut files = Files::new();
+        let file = files.create();
+        let old = files.write(file, &[(0, 1000)]);
+        let (same, shorter) = (files.copy(file, size), files.copy(file, 10));
+        files.truncate(file, size);
+        let sequence = |files: &Files| {
+            read::latest::<StoredExtent>(&files.machine.base, &keys::extent(file, 0)).unwrap().unwrap().0
+        };
+        let before = sequence(&files);
+        files.defragment();
+        assert_eq!((files.space(file), sequence(&files)), (space, before));
+        assert!(files.blocks(file) == files.blocks(same) && files.blocks(file) == files.blocks(shorter));
+        assert_eq!(condemned::is_deleted(&files.machine.base, &old).unwrap(), space < 1000);
+    }
+}
+
+#[test]
+fn a_block_with_more_references_than_one_command_changes_is_relocated_completely() {
+    let (mut files, count) = (Files::new(), tunables().defrag_step as u64 + 1);
+    let file = files.create();
+    let ranges: Vec<_> = (0..count).map(|number| (number * 1024, 8)).chain([(RANGE, 1 << 20)]).collect();
+    files.write(file, &ranges);
+    files.truncate(file, RANGE);
+    files.defragment();
+    assert_eq!((files.blocks(file).len(), files.space(file)), (2, count * 8));
+}
+
+#[test]
+fn a_clone_keeps_sharing_a_block_that_holds_most_of_a_range() {
+    for (overwritten, is_shared) in [(RANGE / 2 - 16, true), (RANGE / 2, false)] {
+        let mut files = Files::new();
+        let image = files.create();
+        files.write(image, &[(0, RANGE)]);
+        let clone = files.copy(image, RANGE);
+        files.write(clone, &(0..16).map(|number| (number * RANGE / 16, overwritten / 16)).collect::<Vec<_>>());
+        files.defragment();
+        assert_eq!(files.blocks(clone).is_superset(&files.blocks(image)), is_shared);
+    }
+}
+
+#[test]
+fn a_file_is_left_alone_after_a_change() {
+    let mut files = Files::new();
+    let (merged, cut) = (files.fragmented(), files.create());
+    files.write(cut, &[(0, 1000)]);
+    files.truncate(cut, 1);
+    files.condemn();
+    files.machine.clock += 100;
+    // These writes queue nothing, so only the times of the files can delay the work.
+    files.write(cut, &[(RANGE, RANGE)]);
+    files.write(merged, &[(RANGE, RANGE)]);
+    for (seconds, rewrites) in [(7, 0), (8, 1), (9, 2), (-1000, 2)] {
+        assert_eq!(files.step_after(seconds, true).rewrites.len(), rewrites, "after {seconds} s");
+    }
+}
+
+#[test]
+fn an_outdated_rewrite_changes_nothing() {
+    type Event = fn(&mut Files, InodeId, &Defragmented);
+    let events: [(Event, bool); 7] = [
+        (|files, file, _| _ = files.write(file, &[(RANGE, 1)]), true),
+        (|files, file, _| _ = files.write(file, &[(0, 5000)]), false),
+        (|files, file, _| files.truncate(file, 9999), false),
+        (|files, _, step| _ = files.machine.act(Action::CondemnBlocks { blocks: vec![step.rewrites[0].block] }), false),
+        (|files, _, _| files.assign(PoolId::DEFAULT), false),
+        (|files, _, _| _ = files.machine.open_session(), false),
+        (|files, _, _| _ = files.machine.act(Action::SetDefrag { enabled: false }), false),
+    ];
+    for (number, (event, is_performed)) in events.into_iter().enumerate() {
+        let mut files = Files::new();
+        let file = files.fragmented();
+        let step = files.plan();
+        event(&mut files, file, &step);
+        let before = files.extents(file);
+        files.machine.act(Action::Defragment(step));
+        assert_eq!(files.extents(file) != before, is_performed, "event {number}");
+        files.machine.act(Action::SetDefrag { enabled: true });
+        files.defragment();
+        assert!(files.extents(file)[0].length >= 9999, "event {number}");
+    }
+}
+
+#[test]
+fn an_item_that_is_queued_again_is_not_finished() {
+    let mut files = Files::new();
+    let file = files.create();
+    files.write(file, &[(0, RANGE)]);
+    files.write(file, &[(RANGE, 5000)]);
+    let step = files.plan();
+    assert_eq!((step.rewrites.len(), step.finished.len()), (0, 1));
+    files.write(file, &[(RANGE + 5000, 5000)]);
+    files.machine.act(Action::Defragment(step));
+    files.defragment();
+    assert_eq!(files.extents(file).len(), 2);
+}
+
+#[test]
+fn the_items_of_removed_files_leave_the_queue_even_while_nothing_may_be_rewritten() {
+    let mut files = Files::new();
+    for _ in 0..300 {
+        let name = (files.last_number + 1).to_string();
+        let file = files.create();
+        files.write(file, &[(0, 1), (2, 1)]);
+        files.mutate(Mutation::Unlink { parent: InodeId::ROOT, name: named(&name) });
+    }
+    files.fragmented();
+    for (finished, is_last) in [(256, false), (256, false), (88, true), (0, true)] {
+        let step = files.step_after(100, false);
+        assert!(step.rewrites.is_empty() && step.last.is_none() == is_last);
+        assert!(step.finished.len().abs_diff(finished) <= 1, "the remaining file has one item");
+        files.machine.act(Action::Defragment(command(&files.machine.base, &step, |_| unreachable!())));
+    }
+    assert_eq!(queue::items(&files.machine.base, None, 10).unwrap().len(), 1);
+}
+
+#[test]
+fn new_blocks_are_in_the_pool_of_their_file() {
+    let (mut files, pool) = (Files::new(), PoolId::with_replicas(4));
+    let (merged, cut) = (files.fragmented(), files.create());
+    let planned = files.plan();
+    files.write(cut, &[(0, 1000)]);
+    files.truncate(cut, 1);
+    files.machine.act(Action::SetReplicas { folder: InodeId::ROOT, replicas: Some(4) });
+    files.assign(pool);
+    files.machine.act(Action::Defragment(planned));
+    assert!(files.plan().rewrites.is_empty() && files.extents(merged).len() == 2, "a merge waits for the conversion");
+    let old = [files.blocks(merged), files.blocks(cut)].into_iter().flatten();
+    let Defragmented { table, generation, .. } = files.plan();
+    let stored =
+        ConvertedBlocks { blocks: old.map(|(block, _)| BlockId { pool, ..block }).collect(), table, generation };
+    files.machine.act(Action::WalkFolders);
+    files.machine.act(Action::ConvertFiles { files: vec![merged, cut], stored });
+    files.defragment();
+    for (file, length) in [(merged, 10_000), (cut, 1)] {
+        assert_eq!(
+            Vec::from_iter(files.blocks(file).into_iter().map(|(block, length)| (block.pool, length))),
+            [(pool, length)]
+        );
+    }
+}
+
+#[test]
+fn a_backup_keeps_the_old_blocks() {
+    let mut files = Files::new();
+    let (merged, cut) = (files.fragmented(), files.create());
+    files.write(cut, &[(0, 1000)]);
+    files.truncate(cut, 1);
+    let old = [files.blocks(merged), files.blocks(cut)];
+    files.machine.act(Action::BeginBackup { until: Timestamp { seconds: i64::MAX, nanos: 0 } });
+    files.defragment();
+    assert_eq!((files.extents(merged).len(), files.space(cut)), (1, 1));
+    assert!(old.iter().flatten().all(|(block, _)| !condemned::is_condemned(&files.machine.base, block).unwrap()));
+}
+
+#[test]
+fn files_from_before_the_feature_level_are_found_by_one_scan() {
+    let mut files = Files::at_level(Feature::Defragmentation.level() - 1);
+    let (sparse, merged, cut) = (files.create(), files.fragmented(), files.create());
+    files.write(sparse, &(0..tunables().defrag_step as u64).map(|number| (number * 2, 1)).collect::<Vec<_>>());
+    files.write(cut, &[(0, 1000)]);
+    files.truncate(cut, 1);
+    files.condemn();
+    files.machine.act(Action::SetDefrag { enabled: false });
+    assert!(is_done(&files.machine.base) && queue::is_enabled(&files.machine.base).unwrap());
+    files.machine.act(Action::RaiseFeatureLevel { level: Feature::Defragmentation.level() });
+    files.machine.act(Action::ScanForDefrag);
+    assert!(queue::is_scanning(&files.machine.base).unwrap());
+    files.defragment();
+    assert_eq!((files.extents(merged).len(), files.space(cut)), (1, 1));
+}

@@ -1,0 +1,64 @@
+//! Defragmentation waits for older clients, and an administrator can switch it off.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_meta::namespace::feature_level::Feature;
+use cairn_meta::service::ServiceTimings;
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::TableEpoch;
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::defrag::DefragStatus;
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation};
+use cairn_proto::protocol::programs::Program;
+use cairn_proto::protocol::{Role, WireVersion};
+
+use super::support::{Client, Cluster};
+
+/// Returns the state after the worker has had time for several passes.
+async fn later(admin: &Client, enable: Option<bool>) -> DefragStatus {
+    admin.admin(AdminRequest::Defrag { enable }).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    match admin.admin(AdminRequest::Defrag { enable: None }).await {
+        Ok(AdminReply::Defrag(status)) => status,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_rewritten_while_an_older_client_is_mounted() {
+    let mut cluster = Cluster::start_paused(1, ServiceTimings::default()).await;
+    let (admin, mount) = (cluster.client(Role::Admin, "admin"), Arc::new(cluster.mount("m1").await));
+    let _alive = mount.beat();
+    cluster.raise_to(Feature::Defragmentation.level()).await;
+    let inode = mount.create("a", None).await;
+    let inline = |offset| NewExtent {
+        extent: Extent { offset, length: 4096, content: ExtentContent::Inline(vec![1; 4096].into()) },
+        missed: Vec::new(),
+        table: TableEpoch(0),
+    };
+    let (extents, (append, minimum_size, mtime, clear_suid_sgid)) = (vec![inline(0), inline(4096)], Default::default());
+    mount.mutate(Mutation::Commit { inode, extents, append, minimum_size, mtime, clear_suid_sgid }).await.unwrap();
+
+    // The cluster has no chunk server, so the reason shows whether the worker has tried to store a block.
+    for (wire, reason) in
+        [(None, "the client m1"), (Some(WireVersion::V2), "the client m1"), (Some(WireVersion::V3), "no chunk server")]
+    {
+        if let Some(wire) = wire {
+            let program = Program { wire: wire.to_string(), ..Program::own(None) };
+            mount.client.metadata(MetadataRequest::Describe { session: mount.session, program }).await.unwrap();
+            let Ok(AdminReply::Defrag(at_once)) = admin.admin(AdminRequest::Defrag { enable: None }).await else {
+                panic!()
+            };
+            assert_eq!(at_once.waits_for.is_none(), wire == WireVersion::V3, "nothing was tried before: {at_once:?}");
+        }
+        let status = later(&admin, None).await;
+        assert!(
+            status.queued == 1 && status.waits_for.as_ref().is_some_and(|said| said.contains(reason)),
+            "{status:?}"
+        );
+    }
+    let off = later(&admin, Some(false)).await;
+    assert!(!off.enabled && off.queued == 1 && off.waits_for.is_none(), "{off:?}");
+    cluster.stop().await;
+}

@@ -15,7 +15,7 @@ use crate::lifetime::{Ended, Server};
 use crate::mount_table;
 
 /// The maximum time that the helper waits for a client that is still transferring data. A client that makes no progress
-/// stops trying by itself after several seconds.
+/// stops trying after several seconds.
 const BOUND: Duration = Duration::from_secs(60);
 
 /// Unmounts a Cairn cluster. umount(8) runs this helper for the file system type fuse.cairn

@@ -245,7 +245,7 @@ impl LeaseTable {
         granted
     }
 
-    /// Handles a request in which the session gives back leases that were granted under `epoch`, and removes these
+    /// Handles a request in which the session returns leases that were granted under `epoch`, and removes these
     /// leases. A delayed duplicate of such a request is ignored. A request counts as a duplicate if its epoch is not
     /// current, or if its `number` is not higher than the number of the previous request.
     pub fn return_leases(&mut self, session: SessionId, epoch: LeaseGeneration, number: u64, inodes: &[InodeId]) {

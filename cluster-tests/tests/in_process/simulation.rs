@@ -42,6 +42,15 @@ fn files_are_defragmented_and_nothing_is_lost() {
 }
 
 #[test]
+fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
+    let (well, said) = simulate(&["run", "--first", "1", "--seeds", "12"]);
+    assert!(well, "see above");
+    for path in ["query for neighbors", "local create under a default ACL", "shared acknowledgment"] {
+        assert!(said.contains(path), "no seed has reached this path: {path}");
+    }
+}
+
+#[test]
 fn the_same_seed_leaves_the_same_trace() {
     let first = simulate(&["replay", "7"]);
     assert!(first.1.contains("trace"), "it prints the hash");

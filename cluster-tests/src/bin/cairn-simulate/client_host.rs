@@ -17,6 +17,7 @@ use cairn_proto::protocol::metadata::{Mutation, SessionEvent};
 use tokio::sync::mpsc;
 
 use crate::clock::MachineClock;
+use crate::counted_requests::CountedRequests;
 use crate::inode_locks::InodeLocks;
 use crate::network::address_of;
 use crate::planted::Planted;
@@ -43,6 +44,7 @@ pub(crate) async fn run(
     commits_late: bool,
 ) {
     let chance = seeds.iter().fold(0_u64, |sum, seed| sum ^ seed);
+    let transport: Arc<dyn Transport> = Arc::new(CountedRequests { inner: transport, workload: workload.clone() });
     let transport: Arc<dyn Transport> = match commits_late || chance.is_multiple_of(4) {
         true => Arc::new(SlowCommits::new(transport, chance)),
         false => transport,

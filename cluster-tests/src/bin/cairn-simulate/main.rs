@@ -7,6 +7,7 @@ mod chunk_host;
 mod client_host;
 mod clock;
 mod commits;
+mod counted_requests;
 mod disk;
 mod faults;
 mod inode_locks;

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::directories::ListedEntry;
-use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
 use cairn_client::open_files::OpenOptions;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
+use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode};
 use futures::TryFutureExt;
@@ -225,6 +226,20 @@ impl Mounted {
         let done = self.call("setattr", async move |fs| fs.set_attributes(caller(request), inode, changes).await).await;
         self.changed_file(inode);
         done.map(|_| ())
+    }
+
+    /// Sets or removes a directory's default ACL. The ACL permits everything, so it changes the mode of no new inode.
+    pub(crate) async fn set_default_acl(&self, request: RequestId, directory: InodeId, is_set: bool) -> Answer<()> {
+        let _lock = self.locks.exclusive([directory]).await;
+        let tags = [AclTag::UserObj, AclTag::GroupObj, AclTag::Group(100), AclTag::Mask, AclTag::Other];
+        let acl = PosixAcl::new(tags.map(|tag| AclEntry { tag, permissions: 7 }).to_vec()).expect("a valid ACL");
+        let (acl, groups) = (is_set.then(|| acl.to_xattr()), std::future::ready(CallerGroups::default()));
+        let set = async move |fs: Arc<Filesystem>| {
+            fs.set_acl(caller(request), directory, AclKind::Default, acl, groups).await
+        };
+        let done = self.call("setxattr", set).await;
+        self.changed_file(directory);
+        done
     }
 
     /// Names and inodes, without `.` and `..`, as they were at one moment. A listing of several pages is that only if the

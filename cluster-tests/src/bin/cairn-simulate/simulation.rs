@@ -183,7 +183,7 @@ impl Run {
         if options.tell {
             operations.iter().for_each(tell);
         }
-        let mut calls: BTreeMap<String, u64> = BTreeMap::new();
+        let mut calls = self.world.workload.paths();
         operations.iter().for_each(|operation| *calls.entry(operation.call.kind().into()).or_default() += 1);
         let mut faults: BTreeMap<String, u64> = BTreeMap::new();
         self.faults.iter().for_each(|planned| *faults.entry(planned.fault.kind().into()).or_default() += 1);

@@ -73,11 +73,30 @@ impl Worker {
     /// Makes one random call, and rests.
     async fn do_anything(&mut self) {
         if let Some(call) = self.choose().await {
-            self.record(call).await;
+            let is_mkdir = matches!(call, Call::MakeDirectory { .. });
+            match self.record(call).await {
+                Reply::Node(directory) if is_mkdir && self.dice.random_bool(0.5) => {
+                    self.fill_under_acl(directory).await
+                }
+                _ => {}
+            }
         }
         let pause = if self.dice.random_bool(0.1) { 200 } else { 8 };
         let pause = Duration::from_micros(self.dice.random_range(0..pause * 1000)) * self.workload.leisure();
         tokio::time::sleep(pause).await;
+    }
+
+    /// Creates files in a new directory while its default ACL comes and goes. The directory is probably still delegated
+    /// to this client. The history does not record ACLs.
+    async fn fill_under_acl(&mut self, directory: Inode) {
+        for number in 0..FILE_NAMES {
+            if number == 0 || self.dice.random_bool(0.25) {
+                let is_set = number == 0 || self.dice.random_bool(0.3);
+                let set = self.mounted.set_default_acl(RequestId::random(), InodeId(directory), is_set);
+                drop(tokio::time::timeout(CALL_TIMEOUT, set).await);
+            }
+            self.record(Call::Create { directory, name: format!("f{number}"), exclusive: true }).await;
+        }
     }
 
     /// Creates a file, then writes to another worker's file in each round. All workers begin a round at the same moment.
@@ -281,7 +300,14 @@ impl Worker {
         let cell_bytes = self.workload.cell_bytes as u64;
         match call {
             Call::Create { directory, name, exclusive } => {
+                let logged = mounted.filesystem.log_position().made;
                 let (inode, handle) = mounted.create(request, InodeId(*directory), name_of(name), *exclusive).await?;
+                if let Some(made) = mounted.filesystem.try_attributes(inode) {
+                    self.workload.look_at_acl(&made);
+                    if made.xattrs.access_acl && mounted.filesystem.log_position().made > logged {
+                        self.workload.reached("local create under a default ACL");
+                    }
+                }
                 if self.dice.random_bool(0.5) {
                     self.keep(inode.0, handle);
                 } else {
@@ -318,6 +344,7 @@ impl Worker {
             Call::Stat { inode } => {
                 let attributes = mounted.stat(request, InodeId(*inode)).await?;
                 self.workload.look_at_times(&attributes);
+                self.workload.look_at_acl(&attributes);
                 Ok(Reply::Attributes(attributes.mode, attributes.links))
             }
             Call::Size { inode } => {

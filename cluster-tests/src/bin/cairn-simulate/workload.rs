@@ -94,6 +94,10 @@ struct State {
     /// The longest call of each client.
     waits: BTreeMap<u32, Duration>,
     ended_sessions: u32,
+    /// Whether each inode had an access ACL when a program first saw the inode.
+    has_acl: BTreeMap<Inode, bool>,
+    /// How often the run has reached each of some rare code paths.
+    paths: BTreeMap<String, u64>,
 }
 
 impl Workload {
@@ -114,6 +118,8 @@ impl Workload {
             renamed: BTreeMap::new(),
             waits: BTreeMap::new(),
             ended_sessions: 0,
+            has_acl: BTreeMap::new(),
+            paths: BTreeMap::new(),
         };
         Arc::new(Self { history, cell_bytes, unsent: UnsentNames::default(), state: Mutex::new(state) })
     }
@@ -297,6 +303,24 @@ impl Workload {
                 self.history.broken(format!("{name} of inode {inode} is {seconds} s ahead of the truth"));
             }
         }
+    }
+
+    /// Checks that all clients agree on whether an inode has inherited an access ACL. No program changes that later.
+    pub(crate) fn look_at_acl(&self, shown: &Attributes) {
+        let first = *self.state.lock().has_acl.entry(shown.inode.0).or_insert(shown.xattrs.access_acl);
+        if first != shown.xattrs.access_acl {
+            self.history.broken(format!("inode {} was seen both with and without an ACL", shown.inode));
+        }
+    }
+
+    /// Counts a use of a rare code path, for the report.
+    pub(crate) fn reached(&self, path: &str) {
+        *self.state.lock().paths.entry(path.into()).or_default() += 1;
+    }
+
+    /// Returns the counts of [`Self::reached`].
+    pub(crate) fn paths(&self) -> BTreeMap<String, u64> {
+        self.state.lock().paths.clone()
     }
 
     /// What a failed call says about the model.

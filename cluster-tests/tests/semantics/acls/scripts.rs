@@ -7,6 +7,7 @@ pub(crate) const ALL: &[(&str, &str)] = &[
     ("default lists", DEFAULTS),
     ("umask without a default list", UMASK),
     ("default lists that are minimal, masked or closed", DEFAULT_SHAPES),
+    ("default lists that change between creates", CHANGING_DEFAULTS),
     ("chmod", CHMOD),
     ("minimal lists and removal", REMOVAL),
     ("bytes and names of the attributes", ATTRIBUTES),
@@ -83,6 +84,24 @@ for n in a b c d; do
     touch $n/f; mkdir $n/s; mkdir -m 000 $n/zero; mkfifo -m 666 $n/p
     for made in f s zero p; do getfacl -n $n/$made; stat -c '%n %A %a' $n/$made; done
 done
+"#;
+
+/// The client creates most of these entries locally. They are shown before and after the leader has stored them.
+const CHANGING_DEFAULTS: &str = r#"
+mkdir d; chgrp 4010 d; chmod 2777 d
+show() { for n in d/$1*; do getfacl -n $n; stat -c '%n %A %a %u %g' $n; done; }
+round=0
+for change in '-m d:u:4001:rwx,d:o::rwx' '-m d:m::r,d:g:4011:rx' -k '-d -m u::rwx,g::w,o::-' '-m d:g:4010:rwx'; do
+    setfacl $change d; round=$((round + 1))
+    for mask in 000 027 777; do
+        n=d/$round-$mask
+        (umask $mask; : > $n-f; mkdir $n-s; : > $n-s/f; mkfifo $n-p; getfacl -n $n-f $n-s $n-s/f $n-p)
+        as 4002:4002 sh -c "umask $mask; : > $n-uf; mkdir $n-us; stat -c '%A %g' $n-uf $n-us"
+        as 4001:4001 test -w $n-f
+    done
+    show $round
+done
+sync d; show ''
 "#;
 
 const CHMOD: &str = r#"

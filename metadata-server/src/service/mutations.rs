@@ -23,6 +23,7 @@ use super::mutation_fence::{MutationFence, deadline_missed};
 use super::scope;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::turn_queues::QueuePlace;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::plan::{self, AffectedInode};
@@ -73,13 +74,7 @@ pub(super) async fn mutate(
     sent: MutationRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let session = sent.stamp.session;
-    let _first_place = match sent.mutation {
-        Mutation::AcquireExclusive { inode } if sent.in_turn => {
-            let waiting = tokio::time::timeout_at(deadline, leader.turns.first_place(inode));
-            Some(waiting.await.map_err(|_| deadline_missed())?)
-        }
-        _ => None,
-    };
+    let mut first_place = wait_for_turn(context, leader, deadline, &sent).await?;
     let mut refused = BTreeSet::new();
     let mut affected = affected(context, &sent, &refused)?;
     let mut fence = MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent))?;
@@ -116,6 +111,9 @@ pub(super) async fn mutate(
             Outcome::OutsideFence { inodes } => {
                 tracing::debug!(%session, ?inodes, "a mutation affects more inodes than planned; proposing it again");
                 refused.extend(inodes);
+                if first_place.is_none() {
+                    first_place = wait_for_turn(context, leader, deadline, &sent).await?;
+                }
                 affected = self::affected(context, &sent, &refused)?;
                 fence.extend(|table, id| enter(context, table, id, &mut affected, &sent));
             }
@@ -129,6 +127,26 @@ pub(super) async fn mutate(
             });
         }
     }
+}
+
+/// Waits until the mutation of a streaming writer is the first in the file's queue. An unbuffered write joins the queue
+/// only if another session holds the exclusive lease, so that the writes to a contended file are committed concurrently.
+async fn wait_for_turn<'l>(
+    context: &Context,
+    leader: &'l Leader,
+    deadline: Instant,
+    sent: &MutationRequest,
+) -> Result<Option<QueuePlace<'l>>, ServiceError> {
+    let is_held_by_another = |inode| {
+        let holder = cluster::exclusive_holder(&*context.group.view(), inode).map_err(broken)?;
+        Ok::<_, ServiceError>(holder.is_some_and(|holder| holder != sent.stamp.session))
+    };
+    let inode = match sent.mutation {
+        Mutation::AcquireExclusive { inode } if sent.in_turn => inode,
+        Mutation::CommitStored { inode, .. } if sent.in_turn && is_held_by_another(inode)? => inode,
+        _ => return Ok(None),
+    };
+    tokio::time::timeout_at(deadline, leader.turns.first_place(inode)).await.map(Some).map_err(|_| deadline_missed())
 }
 
 /// Returns the inodes that the mutation affects in the leader's current state, plus the inodes in `refused`. These are

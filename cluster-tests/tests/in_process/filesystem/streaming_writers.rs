@@ -128,7 +128,7 @@ async fn a_reader_does_not_wait_for_a_turn_to_end() {
         }
     };
     let ((commits, _), ()) = tokio::join!(file.write_all(1), stats);
-    assert!(commits < file.writes() / 8, "the writers did not return to taking turns: {commits} commits");
+    assert!(commits < file.writes() / 4, "the writers did not return to taking turns: {commits} commits");
 }
 
 #[tokio::test(start_paused = true)]

@@ -48,7 +48,7 @@ fn cut_and_overwritten_files_take_only_the_space_of_their_data() {
         }
         files.push((file, bytes));
     }
-    // The second client caches the extents when it reads the start of a file. It does not fetch the rest of the data.
+    // The second client caches the first extents of a file when it reads one byte, but not their data.
     let other = cluster.add_mount();
     let reader = File::open(other.join(CUT_FILES.to_string())).expect("open");
     rustix::fs::fadvise(&reader, 0, None, rustix::fs::Advice::Random).expect("fadvise");
@@ -76,8 +76,11 @@ fn cut_and_overwritten_files_take_only_the_space_of_their_data() {
     );
 
     let mut read = vec![0; FILE_BYTES];
-    reader.read_exact_at(&mut read, 0).expect("read with the old extents");
-    assert!(read == files[CUT_FILES as usize].1);
+    for at in (PAGE..30 * PAGE).step_by(PAGE) {
+        reader.read_exact_at(&mut read[..PAGE], at as u64).expect("read with the old extents");
+        assert!(read[..PAGE] == files[CUT_FILES as usize].1[at..at + PAGE]);
+    }
+    assert!(cluster.counter("mount2", "cairn_mount_failovers_total", "chunk") > 0.0, "the old blocks were tried first");
     for (number, (file, bytes)) in files.iter().enumerate() {
         rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).expect("fadvise");
         file.read_exact_at(&mut read[..bytes.len()], 0).expect("read");

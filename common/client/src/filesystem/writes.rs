@@ -184,9 +184,10 @@ impl Writer {
                 break;
             }
         }
+        let begun = Instant::now();
         let written = self.write_direct(caller, file, place, data).await?;
         if let Place::At(_) = place {
-            file.lock().pace.wrote(written as usize, self.shared.leases.time().now);
+            file.lock().pace.wrote_unbuffered(written as usize, begun.elapsed(), self.shared.leases.time().now);
         }
         Ok(written)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_proto::tunables::tunables;
 
 /// The credit for each `WRITE_UNIT` of a write. It is less than the duration of an unbuffered write, so an application
-/// that pauses for longer between its writes is better served by unbuffered writes.
+/// that earns more credit than it uses would be slower with unbuffered writes.
 const CREDIT_PER_WRITE: Duration = Duration::from_millis(2);
 const WRITE_UNIT: usize = 64 << 10;
 /// The credit from which the client is a streaming writer.
@@ -73,6 +73,13 @@ impl WritePace {
         self.credit = MAX_CREDIT.min(self.credit + CREDIT_PER_WRITE * bytes.div_ceil(WRITE_UNIT) as u32);
         self.writes += 1;
         self.bytes += bytes as u64;
+    }
+
+    /// Records a completed unbuffered write, which also earns half of its duration. The slower such writes are, the
+    /// longer an application may pause between them and still gain from a turn.
+    pub fn wrote_unbuffered(&mut self, bytes: usize, took: Duration, now: Duration) {
+        self.wrote(bytes, now);
+        self.credit = MAX_CREDIT.min(self.credit + took / 2);
     }
 
     /// Records an fsync. An application that syncs every few writes gains nothing from buffering.
@@ -140,6 +147,15 @@ mod tests {
         assert!(pace.is_streaming(ms(900)), "waiting for the cluster is no pause");
         pace.synced();
         assert!(!pace.is_streaming(ms(900)));
+    }
+
+    #[test]
+    fn slow_unbuffered_writes_allow_longer_pauses() {
+        for (pause, is_streaming) in [(6, true), (7, false)] {
+            let mut pace = WritePace::default();
+            (1..=100).for_each(|write| pace.wrote_unbuffered(100, ms(10), ms(write * pause)));
+            assert_eq!(pace.is_streaming(ms(100 * pause)), is_streaming);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! Finds all paths of some inodes, one page at a time. The paths come from the index of directory entries. A cluster
-//! whose index is not complete yet scans all entries instead, so this must never run on a request path. Both methods
-//! return the paths in the same order, so a search can continue after the index has been completed.
+//! Finds all paths of some inodes, one page at a time. The paths come from the index of directory entries. Until that
+//! index is complete, the search scans all entries instead. The scan is slow, so the search must never run on a request
+//! path. The scan and the index return the paths in the same order, so a search that began as a scan can continue with
+//! the index.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

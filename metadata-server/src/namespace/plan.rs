@@ -188,8 +188,8 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Plans a change to the inode that a name refers to, and returns whether the name exists. `removed` means that the
-    /// inode may lose the name.
+    /// Looks up `name` in `parent`, and adds the inode that it finds to the plan. Returns whether the name exists.
+    /// `removed` means that the mutation may remove this directory entry.
     fn name(&mut self, parent: InodeId, name: &Name, removed: bool) -> Result<bool, StorageError> {
         let Some(entry) = read::entry(self.view, parent, name.as_bytes())? else { return Ok(false) };
         let is_file = entry.kind == NodeKind::File;

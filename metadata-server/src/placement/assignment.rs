@@ -13,8 +13,8 @@ use super::topology::{Candidate, PlacementDisk, Topology};
 /// empty for a new table. `partitions` must be a power of two.
 ///
 /// Each partition gets `replicas` owners. If there are fewer disks than that, every disk becomes an owner. A partition
-/// can have still fewer owners if the remaining disks may not receive new partitions. The function is pure, and takes
-/// seconds for 65,536 partitions on 1,000 nodes.
+/// can end up with even fewer owners, because some disks may be barred from receiving new partitions. The function is
+/// pure, and takes seconds for 65,536 partitions on 1,000 nodes.
 pub fn assign(disks: &[PlacementDisk], partitions: u32, replicas: u8, old: &[Vec<DiskId>]) -> Vec<Vec<DiskId>> {
     debug_assert!(partitions.is_power_of_two());
     let mut assignment = Assignment::new(Topology::new(disks, partitions, replicas), partitions);

@@ -1,8 +1,9 @@
 //! Selects the changes for which the partition table has space. The table must fit into one message, and a move adds
 //! its future owners to the table until it finishes.
 //!
-//! Partitions that lack an owner come first. If they need the space, the moves of other partitions are cancelled. A
-//! cancelled move loses only its progress, because the partition's current owners still have all blocks.
+//! Partitions that have fewer owners than their replication factor come first. If the table has no space for their
+//! changes, the moves of other partitions are cancelled. A cancelled move loses only its progress, because the
+//! partition's current owners still have all blocks.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +35,8 @@ pub fn fit(table: &PartitionTable, wanted: Vec<Change>, present: &BTreeSet<DiskI
         wanted.into_iter().partition(|(partition, _)| table.row(*partition).current.is_empty());
     let (urgent, others): (Vec<_>, Vec<_>) =
         moves.into_iter().partition(|(partition, _)| lacks_owner(table, *partition, present));
-    // Blocks are copied in the order of the partitions, so the last move has made the least progress.
+    // These moves may be cancelled, starting with the last one. Blocks are copied in partition order, so the last move
+    // has made the least progress.
     let mut optional: Vec<_> = table
         .partitions()
         .filter(|(partition, row)| !row.next.is_empty() && !lacks_owner(table, *partition, present))
@@ -72,7 +74,8 @@ struct Space<'t> {
 }
 
 impl Space<'_> {
-    /// Accepts all of the changes if at least the capacity `keep` remains afterwards. Otherwise accepts none of them.
+    /// Accepts all of the changes if they leave at least `keep` of the table's capacity unused. Otherwise accepts none
+    /// of them.
     fn take(&mut self, changes: &[Change], keep: usize) -> bool {
         let disks = changes.iter().flat_map(|(_, row)| row.current.iter().chain(&row.next)).copied();
         let new: BTreeSet<DiskId> =

@@ -14,8 +14,8 @@ use cairn_runtime::durable_file;
 
 /// The number of terms in a lineage.
 const TERMS: u64 = 1 << 20;
-/// The name of a marker file in the data directory. A server that a newer group has replaced writes the reason to this
-/// file, and refuses to start while the file exists.
+/// The name of a marker file in the data directory. When a server learns that a newer group has replaced its own group,
+/// the server writes the reason to this file. The server refuses to start while the file exists.
 const SUPERSEDED_FILE: &str = "SUPERSEDED";
 
 /// Returns the lineage that a term belongs to.

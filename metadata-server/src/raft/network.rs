@@ -48,8 +48,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
         self.follow_target();
-        // openraft postpones a purge for as long as it streams the entries to a member. The error ends that stream, so
-        // that a member which never catches up cannot fill the disk.
+        // These entries are due to be purged, but openraft postpones the purge while it streams them to a member.
+        // Returning an error ends the stream. Otherwise a member that never catches up would make the log grow until
+        // the disk is full.
         if rpc.entries.first().is_some_and(|first| self.network.retention.is_released(first.log_id.index)) {
             return Err(NetworkError::from_string(format!("{} is too far behind", self.target.name)).into());
         }

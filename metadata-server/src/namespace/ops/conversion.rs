@@ -26,8 +26,8 @@ use crate::storage::StorageError;
 /// A pseudo-directory in the queue that represents all open, unlinked files. No inode has this number.
 const ORPHANS: InodeId = InodeId(0);
 
-/// Queues the open, unlinked files after a directory's own replication factor is removed. The blocks of these files may
-/// be in a pool that no directory requires any more.
+/// Queues the open, unlinked files. Call this when the replication factor that was set on a directory is removed. The
+/// blocks of these files may be in a pool that no directory requires any more.
 pub(super) fn queue_orphans(state: &mut State<'_, '_>) {
     queue(state, true, ORPHANS);
 }

@@ -41,7 +41,7 @@ pub(super) fn begin_scan(state: &mut State<'_, '_>) -> Result<(), StorageError> 
     Ok(())
 }
 
-/// Queues what the next extents of the scan give reason to examine.
+/// Scans the next extents, and queues the blocks and file ranges that may need defragmentation.
 pub(crate) fn scan(state: &mut State<'_, '_>) -> Result<(), StorageError> {
     let Some(Opaque(from)) = read::plain::<Opaque>(state.view(), &keys::defrag_scan())? else { return Ok(()) };
     let (mut items, mut left, mut rest) = (Vec::new(), tunables().defrag_step, None);
@@ -54,7 +54,8 @@ pub(crate) fn scan(state: &mut State<'_, '_>) -> Result<(), StorageError> {
         left -= 1;
         let file = InodeId(KeyFields::of(key).u64()?);
         let extent = records::decode_versioned::<StoredExtent>(value)?.1.at(file_map::offset_of(key)?);
-        // If the first extent has short neighbors, the scan queues their range when it reaches them.
+        // The extent at offset 0 is treated as the file's only extent. If other short extents follow it in the same
+        // range, the scan queues that range when it reaches those extents.
         items.extend(queue::suspects(file, &extent, extent.offset == 0));
         Ok(ControlFlow::Continue(()))
     })?;
@@ -71,7 +72,8 @@ pub(crate) fn defragment(state: &mut State<'_, '_>, step: &Defragmented) -> Resu
         return Ok(());
     }
     for (item, mark) in &step.finished {
-        // Another mark means that a command has queued the item again since the leader examined it.
+        // The mark is the time at which the item was last queued. If the mark has changed, a command has queued the
+        // item again since the leader examined it, so the item stays in the queue.
         if read::plain::<Number>(state.view(), &queue::key(item))?.is_some_and(|stored| stored.0 == *mark) {
             state.delete(queue::key(item));
         }

@@ -80,8 +80,8 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
         }
         if enables(Feature::KeyRecords) {
             state.next(Counter::Revocations, 0)?;
-            // Machines may already have joined without their keys being recorded. Such keys must still be admitted, and
-            // are recorded on first use.
+            // The old feature level did not record the keys of machines that joined with a token. The cluster must
+            // still admit those keys, so it records each key when the key is first used.
             if before.has(Feature::Tokens) {
                 state.set_counter(Counter::AdmitsFirstUse, 1);
             }

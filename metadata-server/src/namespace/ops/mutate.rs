@@ -103,9 +103,9 @@ pub(crate) fn mutate(
 }
 
 /// Returns `Stale` if the client's kernel has cached a directory for a name, but the name no longer refers to that
-/// directory. Without this check, the mutation could remove or replace a different directory. A rename could also
-/// target a name that the cached directory no longer has. In both cases, Linux would wrongly mark the cached directory
-/// as removed.
+/// directory. Without this check, the mutation could remove or replace a different directory. If the name no longer
+/// exists, a rename to that name would succeed without replacing the cached directory. In both cases, Linux would
+/// wrongly mark the cached directory as removed.
 fn check_expected_dentry(state: &State<'_, '_>, mutation: &Mutation, taken: &TakenFor) -> Result<(), Fault> {
     let is_other = match read::entry(state.view(), taken.parent, taken.name.as_bytes())? {
         Some(entry) => entry.kind == NodeKind::Directory && entry.inode != taken.inode,

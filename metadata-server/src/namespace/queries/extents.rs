@@ -12,7 +12,8 @@ use crate::namespace::file_map;
 use crate::namespace::read;
 use crate::storage::ReadView;
 
-/// Returns the first page of extents in `range`. At most `spare` of these extents begin at or after `needed_to`.
+/// Returns the first page of extents in `range`. The caller needs only the extents that begin before the offset
+/// `needed_to`. The page includes at most `spare` further extents.
 pub(super) fn extents(
     view: &dyn ReadView,
     id: InodeId,

@@ -11,9 +11,9 @@ use crate::storage::StorageError;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnedRow {
     pub(crate) row: PartitionRow,
-    /// The oldest table epoch with which a client may have stored a block of this partition. If the client reached a
-    /// write quorum using the table of this epoch or a later epoch, the block is also on a write quorum of the
-    /// partition's present owners.
+    /// The oldest table epoch that is still valid for storing a block of this partition. If the client reached a write
+    /// quorum using the table of this epoch or a later epoch, the block is also on a write quorum of the partition's
+    /// present owners.
     pub(crate) since: TableEpoch,
 }
 

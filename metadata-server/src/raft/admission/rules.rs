@@ -10,8 +10,8 @@
 //!
 //! For the last rule, consider this server together with the unresponsive peers. The server is admitted if these
 //! servers are fewer than a majority, and no responding peer has a record of any of them. In that case, none of these
-//! servers has ever been the leader. A leader among them would have needed the vote of a peer that is responding now,
-//! and that peer would have recorded the leader.
+//! servers has ever been the leader. To become the leader, one of these servers would have needed the vote of a
+//! responding peer, and that peer would then have a record of the server.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
 //! Repairs the end of RocksDB's write-ahead log after a power loss. Any subset of the sectors of the last,
 //! unacknowledged write may have reached the disk. RocksDB's `TolerateCorruptedTailRecords` accepts a last write that
 //! is truncated, but rejects a last write that contains a hole. This module removes a write with a hole, but only if it
-//! is the last write in the file. Every write is synced before the next write begins ([`super::writer`]). A damaged
-//! write that is followed by another write was therefore once complete on the disk. A power loss cannot have caused
-//! that damage.
+//! is the last write in the file. Every write is synced before the next write begins ([`super::writer`]). If another
+//! write follows a damaged write, the damaged write must therefore have reached the disk intact. A power loss cannot
+//! have caused that damage.
 //!
 //! The format is RocksDB's (`db/log_format.h`): blocks of 32 KiB contain little-endian records of the form `{checksum
 //! u32}{length u16}{type u8}{bytes}`. The checksum is a masked CRC-32C of the type and the bytes. A write that crosses

@@ -1,8 +1,8 @@
-//! Decides how far the Raft log is purged. While all members keep up, the log reaches back only a little beyond the
-//! newest snapshot. The leader also retains the entries that a member still needs because it is down, is slow, or is
-//! receiving a snapshot. Without these entries, a transfer that outlasts the next snapshot would have to be repeated
-//! for as long as the load lasts. The retained entries are limited in bytes, so that no member can fill the leader's
-//! disk.
+//! Decides how far the Raft log is purged. While all members keep up, the log keeps only a few entries that are older
+//! than the newest snapshot. The leader also retains entries for a member that is down, is slow, or is receiving a
+//! snapshot. Otherwise the leader could purge the entries that follow a snapshot while it is still sending that
+//! snapshot. The member would then need a newer snapshot, and under constant load it might never catch up. The retained
+//! entries are limited in bytes, so that no member can fill the leader's disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 
 use super::options::GroupTimings;
 
-/// The retained entries may take at most this fraction of the space that is still free on the disk.
+/// The retained entries may take at most `1 / FREE_SPACE_DIVISOR` of the disk's free space.
 const FREE_SPACE_DIVISOR: u64 = 3;
-/// The number of samples that cover `retained_bytes` of log.
+/// The size of the log is sampled at most this many times while the log grows by `retained_bytes`.
 const SAMPLES: u64 = 1024;
 
 /// The state of the log at one moment.
@@ -40,7 +40,7 @@ pub(super) struct Retention {
 struct State {
     /// The last entry that is purged or is about to be purged.
     released: u64,
-    /// For each member, the entry after which the member needs the log.
+    /// A log index for each member. The member needs all entries after that index.
     needs: BTreeMap<u64, u64>,
     /// Earlier values of `applied` and `applied_bytes`, oldest first.
     samples: VecDeque<(u64, u64)>,
@@ -51,7 +51,7 @@ impl Retention {
         Self { keep_entries: timings.keep_entries, retained_bytes: timings.retained_bytes, state: Mutex::default() }
     }
 
-    /// Retains the entries after a snapshot that is being sent to a member.
+    /// Records that a snapshot is being sent to a member, so that the log keeps the entries that follow the snapshot.
     pub(super) fn sending_snapshot(&self, member: u64, snapshot: u64) {
         self.state.lock().needs.insert(member, snapshot);
     }
@@ -62,7 +62,7 @@ impl Retention {
         released > 0 && index <= released
     }
 
-    /// Returns whether the log has entries that only a member which is behind can need.
+    /// Returns whether the log has entries that could be purged if no member were behind.
     pub(super) fn has_surplus(&self, progress: &Progress) -> bool {
         progress.snapshot.saturating_sub(self.keep_entries) > self.state.lock().released.max(progress.purged)
     }
@@ -71,7 +71,8 @@ impl Retention {
     /// `free_bytes` is the free space on the log's disk, if it is known.
     pub(super) fn advance(&self, progress: &Progress, free_bytes: Option<u64>) -> Option<u64> {
         let state = &mut *self.state.lock();
-        // The sizes of the entries from before the start are unknown, so the first call retains nothing.
+        // The first call retains nothing, because this process does not know the sizes of the entries that were applied
+        // before it started.
         let is_first = state.samples.is_empty();
         state.released = state.released.max(progress.purged);
         state.sample(progress, self.retained_bytes / SAMPLES);
@@ -81,7 +82,8 @@ impl Retention {
             *need = (*need).max(*matched);
         }
         let limit = self.retained_bytes.min(free_bytes.map_or(u64::MAX, |free| free / FREE_SPACE_DIVISOR));
-        // A member that needs a released entry will receive a snapshot, so the rest of the log is useless to it.
+        // If a member needs an entry that is purged or about to be purged, the member will receive a snapshot instead.
+        // No entries are retained for that member.
         let servable = || state.needs.iter().filter(|(_, need)| **need >= state.released && !is_first);
         let fits = |need: &u64| progress.applied_bytes - state.bytes_at(*need) <= limit;
         let unneeded = progress.snapshot.saturating_sub(self.keep_entries);
@@ -111,7 +113,8 @@ impl State {
         }
     }
 
-    /// Returns the value of `applied_bytes` in the last sample up to an entry, or else in the oldest sample.
+    /// Returns `applied_bytes` from the last sample that was taken at or before `entry`. If there is no such sample,
+    /// the oldest sample is used.
     fn bytes_at(&self, entry: u64) -> u64 {
         let later = self.samples.partition_point(|(index, _)| *index <= entry);
         self.samples.get(later.saturating_sub(1)).map_or(0, |(_, bytes)| *bytes)

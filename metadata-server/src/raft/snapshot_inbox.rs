@@ -1,9 +1,10 @@
 //! Receives a snapshot piece by piece. A snapshot is passed to Raft only after every piece has matched its hash and all
 //! of its files are on stable storage. Unfinished snapshots are removed.
 //!
-//! A transfer can reuse the files of an interrupted transfer and of the current snapshot. The name and the length of a
-//! file only make it a candidate, because every member numbers its own table files. A candidate is used only if its
-//! hash equals the hash of the sender's file.
+//! A transfer can reuse the files of an interrupted transfer and of the current snapshot. A local file is a *candidate*
+//! for reuse if it has the same name and length as a file of the sender. The contents may still differ, because every
+//! member numbers its table files independently. A candidate is used only if its hash equals the hash of the sender's
+//! file.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -91,15 +92,16 @@ impl SnapshotInbox {
         Ok(())
     }
 
-    /// Returns the files of the transfer that have a candidate.
+    /// Returns the indexes of the transfer's files for which this server has a candidate (a local file with the same
+    /// name and length).
     pub(super) fn candidates(&self, transfer: u128) -> io::Result<Vec<u32>> {
         let arriving = self.arriving.lock();
         let files = (0..).zip(&current(arriving.as_ref(), transfer)?.files);
         Ok(files.filter(|(_, file)| file.has_candidate).map(|(number, _)| number).collect())
     }
 
-    /// Completes a file with its candidate if the candidate has this hash, and returns whether it did. Blocks for the
-    /// duration of the I/O.
+    /// Uses the candidate (a local file with the same name and length) instead of receiving `file`, if the candidate's
+    /// hash equals `hash`. Returns whether the candidate was used. Blocks for the duration of the I/O.
     pub(super) fn reuse(&self, transfer: u128, file: u32, hash: [u8; 32]) -> io::Result<bool> {
         let (candidate, path) = {
             let arriving = self.arriving.lock();
@@ -107,8 +109,9 @@ impl SnapshotInbox {
             let name = &arrival.file(file)?.name;
             (arrival.candidates().join(name), arrival.directory.database().join(name))
         };
-        // The file is opened only for reading, so that no piece can change it: the state may share the file. The sync
-        // reports a failed writeback, after which the page cache could show data that is not on the disk.
+        // The candidate may be a hard link to a file of the current state. It is therefore opened read-only, so that no
+        // received piece can overwrite it. The sync detects whether an earlier writeback has failed. After such a
+        // failure, the hash could cover data that is in the page cache but not on the disk.
         let is_same = |old: &File| old.sync_all().and_then(|()| hash_file(old)).is_ok_and(|found| found == hash);
         let Some(old) = File::open(&candidate).ok().filter(is_same) else {
             let _ = std::fs::remove_file(&candidate);

@@ -122,7 +122,7 @@ pub enum RaftRequest {
     /// Announces the sender's new address. Only the leader accepts this request. Response: `Ready`.
     Moved(SocketAddr),
     // The following variants require cairn/3.
-    /// Asks for which files of the transfer the receiver has an earlier file with the same name and length. Response:
+    /// Asks which of the transfer's files the receiver may already have, judging by their names and lengths. Response:
     /// `Candidates`.
     SnapshotCandidates {
         /// The ID of the transfer.
@@ -198,7 +198,7 @@ pub struct Acquaintance {
     pub member: MetadataMember,
     /// Whether the responding server has received entries from a leader.
     pub has_past: bool,
-    /// Whether `known` is complete.
+    /// Whether `known` is complete. False for a server of an older version, which does not record its peers.
     pub remembers: bool,
     /// The peers with which the responding server has exchanged entries and votes.
     pub known: Vec<MemberIncarnation>,

@@ -3,9 +3,9 @@
 //!
 //! A chunk server's identity is tied to the address from which the server last registered. The leader cannot
 //! distinguish a clone of a machine from a machine that has moved. In both cases, a known identity registers from a new
-//! address. The leader therefore accepts the new address only after a long silence at the old address. The silence must
-//! be long enough for any leader to consider the server lost. The server's disks then start without partitions, like
-//! empty disks, because a clone may lack blocks that the original machine has stored.
+//! address. The leader therefore accepts the new address only after the server at the old address has been unresponsive
+//! for a long time. That time must be long enough for any leader to consider the server lost. The server's disks then
+//! start without partitions, like empty disks, because a clone may lack blocks that the original machine has stored.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -108,8 +108,9 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
 }
 
 /// Handles a known server that registers from a new address. Such a server may be a clone that lacks blocks. The leader
-/// therefore takes partitions away from the server's disks, as many as the cluster can tolerate. The disks then receive
-/// partitions as if they were empty, and the presence of every block is checked.
+/// therefore reassigns the partitions of the server's disks. A partition stays on these disks only if too few other
+/// disks are available. The disks then receive partitions as if they were empty, and the presence of every block is
+/// checked.
 async fn reset_partitions(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
     let known = {
         let view = context.group.view();

@@ -78,7 +78,8 @@ pub(super) async fn revoke(
 }
 
 /// Records a key that the cluster has rejected so far, so that the cluster admits the key from now on. A client that
-/// joined with a token still gets no access to files, because the client's grant was lost together with the key record.
+/// joined with a token may be rejected because the cluster was restored from an older backup. The restore has also lost
+/// that client's grant, so admitting the key does not give the client access to files.
 pub(super) async fn admit(
     context: &Context,
     leader: &Leader,

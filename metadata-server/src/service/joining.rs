@@ -20,8 +20,8 @@ use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::namespace;
 use crate::namespace::command::{Action, Outcome};
 
-/// The group size at which a token for several roles stops adding metadata servers. More servers would slow down every
-/// mutation.
+/// Once the group has this many metadata servers, a token that allows several roles cannot add another one. More
+/// servers would slow down every mutation.
 const METADATA_SERVERS: usize = 3;
 
 /// Handles one request.

@@ -23,8 +23,8 @@ use crate::namespace::{cluster, locks};
 /// for one attempt of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Waits until other sessions have released the conflicting locks of closed files. This covers every lock that
-/// conflicts with `lock`, if the lock's file was closed before this call.
+/// Waits for other sessions to release locks that conflict with `lock` and belong to files that are already closed. The
+/// wait covers every file that was closed before this call.
 pub(super) async fn await_releases(
     context: &Context,
     leader: &Arc<Leader>,

@@ -40,8 +40,7 @@ pub(super) struct MutationRequest {
     pub(super) mutation: Mutation,
     /// The cache entries that the client has stopped using while this mutation is in flight.
     pub(super) suspended: Vec<Covered>,
-    /// For file names in the mutation, the directory that each name refers to according to the cache of the client's
-    /// kernel.
+    /// The directories that the client's kernel has cached under the file names in the mutation.
     pub(super) expected_dentries: Vec<TakenFor>,
     /// Whether the client is a streaming writer that is willing to wait for its turn.
     pub(super) in_turn: bool,
@@ -130,7 +129,8 @@ pub(super) async fn mutate(
 }
 
 /// Waits until the mutation of a streaming writer is the first in the file's queue. An unbuffered write joins the queue
-/// only if another session holds the exclusive lease, so that the writes to a contended file are committed concurrently.
+/// only if another session holds the exclusive lease. Otherwise it skips the queue, so that writes to a contended file
+/// can be committed concurrently.
 async fn wait_for_turn<'l>(
     context: &Context,
     leader: &'l Leader,
@@ -339,8 +339,8 @@ fn answer(
     Ok(MetadataReply::Mutated { result, effects: ChangeEffects { sequence, changed, held, generation: epoch } })
 }
 
-/// Returns the changed inodes of a batch on which the sending client receives no lease. An inode gets no lease if other
-/// clients need the inode, or if the inode was deleted.
+/// Returns the inodes that a batch has changed and for which the sending client receives no lease. An inode gets no
+/// lease if other clients need the inode, or if the inode was deleted.
 ///
 /// No other client can have acquired an exclusive lease on such an inode since the batch was applied. To reach the
 /// inode, another client must look up a path through directories that are delegated to the sending client. The sending

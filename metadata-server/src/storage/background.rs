@@ -1,5 +1,5 @@
-//! Marks reads as background work. Such work walks through whole tables and does not return to a record soon, so its
-//! scans must not displace the cached blocks that requests need.
+//! Marks reads as background work. Background work scans whole tables, and does not read the same record again soon.
+//! Its scans must therefore not evict the cached blocks that requests need.
 
 use std::cell::Cell;
 

@@ -40,8 +40,9 @@ const TABLE_FILE_BYTES: u64 = 8 << 20;
 /// compacted without delay. The cache of empty ranges is not enough to keep scans fast, because that cache is bounded
 /// and does not survive a restart.
 const TOMBSTONE_WINDOW_KEYS: usize = 16_384;
-/// The number of keys after which a background scan stops adding blocks to the cache. Shorter scans are lookups, and
-/// without the cache, neighbouring lookups would each read and decompress the same block.
+/// The number of keys after which a background scan stops adding blocks to the cache. A shorter scan is really a
+/// lookup, and still fills the cache. Otherwise lookups of neighbouring keys would each read and decompress the same
+/// block.
 const CACHED_BACKGROUND_KEYS: usize = 16;
 
 /// An engine that keeps the state in a RocksDB directory.
@@ -215,8 +216,8 @@ fn context(directory: &Path, error: &rocksdb::Error) -> StorageError {
     StorageError::Engine(format!("{}: {error}", directory.display()))
 }
 
-/// Returns the number of background jobs that allows this many compactions. RocksDB reserves a quarter of the jobs, and
-/// at least one, for flushes.
+/// Returns how many background jobs RocksDB needs in order to run `compactions` compactions at once. RocksDB reserves a
+/// quarter of the jobs, and at least one, for flushes.
 fn background_jobs(compactions: usize) -> usize {
     compactions + (compactions.saturating_sub(1) / 3).max(1)
 }

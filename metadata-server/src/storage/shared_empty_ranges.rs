@@ -31,7 +31,7 @@ impl SharedEmptyRanges {
         Self(RwLock::new(Inner { ranges, recent: VecDeque::new(), recent_keys: 0, complete_after: 0, capacity }))
     }
 
-    /// Announces keys that are about to be written, and must be called before the write. The keys must be in ascending
+    /// Tells the cache which keys are about to be written. Call this before the write. The keys must be in ascending
     /// order. `version` is the first version in which the keys will be visible.
     pub(super) fn before_put(&self, version: u64, keys: Vec<Bytes>) {
         if keys.is_empty() {

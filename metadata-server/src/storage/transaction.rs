@@ -17,16 +17,16 @@ use super::{ReadView, StorageError, Visit};
 pub struct Transaction<'base> {
     base: &'base dyn ReadView,
     changes: Changes,
-    /// The undo log. For each write since the outermost [`Savepoint`], it holds the entry of `changes` that the write
-    /// replaced. `None` means that the key had not been changed before.
+    /// The undo log. It has one item for each write since the outermost [`Savepoint`]: the key, and the key's previous
+    /// entry in `changes`. `None` means that the key had not been changed before.
     replaced: Vec<(Bytes, Option<Option<Bytes>>)>,
     savepoints: usize,
     /// A cache of reads from the base view. The thousands of changes in one transaction read the same records
     /// repeatedly. Most of those records do not exist, so without the cache the engine would search every file for each
     /// such read.
     known: RefCell<HashMap<Box<[u8]>, Option<Bytes>>>,
-    /// The ranges that scans have found empty. The cache tracks versions of the data, but a transaction has only one
-    /// version, so the version number is always 0.
+    /// The ranges that scans have found empty. [`EmptyRanges`] takes a version number, which is always 0 here because a
+    /// transaction has only one version of the data.
     empty_ranges: RefCell<EmptyRanges>,
 }
 

@@ -45,9 +45,10 @@ impl Owners {
         new.into_iter().try_for_each(|disk| queue(state, block, disk))
     }
 
-    /// Returns whether a block that was written using the table epoch `table` is on a write quorum of its owners.
-    /// Returns false if the block's pool was removed. Also returns false if the block's partition has gained owners
-    /// since that epoch. The new owners might never receive the block (`docs/design/placement.md`).
+    /// Returns whether a block is still on a write quorum of its owners. `table` is the epoch of the partition table
+    /// that was used to store the block. Returns false if the block's pool was removed. Also returns false if the
+    /// block's partition has gained owners since that epoch. The new owners might never receive the block
+    /// (`docs/design/placement.md`).
     pub(super) fn have_block(
         &mut self,
         state: &mut State<'_, '_>,

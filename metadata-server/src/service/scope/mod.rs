@@ -127,9 +127,10 @@ pub(super) fn limit_reply(
     Ok(())
 }
 
-/// Returns those of `sessions` that may read all of `files`. When the last link to a file is removed, the leader
-/// registers a session as a reader of the file if the session reports the file as open or does not respond. A
-/// registered reader can keep reading the file, so only sessions that already had read access may be registered.
+/// Filters `sessions`, keeping each session that may read every file in `files`. When the last link to a file is
+/// removed, the leader registers a session as a reader of the file if the session reports the file as open or does not
+/// respond. A registered reader can keep reading the file, so only sessions that already had read access may be
+/// registered.
 pub(super) fn permitted_readers(
     context: &Context,
     leader: &Leader,

@@ -212,8 +212,8 @@ impl Check<'_> {
         }
         let Some(directory) = self.require(parent, Need::ChangeEntries)? else { return Ok(()) };
         // New files inherit the group of a directory that has the setgid bit. If the client may act as the directory's
-        // owner, this check assumes that the bit is set. The owner could set the bit between this check and the
-        // mutation.
+        // owner, it could set the bit between this check and the mutation. The check therefore assumes that the bit is
+        // set for such a client.
         let may_inherit = directory.mode & SETGID != 0 || self.grant.speaks_for(directory.uid);
         if may_inherit && *node != NewNode::Directory && !may_set_setgid(&self.grant, NodeKind::File, directory.gid) {
             *mode &= !SETGID;

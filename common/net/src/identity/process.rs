@@ -43,8 +43,8 @@ impl Identity {
         Self::load_with(files, None)
     }
 
-    /// Works like `load`, but uses the renewed certificate (`membership::keep_renewed`) if it exists and expires later
-    /// than the configured certificate.
+    /// Works like `load`, but prefers the renewed certificate that `membership::keep_renewed` writes. The renewed
+    /// certificate is used only if it exists and expires later than the configured certificate.
     pub fn load_renewed(files: &IdentityFiles, renewed: &Path) -> Result<Self, IdentityError> {
         Self::load_with(files, Some(renewed))
     }
@@ -116,12 +116,13 @@ impl Identity {
         &self.peer
     }
 
-    /// Returns the validity periods of the certificates of this identity's peers.
+    /// Returns the validity periods of the certificates that peers have presented to this process.
     pub fn peers(&self) -> &Arc<PeerCertificates> {
         &self.peers
     }
 
-    /// Returns the gate that decides which peers this identity's server and transport admit.
+    /// Returns the gate, which decides whether a peer is admitted. It applies to both the incoming and the outgoing
+    /// connections that use this identity.
     pub fn gate(&self) -> &Arc<Gate> {
         &self.gate
     }
@@ -172,8 +173,8 @@ impl Identity {
         &self.current
     }
 
-    /// Derives a secret from the private key, for the single purpose that `context` names. The secret stays the same
-    /// across restarts, and only a holder of the key can compute it.
+    /// Derives a secret from the private key. `context` names the purpose of the secret, and each purpose gets a
+    /// different secret. The secret stays the same across restarts, and only a holder of the key can compute it.
     pub(crate) fn derived_secret(&self, context: &'static str) -> [u8; 32] {
         blake3::derive_key(context, self.current.get().key.secret_der())
     }

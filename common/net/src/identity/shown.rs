@@ -32,8 +32,9 @@ impl ShownCertificate {
         let peer = peer_of_certificate(certificate)?;
         let (_, parsed) = X509Certificate::from_der(certificate)
             .map_err(|error| IdentityError::Name { reason: error.to_string() })?;
-        // The issuer's name cannot be forged. It must equal the subject of the CA whose key signed the certificate, and
-        // the joining CA is not allowed to create further CAs.
+        // The issuer's name cannot be forged. TLS checks that the issuer's name equals the subject of the CA that
+        // signed the certificate. The joining CA cannot sign under another name either, because it is not allowed to
+        // create further CAs.
         let joining = joining_name(peer.cluster);
         let is_delegated =
             parsed.issuer().iter_common_name().any(|name| name.as_str().is_ok_and(|name| name == joining));

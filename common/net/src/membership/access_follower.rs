@@ -2,7 +2,7 @@
 //! revocation arrives within one round trip.
 //!
 //! A metadata server other than the leader returns its access list only if the caller has an older list. A process that
-//! was disconnected can therefore learn a new leader's key from another metadata server.
+//! was disconnected may not know the key of a new leader, and can learn that key from such a server.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -22,7 +22,8 @@ use cairn_proto::protocol::{Role, Service, ServiceError};
 
 /// How long the leader holds a request while nothing changes, in milliseconds.
 const POLL_MS: u32 = 10_000;
-/// The timeout for a server's response. It is added to the time for which the server may hold the request open.
+/// The timeout for a server's response. If the server is allowed to hold the request open, the timeout is extended by
+/// that waiting time.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a round in which no leader returned a list.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -160,7 +161,7 @@ impl Follower {
     }
 
     /// Fetches the revocations from a server that is too old to provide an access list. Returns true if this process
-    /// now has all access information that such an old cluster can provide.
+    /// now has the cluster's revocations, which are the only access rules that such an old cluster provides.
     async fn fetch_revocations(&self, server: SocketAddr) -> bool {
         let (id, message) = (RequestId::random(), ChunkControlRequest::Revocations);
         let list =

@@ -37,9 +37,9 @@ impl From<Vec<SocketAddr>> for KnownServers {
 }
 
 impl KnownServers {
-    /// Creates a list that is saved in the directory of the renewed certificate, because the process has write access
-    /// to that directory. A saved list is ignored if the configured servers have changed since it was saved. The
-    /// administrator's changes therefore take precedence.
+    /// Creates a list that is saved to a file. The file is in the same directory as the renewed certificate, because
+    /// the process has write access there. A saved list is ignored if the configured servers have changed since it was
+    /// saved. The administrator's changes therefore take precedence.
     pub fn kept_beside(certificate: &Path, configured: Vec<SocketAddr>) -> Self {
         let file = certificate.with_extension("servers");
         let kept = durable_file::read_to_string(&file).ok().and_then(|text| toml::from_str::<Lists>(&text).ok());

@@ -32,7 +32,8 @@ pub struct LocalBlock {
 }
 
 impl LocalBlock {
-    /// Opens the block of length `bytes` at the position that `record` gives in `file`. Blocks on I/O.
+    /// Opens a block of length `bytes` that is stored in `file`. `record` specifies the block's position in the file.
+    /// Blocks on I/O.
     pub(super) fn open(block: BlockId, bytes: u32, replica: Replica, record: &Record, file: Arc<OwnedFd>) -> Self {
         let mut groups = vec![[0; CHAINING_VALUE_BYTES]; stored_group_count(bytes) as usize];
         let is_read = read_all(&file, record.groups_at, groups.as_flattened_mut(), ReadWriteFlags::empty());

@@ -33,7 +33,7 @@ const FILES_MAX: usize = 256;
 /// instead. Unit tests have no network to fall back on, so they use a timeout that is long enough even on a slow
 /// machine.
 const TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
-/// The delay before the client tries again to connect to a server that it did not find on this machine.
+/// If the client does not find a server on this machine, it waits this long before it tries to connect again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
 /// Provides access to the blocks that are stored on this machine.

@@ -175,8 +175,8 @@ pub trait Transport: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Returns the certificate that the server presented on the newest connection to this address. Returns `None` if
-    /// there has been no connection, or if the transport does not use certificates.
+    /// Returns the certificate that the server at this address presented on the most recent connection. Returns `None`
+    /// if there has been no connection, or if the transport does not use certificates.
     fn admitted(&self, _server: SocketAddr) -> Option<AdmittedServer> {
         None
     }

@@ -28,8 +28,8 @@ use cairn_runtime::telemetry::metric_names;
 const LEAST_BYTES: usize = 64 << 10;
 /// The maximum number of idle connections that are kept per server.
 const IDLE_MAX: usize = 8;
-/// The delay before the client tries again to connect to a server that was not on this machine or did not respond
-/// locally.
+/// If a server is not on this machine or does not respond on its local socket, the client waits this long before it
+/// tries the socket again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 
 /// A transport that bypasses the network for chunk servers on this machine.

@@ -34,7 +34,7 @@ pub struct Attachment {
     pub withdrawn: BoxFuture<'static, ()>,
 }
 
-/// The local connections of one server that their clients have not yet authenticated (attached) over QUIC.
+/// A server's local connections that are waiting to be attached, which means authenticated by the client over QUIC.
 #[derive(Default)]
 pub struct PendingConnections(Mutex<HashMap<LocalConnection, oneshot::Sender<Attachment>>>);
 

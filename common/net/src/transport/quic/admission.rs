@@ -9,7 +9,8 @@ use super::{CLOSE_DONE, CLOSE_NOBODY, CLOSE_REVOKED};
 use crate::identity::{Closed, Gate, Identity, IdentityError, NotAdmitted, PeerCertificates, ShownCertificate};
 use crate::transport::AdmittedServer;
 
-/// Decides which peers may use the connections of one identity. The default admits every peer that TLS has verified.
+/// Decides whether this process accepts the peer at the other end of a connection. The default admits every peer that
+/// TLS has verified.
 #[derive(Clone, Default)]
 pub(super) struct Admission {
     gate: Arc<Gate>,

@@ -60,7 +60,8 @@ impl Batch {
         })
     }
 
-    /// Returns whether the kernel would split the batch into the original packets after `transmit` is appended.
+    /// Returns whether `transmit` can be appended to the batch. The kernel splits a batch at multiples of
+    /// `packet_bytes`, so the boundaries between packets must fall on these offsets.
     fn accepts(&self, socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) -> bool {
         let has_same_size = match transmit.segment_size {
             Some(packet_bytes) => packet_bytes == self.packet_bytes,
@@ -80,7 +81,7 @@ impl Batch {
     }
 }
 
-/// The packets that a task has passed to the socket, but that the kernel has not received yet.
+/// The packets that a task has written to the socket and that are still waiting to be passed to the kernel.
 #[derive(Default)]
 struct Outbox {
     batch: Option<Batch>,
@@ -120,7 +121,8 @@ impl Outbox {
     fn poll_task(&mut self, task: &mut Task, cx: &mut Context<'_>) -> Poll<()> {
         OUTBOX.set(Some(std::mem::take(self)));
         let mut result = task.as_mut().poll(cx);
-        // quinn's task yields after about 20 packets, which is half of a batch.
+        // quinn's task yields after about 20 packets, which fill only half of a batch. Poll the task once more to fill
+        // the batch.
         if result.is_pending() && OUTBOX.with_borrow(|outbox| outbox.as_ref().is_some_and(|o| o.batch.is_some())) {
             result = task.as_mut().poll(cx);
         }

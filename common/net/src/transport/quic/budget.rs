@@ -1,7 +1,7 @@
-//! Limits the memory that a server uses for incoming requests and for responses that peers have not received yet. Each
-//! peer has its own memory budget, and the peer's requests wait when that budget is exhausted. A peer with many
-//! partially sent requests therefore does not block other peers. The server does not read a request while the request
-//! waits. QUIC flow control then stops the peer from sending more than one receive window of data per connection.
+//! Limits the memory that a server uses for incoming requests and undelivered responses. Each peer has its own memory
+//! budget, and the peer's requests wait when that budget is exhausted. A peer with many partially sent requests
+//! therefore does not block other peers. The server does not read a request while the request waits. QUIC flow control
+//! then stops the peer from sending more than one receive window of data per connection.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -16,8 +16,8 @@ use crate::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 
 /// Messages up to this size do not count against the budget. Their memory is still bounded, because a connection can
-/// carry only a limited number of messages at once. The exemption prevents the following deadlock: requests use up the
-/// budget and wait for a small message, but the server has no budget left to receive that message.
+/// carry only a limited number of messages at once. Exempting small messages prevents a deadlock. Large requests could
+/// use up the budget and then wait for a small message, which the server would have no budget left to receive.
 const SMALL_BYTES: usize = 16 << 10;
 /// The unit in which memory is counted.
 const UNIT_BYTES: usize = 1 << 10;
@@ -130,7 +130,8 @@ impl Member {
 }
 
 /// Reserves memory from the peer's budget first and then from the total budget. A peer that has exhausted its own
-/// budget therefore does not delay other peers in the queue for the total budget.
+/// budget therefore waits before it joins the queue for the total budget, and does not delay the other peers in that
+/// queue.
 async fn take(own: &Arc<Semaphore>, common: &Arc<Semaphore>, bytes: usize) -> Taken {
     if bytes <= SMALL_BYTES {
         return Taken { _permits: None };

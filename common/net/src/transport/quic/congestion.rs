@@ -19,8 +19,8 @@ pub(super) const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(2);
 const NOISE: u64 = 40;
 /// The minimum number of bytes over which the loss rate is computed, because a smaller sample is unreliable.
 const ENOUGH_BYTES: u64 = 1 << 20;
-/// A safety margin for detecting queueing. Packets count as queued if the round-trip time exceeds 1.5 times the
-/// shortest round-trip time by more than this margin.
+/// A safety margin for detecting queueing. Packets count as queued if the round-trip time is greater than
+/// `1.5 * shortest round-trip time + QUEUED`.
 const QUEUED: Duration = Duration::from_millis(2);
 /// The length of a measurement period. The shortest round-trip time is taken only from the current and the previous
 /// period, because the network path may change.

@@ -147,8 +147,8 @@ impl LinkMaker {
         let identity = |reason: String| TransportError::Identity { address, reason };
         let shown = shown_by(connection).map_err(|error| identity(error.to_string()))?;
         let shown = shown.ok_or_else(|| identity("it presented no certificate".to_owned()))?;
-        // If the access list does not admit the server, report the server as unreachable. The caller's own certificate
-        // is valid, so the caller should try the other servers.
+        // If the access list does not admit the server, report the server as unreachable. The problem is the server's
+        // certificate and not the caller's, so the caller should try the other servers.
         let reason = match self.admission.admit(connection, &shown).await {
             Ok(()) => return Ok(shown),
             Err(Closed::Refused(why)) => format!("the certificate of {} is refused: {why}", shown.key.name),

@@ -62,8 +62,8 @@ pub enum QuicError {
 
 /// The close code for a connection that is no longer needed.
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
-/// The close code for a connection on which the peer's port has become unreachable. Only the local side sees this code,
-/// because the peer can no longer be reached.
+/// The close code for a connection that ends because the peer's port has become unreachable. Only the local side sees
+/// this code, because the peer can no longer be reached.
 const CLOSE_UNREACHABLE: VarInt = VarInt::from_u32(1);
 /// The close code for a peer whose certificate has no valid identity or is not recorded in the cluster.
 const CLOSE_NOBODY: VarInt = VarInt::from_u32(2);

@@ -115,8 +115,8 @@ const LED_AHEAD_NANOS: i128 = 10 * TOLERANCE_NANOS;
 ///
 /// If most members have wrong clocks, the hybrid clock can still move far into the future. After the clocks have been
 /// corrected, the hybrid clock stands still until the time that the members agree on catches up. There is one
-/// exception: [`Self::let_return`] allows the hybrid clock to step back immediately. This requires that the order of
-/// mutations does not depend on timestamps.
+/// exception: [`Self::let_return`] allows the hybrid clock to step back immediately. Stepping back is safe only if the
+/// order of mutations does not depend on timestamps.
 pub struct HybridClock {
     clock: Arc<dyn Clock>,
     state: Mutex<HybridState>,

@@ -34,8 +34,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_within::<MAX_HEADER_BYTES, T>(bytes)
 }
 
-/// Returns how many bytes of the decoder's size limit a value uses. The decoder counts the full width of every integer,
-/// even though small integers are encoded in fewer bytes. The result can therefore be many times the encoded length.
+/// Returns the size of a value in bytes, as the decoder counts it when it checks its size limit. The decoder counts the
+/// full width of every integer, even though small integers are encoded in fewer bytes. The result can therefore be many
+/// times the encoded length.
 pub fn decoded_size<T: Serialize + ?Sized>(value: &T) -> Result<usize, CodecError> {
     let mut size = bincode::enc::write::SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard().with_fixed_int_encoding())

@@ -75,8 +75,8 @@ pub struct NewExtent {
     /// The disks that own the block's partition but did not confirm that the block is durable. The disks that did
     /// confirm form a write quorum.
     pub missed: Vec<DiskId>,
-    /// The epoch of the partition table under which the block reached its write quorum. It applies only to an extent
-    /// that references a block. The commit is rejected with `FsError::PutAgain` if the block's partition has gained
-    /// owners since that epoch.
+    /// The epoch of the partition table that the client used when it stored the block on a write quorum. It applies
+    /// only to an extent that references a block. The commit is rejected with `FsError::PutAgain` if the block's
+    /// partition has gained owners since that epoch.
     pub table: TableEpoch,
 }

@@ -54,7 +54,7 @@ pub struct InodeFacts {
 }
 
 impl InodeFacts {
-    /// Creates the facts for an inode inside the granted directory when only its attributes are known.
+    /// Creates an instance from the inode's attributes alone. The inode is assumed to be inside the granted directory.
     pub fn of(attributes: Attributes) -> Self {
         Self { attributes, acl: None, is_open_to_read: false, is_open_to_write: false, is_outside: false }
     }

@@ -55,9 +55,9 @@ pub const MAX_REPLICAS: u8 = 8;
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a client renews its session and its leases.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long shared leases remain valid, counted from the time at which the client sent the keep-alive that renewed
-/// them. Kernel caches expire together with the leases. A new leader waits this long before its first mutation, so that
-/// the old leader's leases expire. The wait ends early if all clients confirm that they have dropped those leases.
+/// How long a keep-alive keeps shared leases valid. The period starts when the client sends the keep-alive. Kernel
+/// caches expire together with the leases. A new leader waits this long before its first mutation, so that the old
+/// leader's leases expire. The wait ends early if all clients confirm that they have dropped those leases.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
 /// How long a client may use its exclusive leases after it sent its last renewal. A client may be evicted only after it
 /// has been unresponsive for at least this long.

@@ -18,13 +18,13 @@ const OWNER_BYTES: usize = 4;
 /// A location with a name of 63 bytes and an IPv6 address uses 101 bytes.
 const LOCATION_BYTES: usize = 104;
 
-/// The [capacity](PartitionTable::capacity_for_owners) that the location of a disk uses.
+/// How much of the table's [capacity](PartitionTable::capacity_for_owners) one disk location uses.
 pub const LOCATION_CAPACITY: usize = LOCATION_BYTES / OWNER_BYTES;
 /// The capacity that new disks and new pools must leave free, so that partitions can always move.
 pub const CAPACITY_FOR_MOVES: usize = 4096;
 
-/// Returns the capacity of a table that has no rows and lists the locations of `disks` disks. The size of one further
-/// location covers the other fields of the message.
+/// Returns the capacity of a table that has no rows and lists the locations of `disks` disks. The calculation counts
+/// one extra location to leave space for the other fields of the message.
 fn capacity_without_rows(disks: usize) -> usize {
     let used = usize::from(MAX_REPLICAS) * ROW_BYTES + (disks + 1) * LOCATION_BYTES;
     MAX_HEADER_BYTES.saturating_sub(used) / OWNER_BYTES

@@ -1,7 +1,7 @@
 //! The numbering of pools and their partitions. In addition to the default pool, there is one *directory pool*
-//! (`FOLDER_POOLS`) for each other replication factor that is set on a directory. Across all pools, partition numbers
-//! increase in the same order as the IDs of the partitions' blocks. A range of partitions therefore corresponds to a
-//! contiguous range of block IDs.
+//! (`FOLDER_POOLS`) for each other replication factor that is set on a directory. Partition numbers sort in the same
+//! order as block IDs, even across pools: the blocks of a higher partition have higher IDs. A range of partitions
+//! therefore corresponds to a contiguous range of block IDs.
 
 use std::ops::Range;
 

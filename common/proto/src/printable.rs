@@ -18,7 +18,8 @@ impl Display for Printable<'_> {
 }
 
 /// Works like [`Printable`], but keeps line breaks. All output for a terminal passes through this type. Text from
-/// another machine must also pass through [`Printable`], because such text could otherwise add lines.
+/// another machine must be escaped with [`Printable`] first, because its line breaks could otherwise be used to forge
+/// lines of output.
 #[derive(Clone, Copy, Debug)]
 pub struct PrintableLines<T>(pub T);
 

@@ -239,9 +239,9 @@ pub enum AdminRequest {
     AccessStatus,
     /// Returns what the repair of missing replicas is waiting for (leader only). Response: `RepairOutlook`.
     RepairOutlook,
-    /// Stops waiting for chunk servers that are down, so that other servers take over their partitions (leader only).
-    /// Response: `RepairStarted`. The request fails with `Invalid` if a listed server is unknown or up, or if too few
-    /// other servers are up.
+    /// Tells the leader to stop waiting for chunk servers that are down, and to assign their partitions to other
+    /// servers (leader only). Response: `RepairStarted`. The request fails with `Invalid` if a listed server is unknown
+    /// or up, or if too few other servers are up.
     StartRepair {
         /// The names of the servers. An empty list means all servers that are down.
         servers: Vec<String>,
@@ -323,7 +323,7 @@ pub struct Abilities {
     pub program: String,
 }
 
-/// The feature level of a cluster, and the members that prevent the cluster from moving to the newest level.
+/// The feature level of a cluster, and the members that block an upgrade to the newest level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeatureLevelStatus {
     /// The current level.
@@ -390,7 +390,7 @@ pub struct SessionLeaseStatus {
     pub silent_ms: Option<u64>,
     /// The number of files that the session has open.
     pub open_files: u64,
-    /// Whether the client has told the current leader that the client no longer uses leases of previous generations.
+    /// Whether the client has confirmed to the current leader that it has dropped the leases of previous generations.
     pub checked_in: bool,
     /// The remaining validity of the session's shared leases according to the leader's clock, in milliseconds. A value
     /// of 0 means that the leases have expired.

@@ -20,8 +20,8 @@ pub struct Availability {
     /// The lowest number of available replicas in any partition. The value equals the replication factor if no replica
     /// is missing.
     pub fewest_copies: u8,
-    /// The number of blocks in the repair queue that have fewer replicas than a write quorum. If the request lists no
-    /// server, only the beginning of a long queue is counted.
+    /// The number of blocks in the repair queue that have fewer replicas than a write quorum. If the queue is long and
+    /// the request lists no server, the leader examines only the beginning of the queue, so the number may be too low.
     pub short_blocks: u64,
     /// All chunk servers with a disk that owns a partition. A server that is not in this list holds no blocks that the
     /// cluster needs, and may stay down permanently.

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{CommitSequence, InodeId, LeaseGeneration};
 use crate::protocol::attributes::Attributes;
 
-/// A bit in the ticket of a `SessionEvent::Recall` for an exclusive lease. If the bit is set, only streaming writers
-/// are waiting for the lease, and the holder may finish its turn before it handles the recall. An older client ignores
-/// the bit and releases the lease immediately.
+/// A bit in the ticket of a `SessionEvent::Recall` for an exclusive lease. If the bit is set, all clients that are
+/// waiting for the lease are streaming writers, which take turns writing to the file. The holder may then finish its
+/// turn before it handles the recall. An older client ignores the bit and releases the lease immediately.
 pub const AFTER_TURN: u64 = 1 << 62;
 
 /// The shared leases that are granted with a response.
@@ -34,8 +34,8 @@ pub struct ChangeEffects {
     pub generation: LeaseGeneration,
 }
 
-/// An inode for which the client has stopped using cached state while the client waits for the result of a mutation.
-/// Until the response arrives, neither the client nor the kernel on the client's machine serves the inode from a cache.
+/// An inode whose cached state the client has suspended because it is waiting for the result of a mutation. Until the
+/// response arrives, neither the client nor the kernel on the client's machine serves the inode from a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Covered {
     /// The inode.

@@ -227,9 +227,9 @@ pub enum MetadataRequest {
         /// The session.
         session: SessionId,
     },
-    /// A `Mutate` from a streaming writer, which requests a file's exclusive lease or commits an unbuffered write. The
-    /// sender is willing to wait until the holder of that lease has finished its turn ([`AFTER_TURN`]). Such requests
-    /// for the lease are served in order of arrival.
+    /// A `Mutate` from a streaming writer. The mutation either requests a file's exclusive lease or commits an
+    /// unbuffered write. The sender is willing to wait until the holder of that lease has finished its turn
+    /// ([`AFTER_TURN`]). Such requests for the lease are served in order of arrival.
     MutateInTurn {
         /// As in `Mutate`.
         stamp: Stamp,
@@ -347,8 +347,8 @@ pub enum Query {
         limit: u32,
     },
     // The following variants were added in cairn/3.
-    /// Like `Extents`, but the response ends early, after `spare` extents that the client does not need yet. Response:
-    /// `Extents`.
+    /// Like `Extents`, but limits prefetching: the response contains at most `spare` extents beyond the range that the
+    /// client needs now. Response: `Extents`.
     SomeExtents {
         /// The file.
         inode: InodeId,
@@ -361,14 +361,15 @@ pub enum Query {
         /// The maximum number of returned extents that begin at or after `needed_to`.
         spare: u32,
     },
-    /// Returns the entries of a directory that surround a name in the byte order of the names. The name does not have
-    /// to exist. Response: `Neighbors`.
+    /// Returns the directory entries that come just before and after a name when the names are sorted bytewise. The
+    /// name does not have to exist. Response: `Neighbors`.
     Neighbors {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: Name,
-        /// The maximum number of entries before the name, and the maximum number from the name on. At least 1.
+        /// The maximum number of entries on each side of the name. The name's own entry counts toward the entries that
+        /// follow. At least 1.
         limit: u32,
     },
 }
@@ -587,8 +588,8 @@ impl MetadataRequest {
         }
     }
 
-    /// Turns a `MutateInTurn` into the equivalent `Mutate`, and returns whether the request was one. Other requests are
-    /// returned unchanged.
+    /// Turns a `MutateInTurn` into the equivalent `Mutate`. The returned flag is true if the request was a
+    /// `MutateInTurn`. Other requests are returned unchanged.
     pub fn without_turn(self) -> (Self, bool) {
         match self {
             Self::MutateInTurn { stamp, mutation, covered } => {

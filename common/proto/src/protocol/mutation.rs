@@ -151,8 +151,8 @@ pub enum Mutation {
         /// The behavior if the new name already exists.
         mode: RenameMode,
     },
-    /// Adds data to a file, in the form of extents whose blocks are durable on a write quorum. The new extents replace
-    /// the overlapping parts of older ones. Result: `Committed`.
+    /// Adds extents to a file. Their blocks must already be durable on a write quorum. The new extents replace the
+    /// overlapping parts of older ones. Result: `Committed`.
     Commit {
         /// The file.
         inode: InodeId,

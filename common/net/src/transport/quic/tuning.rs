@@ -39,8 +39,9 @@ pub struct Tuning {
     /// The UDP payload size on the loopback interface, in bytes. Connections use this size from their first packet. The
     /// size is reduced if the kernel grants only small socket buffers.
     pub loopback_mtu_bytes: u16,
-    /// The maximum UDP payload size on a network, in bytes. MTU discovery probes upwards from 1200 bytes (RFC 8899), so
-    /// a smaller path MTU costs only a few lost probes.
+    /// The maximum UDP payload size on a network, in bytes. MTU discovery starts at 1200 bytes and tries increasingly
+    /// large packets (RFC 8899). If the network cannot carry packets of the maximum size, only a few of these probes
+    /// are lost.
     pub network_mtu_bytes: u16,
     /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB. Linux rejects a larger
     /// batch. The packets would then be lost silently, because quinn-udp treats a rejected batch as sent.

@@ -35,7 +35,8 @@ pub struct KeyRecord {
 /// Whether a certificate signed by the joining CA needs a [`KeyRecord`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordPolicy {
-    /// The list has only revocations, because the cluster or its leader is too old to provide more.
+    /// The access list contains only revocations, because the cluster or its leader is too old to provide the other
+    /// kinds of entries.
     #[default]
     RevocationsOnly,
     /// The cluster is below feature level 6 and cannot record keys.

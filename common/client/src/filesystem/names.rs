@@ -125,8 +125,9 @@ impl Names {
             if inner.is_open() || !inner.exclusive_lease.is_unseen(&self.shared.leases.time()) {
                 return;
             }
-            // The client keeps the attributes that applications last saw. Otherwise a response that is still in flight
-            // would show the file without the discarded bytes.
+            // The client keeps the attributes that applications last saw. Otherwise applications could get the
+            // attributes from a response that is still in flight, and those attributes do not reflect the discarded
+            // bytes.
             if let Some(known) = inner.known.filter(|_| !inner.is_clean()) {
                 inner.discarded = Some(self.cache.unlinked().keep(inner.shown(known)));
             }

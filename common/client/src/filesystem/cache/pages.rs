@@ -15,7 +15,7 @@ use crate::filesystem::shared::Shared;
 
 /// The time for which a READ counts as recent, which means that the kernel may have new pages of the file.
 const RECENT_READ: Duration = Duration::from_secs(60);
-/// The number of tracked files at which expired entries are removed from `read_at`.
+/// When `read_at` has this many files, its expired entries are removed.
 const FILES_READ: usize = 1024;
 /// A write that bypasses the page cache makes the cached pages stale. This is the maximum time that the client waits
 /// for the kernel to drop those pages.
@@ -212,8 +212,8 @@ impl PageCache {
     /// those pages through memory mappings, and the client would not notice such reads.
     ///
     /// The invalidation starts before the reply to the WRITE. If the invalidation started later, it could make the
-    /// kernel discard the reply to the application's next call. That reply may be the first to contain a file length
-    /// that another client has changed.
+    /// kernel discard the reply to the application's next call. If another client has changed the file's length, the
+    /// discarded reply may be the one that first reports the new length.
     pub(crate) async fn drop_pages_after_write(self: &Arc<Self>, inode: InodeId) {
         let Some(newest) = self.newest_unleased(inode) else { return };
         // Only the last WRITE to finish starts the invalidation. An earlier invalidation would block on the pages of

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 /// The time for which a recall counts as recent.
 const RECENT: Duration = Duration::from_secs(3);
-/// The minimum number of entries at which expired entries are removed.
+/// Expired entries are not removed until the table has at least this many entries.
 const PRUNE_AT: usize = 1024;
 
 /// The time of each inode's last recall, on the lease clock.

@@ -1,6 +1,6 @@
 //! Keeps the attributes of unlinked inodes that the local kernel still references. These are open directories and
-//! special files, working directories, and files whose data was never committed. In the cluster, such an inode either
-//! no longer exists or has different attributes from those that applications saw. The client therefore serves the
+//! special files, working directories, and files whose data was never committed. The cluster has either deleted such an
+//! inode, or stores attributes that differ from the attributes that applications saw. The client therefore serves the
 //! attributes until the kernel forgets the inode. This state does not outlive the mount.
 
 use std::collections::HashMap;

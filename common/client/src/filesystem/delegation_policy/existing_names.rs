@@ -269,8 +269,8 @@ impl DelegationPolicy {
     async fn hold(&self, request: RequestId, mut wanted: Candidates) -> bool {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         // Files in use are left out of the request, because the code that opens a file manages that file's lease. The
-        // request was recorded as in flight before this check, so an open that starts after the check can see the
-        // request.
+        // request was recorded as in flight before this check. If an application opens a file after the check, the open
+        // therefore finds the in-flight request.
         wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();

@@ -54,7 +54,8 @@ impl DelegationPolicy {
     }
 
     /// Records that an application has created an entry, and requests a delegation of the directory if that is
-    /// worthwhile. In a delegated directory, fetches what the client lacks to create the next entries locally.
+    /// worthwhile. If the directory is delegated, also fetches the neighboring names and the default ACL, which the
+    /// client needs to create the next entries locally.
     pub(super) async fn record_create(&self, request: RequestId, directory: InodeId, name: &Name) {
         let is_wanted = self.shared.settings.delays_names
             && self.delegations.may_request(directory)

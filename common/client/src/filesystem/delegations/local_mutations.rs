@@ -90,8 +90,8 @@ impl Delegations {
         Ok(Some((result, effects)))
     }
 
-    /// Returns the state of the files in use that a mutation may affect. Returns `None` if only the cluster can perform
-    /// the mutation correctly.
+    /// Finds the files that a mutation may affect, and returns the state of each one that is in use. Returns `None` if
+    /// only the cluster can perform the mutation correctly.
     fn files_concerned(&self, mutation: &Mutation) -> Option<Vec<InUse>> {
         let (inodes, removed) = {
             let cache = self.shared.leases.lock();
@@ -116,8 +116,8 @@ impl Delegations {
             let is_registered = is_registered.contains(&true);
             let is_read = inner.registration(OpenMode::Read).references > 0;
             // Two cases are left to the cluster. If a removed file has a reader that is not registered, the cluster
-            // must learn that the file is open. If the attributes of a file with buffered changes are set, the buffered
-            // changes must be stored first.
+            // must learn that the file is open. If the mutation sets attributes and the file has buffered changes, the
+            // buffered changes must be stored first.
             let has_unregistered_reader = is_read && !inner.registration(OpenMode::Read).registered;
             let waits = matches!(mutation, Mutation::SetAttributes { .. }) && !inner.is_clean();
             if (removed == Some(inode) && has_unregistered_reader) || waits {

@@ -102,8 +102,8 @@ impl Delegations {
         }
     }
 
-    /// Prevents the response to a query from being cached for the queried inode if that inode has unsent changes. Such
-    /// changes were logged while the query waited for earlier operations, so the response may not include them.
+    /// If the queried inode has unsent changes, ensures that the response is not cached for that inode. Such changes
+    /// were logged while the query waited for earlier operations, so the response may not include them.
     pub(crate) fn outdate_if_unsent(&self, query: &Query) {
         let is_unsent = |inode: &InodeId| self.log.lock().newest_of(*inode).is_some();
         if let Some(inode) = query.inode().filter(is_unsent) {
@@ -112,9 +112,9 @@ impl Delegations {
     }
 
     /// Removes from a listing the attributes of inodes that have unsent changes, because those attributes are outdated.
-    /// If the response is not a listing but the attributes of one such inode, the caller must repeat the query. In that
-    /// case, this function returns the number of the last logged operation that must be stored before the query is
-    /// repeated.
+    /// If the response consists only of the attributes of one inode, and that inode has unsent changes, the caller must
+    /// repeat the query. In that case, this function returns the number of the last logged operation that must be
+    /// stored before the query is repeated.
     pub(crate) fn strip_unsent(&self, answer: &mut Result<QueryResult, FsError>) -> Option<u64> {
         let log = self.log.lock();
         match answer {
@@ -219,8 +219,9 @@ impl Delegations {
     }
 }
 
-/// Returns whether the mutation is a commit that the server may reject until the blocks are uploaded again. No
-/// namespace operation may be logged after such a commit until the commit has succeeded.
+/// Returns whether the mutation is a commit that refers to blocks. The server may reject such a commit until the client
+/// has uploaded the blocks again. No namespace operation may be logged after such a commit until the commit has
+/// succeeded.
 fn refers_to_blocks(mutation: &Mutation) -> bool {
     let Mutation::CommitStored { extents, .. } = mutation else { return false };
     extents.iter().any(|new| matches!(new.extent.content, ExtentContent::Block(_)))

@@ -84,8 +84,8 @@ impl Delegations {
         held: Option<InodeId>,
     ) -> Option<LeaseRelease<'_>> {
         let was_recalled = {
-            // The request is ended and the delegation is recorded under one lock. A concurrent recall therefore finds
-            // either the in-flight request or the delegation, and cannot miss both.
+            // This code marks the request as finished and records the delegation without releasing the lock in between.
+            // A concurrent recall therefore finds either the in-flight request or the delegation, and cannot miss both.
             let mut cache = self.shared.leases.lock();
             let was_recalled = cache.exclusive_answered(in_flight, held);
             if let Some(directory) = held.filter(|_| !was_recalled) {
@@ -110,8 +110,8 @@ impl Delegations {
         held: &[InodeId],
         places: &BTreeMap<InodeId, InodeId>,
     ) {
-        // Both locks are held while the leases are recorded and the request is ended. A concurrent recall therefore
-        // finds either the in-flight request or the recorded leases, and cannot miss both.
+        // This code holds both locks while it records the leases and marks the request as finished. A concurrent recall
+        // therefore finds either the in-flight request or the recorded leases, and cannot miss both.
         let mut cache = self.shared.leases.lock();
         let mut log = self.log.lock();
         for inode in held {

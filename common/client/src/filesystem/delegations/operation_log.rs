@@ -297,8 +297,8 @@ impl LogState {
         self.numbers.iter().map(|(next, end)| end - next).sum()
     }
 
-    /// Appends an operation. Returns the operation's number, and those of its inodes that have no other operation
-    /// waiting to be stored.
+    /// Appends an operation. Returns the operation's number and a list of inodes. The list has each affected inode for
+    /// which no earlier operation is waiting to be stored.
     pub(super) fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
         self.newest += 1;
         let number = self.newest;
@@ -319,7 +319,8 @@ impl Drop for Settling<'_> {
 }
 
 impl Sending<'_> {
-    /// Returns, for each operation in the batch, whether it is the newest operation on all inodes that it affects.
+    /// Returns one flag for each operation in the batch. The flag is true if no later operation in the log affects any
+    /// of the same inodes.
     pub(super) fn newest(&self) -> Vec<bool> {
         let state = self.log.lock();
         let is_newest = |(number, waiting): (u64, &Waiting)| {

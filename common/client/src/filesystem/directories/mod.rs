@@ -93,7 +93,7 @@ pub struct ListedEntry<'a> {
     pub name: &'a [u8],
     /// The attributes, if they were requested. `.` and `..` have none.
     pub attributes: Option<Attributes>,
-    /// The kernel's TTL for the name and the attributes, if that was requested.
+    /// The time for which the kernel may cache the name and the attributes, if the caller requested TTLs.
     pub ttl: Duration,
 }
 
@@ -101,7 +101,7 @@ pub struct ListedEntry<'a> {
 trait Detail: Sync {
     /// Whether the listing includes attributes.
     const ATTRIBUTES: bool;
-    /// Returns what the current leases allow the client to report about a range of entries.
+    /// Returns the attributes and the TTL to report for each entry in a range. Both depend on the current leases.
     fn replies(
         &self,
         cache: &MetadataCache,
@@ -289,7 +289,7 @@ impl Directories {
         let directory = self.handles.get(handle)?;
         let inode = directory.inode;
         let mut stream = directory.stream.lock().await;
-        // Whether this call fetched the attributes that arrived with the entries.
+        // `fresh` is true if the entries' attributes were fetched during this call, rather than during an earlier call.
         let mut fresh = false;
         if after == 0 {
             if !self.shared.settings.no_directory_atime {
@@ -357,7 +357,8 @@ impl Directories {
         }
     }
 
-    /// Moves a listing to an offset, and switches to the order that the offset belongs to.
+    /// Moves a listing to an offset. The offset also determines whether the listing continues in cookie order or in
+    /// name hash order.
     async fn seek_listing(
         &self,
         request: RequestId,

@@ -53,9 +53,9 @@ impl Locks {
     ) -> Result<Option<bool>, ClientError> {
         if matches!(attempt, Attempt::InTurn(_)) {
             // This request must go to the cluster, so the locally granted locks are reported first. No new local lock
-            // can be granted between the report and the request. A lock owner can switch the file back to local locking
-            // only while it is the file's sole lock owner. No other owner meets that condition, because the caller is a
-            // lock owner too.
+            // can be granted between the report and the request. The file can return to local locking only if the
+            // requester is the file's sole lock owner. No other requester can be the sole owner, because the caller
+            // already counts as an owner.
             self.report_locks(request, lock.inode).await?;
             return Ok(None);
         }
@@ -98,8 +98,8 @@ impl Locks {
         }
     }
 
-    /// Returns whether this client may grant locks on a file locally. The client may do so only if any lock request by
-    /// another client would first cause a recall.
+    /// Returns whether this client may grant locks on a file locally. This is allowed only under the exclusive lease,
+    /// because another client cannot then lock the file without first causing a recall.
     fn may_keep_locks(&self, inode: InodeId) -> bool {
         let holds = || {
             let file = self.shared.files.get(inode);

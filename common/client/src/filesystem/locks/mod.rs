@@ -296,8 +296,7 @@ impl Locks {
     }
 
     /// Waits until the client has released the locks of all handles that applications closed before this call. If
-    /// `wanted` is given, the wait covers at least the locks that conflict with `wanted`. Otherwise the wait covers all
-    /// such locks on the file.
+    /// `wanted` is given, the function may skip the locks that do not conflict with `wanted`.
     async fn finish_releases(&self, request: RequestId, inode: InodeId, wanted: Option<&LockRequest>) {
         let handles = self.shared.locks.locking_handles(inode, wanted);
         if handles.is_empty() {

@@ -46,8 +46,9 @@ impl AttributePrefetch {
     }
 
     /// Returns whether the first page is worth fetching because the directory is shrinking. An application such as
-    /// `rm -r` removes entries in the order of the listing, so the first page has the entries that it visits next. For
-    /// an application that uses another order, the removals between two pages pay for a page.
+    /// `rm -r` removes entries in the order of the listing, so the first page has the entries that it visits next. If
+    /// the application uses another order, the page may be useless. To limit that waste, the page is fetched again only
+    /// after enough further removals to justify its cost.
     fn has_shrunk(&self, directory: InodeId, size: u64) -> bool {
         let mut directories = self.0.lock();
         let Some(misses) = directories.get(directory) else { return false };

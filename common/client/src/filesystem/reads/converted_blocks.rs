@@ -20,8 +20,9 @@ use crate::open_files::extent_map::ExtentMap;
 /// When a read takes longer than this, the client suspects that the block has moved. The read may be waiting for a
 /// former owner that is down, or for a pool that no longer exists.
 const SLOW_READ: Duration = Duration::from_millis(500);
-/// A slow read of a file that has been overwritten is restarted only from this check on, which is after 5 s. If it were
-/// restarted at once, a reader on a slow link could never finish while another client keeps writing.
+/// The client checks repeatedly whether the blocks of a slow read have been replaced. If the file was overwritten, the
+/// read is not restarted until this many checks have been made, which takes 5 s. If the read were restarted at once, a
+/// reader on a slow link could never finish while another client keeps writing.
 const PATIENT_ROUNDS: u32 = 4;
 
 impl Reader {
@@ -63,8 +64,9 @@ impl Reader {
         None
     }
 
-    /// Returns whether the range of these extents no longer uses one of their blocks. If `only_in` is given, the result
-    /// is false for any other data version.
+    /// Queries the current extents for the file range that `extents` covers. Returns true if any block of `extents` is
+    /// no longer used in that range. If `only_in` is given and the file now has a different data version, returns
+    /// false.
     async fn are_converted(
         &self,
         request: RequestId,

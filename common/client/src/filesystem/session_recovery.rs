@@ -2,8 +2,8 @@
 //! applications' open handles where that is safe:
 //!
 //! - An open file stays usable. If written data was lost, each handle reports the loss once.
-//! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. Another client may have held
-//!   such a lock in the meantime without the application's knowledge.
+//! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. The locks ended with the
+//!   session, so another client may have locked the file without the application's knowledge.
 //! - A directory listing continues from its previous position.
 //!
 //! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until the pages are dropped,

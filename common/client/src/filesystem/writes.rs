@@ -66,7 +66,8 @@ impl Drop for DirectWrite<'_> {
     }
 }
 
-/// A guard that counts a write as waiting for the cluster, so that the wait is not taken for a pause of the application.
+/// A guard that marks a write as waiting for the cluster. Without the guard, the waiting time would count as a pause
+/// between the application's writes.
 struct PacedWait<'w>(&'w Shared, &'w FileState);
 
 impl<'w> PacedWait<'w> {
@@ -117,8 +118,8 @@ impl Writer {
     }
 
     /// Buffers a write without waiting. Returns `None` if the write has to wait. The write request determines whether
-    /// the write appends. The handle cannot tell, because `fcntl` can change O_APPEND, and the writeback of a memory
-    /// mapping never appends.
+    /// the write appends. The handle's flags are not reliable for this, because `fcntl` can change O_APPEND after the
+    /// open, and the writeback of a memory mapping never appends.
     pub(super) fn try_write_to(
         &self,
         caller: Caller,
@@ -164,10 +165,12 @@ impl Writer {
         }
         let _waiting = PacedWait::begin(&self.shared, file);
         let wants_next_turn = || file.lock().pace.wants_next_turn(self.shared.leases.time().now);
-        // The second attempt is for a turn that ends while the write is waiting for buffer space.
+        // This client's turn with the lease may end while the write is waiting for buffer space. The write then makes a
+        // second attempt.
         for _ in 0..2 {
-            // A client that has just released the lease does not request it again, so that the other client can use
-            // the file. A request for the next turn is harmless, because the leader serves the other client first.
+            // A client that has just released the lease does not request it again, so that the other client can use the
+            // file. The exception is a request for the next turn, which is harmless because the leader serves the other
+            // client first.
             let may_ask = !file.wait_while_ending().await || wants_next_turn();
             let leased = file.lock().exclusive_lease.may_buffer(&self.shared.leases.time())
                 || (may_ask && self.registrations.acquire_exclusive(request, file).await?);
@@ -260,8 +263,9 @@ impl Writer {
             }
             inner.dirty.write(offset, data, charge);
             inner.dirty_since.get_or_insert_with(Instant::now);
-            // Appends take no turns. While another writer waits for the lease, the responses to commits leave the
-            // attributes stale, and an append cannot be buffered without them.
+            // Appends do not count toward taking turns with other writers, because appends could not be buffered during
+            // a turn. Buffering an append requires current attributes. While another writer waits for the lease,
+            // however, each commit leaves this client's attributes stale.
             if let Place::At(_) = place {
                 inner.pace.wrote(data.len(), time.now);
             }

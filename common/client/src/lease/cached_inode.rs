@@ -91,7 +91,8 @@ impl CachedInode {
             self.names.remove(&name)
         } else {
             self.make_room(1);
-            // The cached listing stays valid, because it is the same whether a name is unknown or known to be absent.
+            // Recording an unknown name as absent does not change the directory's listing, so the cached listing stays
+            // valid in that case.
             self.names.insert(name, inode)
         };
         if known.flatten() != inode {
@@ -100,8 +101,9 @@ impl CachedInode {
         self.names_known() as isize - before as isize
     }
 
-    /// Drops all names if the directory has no room for `more` names. The absence of almost all other names stays
-    /// known, so that the client can still create them locally.
+    /// Drops all names if the directory has no room for `more` names. The dropped names are recorded in a Bloom filter.
+    /// For almost every name that was known not to exist, the client therefore still knows this and can create the name
+    /// locally.
     fn make_room(&mut self, more: usize) {
         if self.names.len() + more <= tunables().names_per_directory {
             return;

@@ -2,8 +2,9 @@
 //! cluster deletes such an inode with its last name, even if applications still use the inode. The client then serves
 //! these attributes. Regular files need no entry, because the cluster keeps a regular file for as long as it is open.
 //!
-//! An entry is removed when the kernel forgets the inode. The kernel sends no FORGET for an inode that is not in its
-//! cache, so the client asks the kernel about all entries except the newest, and removes the unused entries.
+//! An entry is removed when the kernel forgets the inode. However, the kernel sends no FORGET for an inode that it
+//! never cached. The client therefore asks the kernel whether each inode is cached, and removes the entry if not. The
+//! newest entries are left for a later check.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -53,7 +54,7 @@ impl LastAttributes {
     }
 
     /// Removes the entry of an inode that was not in the kernel's cache. The entry stays if it was renewed after
-    /// [`Self::take_unchecked`], because the kernel may have looked up the inode since it was asked.
+    /// [`Self::take_unchecked`], because the kernel may have looked up the inode after the caller's check.
     pub fn remove_unused(&mut self, inode: InodeId) {
         if self.entries.get(&inode).is_some_and(|entry| !entry.is_unchecked) {
             self.entries.remove(&inode);

@@ -47,8 +47,9 @@ impl ExtentFinder {
         Ok(found)
     }
 
-    /// Queries and caches a page that begins with the extents in `[from, needed_to)`, as far as they fit into one
-    /// response. The page may continue with spare extents up to the offset `to`.
+    /// Queries one page of extents and caches it. The page begins with as many of the extents in `[from, needed_to)` as
+    /// fit into one response. The page may also include extents that are not needed yet (spare extents), up to the
+    /// offset `to`.
     pub(super) async fn fetch_extents(
         &self,
         request: RequestId,

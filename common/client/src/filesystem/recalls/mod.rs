@@ -5,7 +5,8 @@
 //! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
 //! 4. It acknowledges the recall.
 //!
-//! If only streaming writers are waiting for the lease, the client finishes its turn before the first step.
+//! Clients that write to a file in quick succession (streaming writers) take turns with the lease. If all waiting
+//! clients are streaming writers, this client finishes its turn before the first step.
 //!
 //! Each recall runs in its own task, and no recall waits for another recall. The recall of a shared lease depends on no
 //! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients.
@@ -141,8 +142,8 @@ impl Recalls {
         metrics::histogram!(MOUNT_RECALL_SECONDS, "kind" => kind).record(begun.elapsed());
     }
 
-    /// Lets the applications write until their turn is over, if the recall allows that (`in_turn`). Nothing else has
-    /// been done about the recall yet, so the delay is as safe as a recall that arrives late.
+    /// Lets the applications write until their turn is over, if the recall allows that (`in_turn`). The client has not
+    /// acted on the recall yet, so this delay is safe: it has the same effect as a recall message that arrives late.
     async fn finish_turn(&self, inode: InodeId, in_turn: bool) {
         let Some(file) = self.shared.files.get(inode) else { return };
         let now = || self.shared.leases.time().now;
@@ -211,10 +212,11 @@ impl Recalls {
         }
     }
 
-    /// Returns whether applications have the file open. If the recall is for the removal of the last name and the
-    /// removal succeeds, a result of true makes the leader register this client as a reader. The client does not learn
-    /// whether the removal has succeeded, so it always sends a release when the file is closed. For such a recall, only
-    /// readers count, because a file that is open for writing is always registered already.
+    /// Returns whether applications have the file open. `last_name` means that another client is removing the file's
+    /// last name. If this function then returns true and the removal succeeds, the leader registers this client as a
+    /// reader. The client does not learn whether the removal has succeeded, so it always sends a release when the file
+    /// is closed. With `last_name`, only readers count, because a file that is open for writing is always registered
+    /// already.
     fn is_open(&self, inode: InodeId, last_name: bool) -> bool {
         let Some(file) = self.shared.files.get(inode) else { return false };
         let mut inner = file.lock();

@@ -114,8 +114,8 @@ impl Registrations {
         let _registering = reference.file().registering.lock().await;
         let mode = reference.mode();
         if reference.file().lock().registration(mode).registered {
-            // The file is already registered, but the leases may have expired, and the session with them. The query
-            // makes the leader confirm that the session, and therefore the registration, still exists.
+            // The file is already registered, but the leases may have expired, and the session may have ended too. The
+            // query makes the leader confirm that the session, and therefore the registration, still exists.
             self.router.query(request, Query::Attributes { inode: reference.file().inode }).await?;
             return Ok(());
         }

@@ -94,7 +94,8 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
         let registration = inner.registration(*mode);
         let mut released = clean && registration.references == 0 && registration.needs_release();
         if released && std::mem::take(&mut registration.may_be_registered) {
-            // The cluster counts two opens if the client registered the file after a removal had registered it.
+            // The leader may have registered this client as a reader while removing the file's last name. If the client
+            // then also registered the file itself, the cluster counts two opens and needs two releases.
             if registration.registered {
                 twice.push((file.inode, *mode));
             }
@@ -124,8 +125,9 @@ pub(crate) async fn release_idle(registrations: &Registrations, all: bool) {
 }
 
 /// Returns whether an application has the file open for reading, and only the registration for writing prevents the
-/// deletion of the file. This can happen if the file was opened under its exclusive lease. A shared lease protects the
-/// reader only if the file still has a name, because the leader asks about readers only when it removes the last name.
+/// deletion of the file. This can happen if the file was opened under its exclusive lease. A shared lease can also
+/// protect the reader, because the leader asks lease holders about open files when it removes a file's last name. That
+/// protection does not apply if the last name is already gone.
 fn has_unknown_reader(registrations: &Registrations, inode: InodeId, inner: &mut FileInner) -> bool {
     let reading = inner.registration(OpenMode::Read);
     let will_be_asked = || registrations.shared.leases.lock().remembered(inode).is_some_and(|known| known.links > 0);

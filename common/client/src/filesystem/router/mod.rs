@@ -178,9 +178,9 @@ impl Router {
         result
     }
 
-    /// Returns whether a mutation belongs to a write that is willing to wait for its turn. A write does not wait while a
-    /// recall invalidates the file's pages. The invalidation may be waiting for the write, and the writers ahead in the
-    /// queue may be waiting for the recall.
+    /// Returns whether a mutation belongs to a write that is willing to wait for its turn. A write must not wait while
+    /// a recall invalidates the file's pages, because that could deadlock. The invalidation may be waiting for this
+    /// write, while the writers ahead in the queue are waiting for the recall.
     fn waits_for_turn(&self, mutation: &Mutation) -> bool {
         let (Mutation::AcquireExclusive { inode } | Mutation::CommitStored { inode, append: false, .. }) = *mutation
         else {

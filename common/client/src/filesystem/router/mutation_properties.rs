@@ -46,8 +46,8 @@ pub(super) enum Follows {
 pub(super) enum Visible {
     /// The effects are visible as soon as the leader has applied the mutation.
     AtOnce,
-    /// The effects are visible once the leader has applied the mutation and this client does not hold the file's
-    /// exclusive lease.
+    /// The effects are visible as soon as the leader has applied the mutation, unless this client holds the file's
+    /// exclusive lease. In that case, they become visible when the lease ends.
     UnlessLeased(InodeId),
     /// Other clients never see the effects. An example is the registration of an open file.
     Never,

@@ -115,8 +115,9 @@ impl SuspendedEntries {
         self.inner.lock().change.take()
     }
 
-    /// Records that a file may be registered for reading if the mutation removed the file's last name while an
-    /// application had the file open. The leader keeps such a file for this client instead of deleting it.
+    /// Handles files that lost their last name through the mutation while an application had them open. Records that
+    /// the leader may have registered this client as a reader of each such file. The leader keeps such a file for this
+    /// client instead of deleting it.
     pub(super) async fn register_readers(&self, backend: &dyn Backend, outcome: &Result<Changed, ClientError>) {
         let readers = std::mem::take(&mut self.inner.lock().readers);
         let Ok(Changed { result: Ok(_), effects }) = outcome else { return };

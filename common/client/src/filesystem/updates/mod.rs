@@ -60,8 +60,8 @@ impl Updates {
     }
 
     /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
-    /// mode and size again. A truncation also commits the dirty bytes beyond the new size. Another client may read
-    /// those bytes until the cluster has applied the truncation.
+    /// mode and size again. Even the dirty bytes that a truncation will cut off are committed, because another client
+    /// may read those bytes before the cluster has applied the truncation.
     pub async fn set_attributes(
         &self,
         caller: Caller,

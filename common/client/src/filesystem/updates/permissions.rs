@@ -65,8 +65,9 @@ impl Updates {
         Some(self.cache.try_attributes(inode)?.mode & !(0o777 | taken) | list.permission_bits())
     }
 
-    /// Returns whether a change to an open file may clear the setgid bit, according to the last known attributes. Those
-    /// attributes are current under the exclusive lease, and just after a change that was sent to the server.
+    /// Returns whether a change to an open file may clear the setgid bit, according to the last known attributes. The
+    /// last known attributes are current in two cases: the client holds the exclusive lease, or the client has just
+    /// sent a change to the server.
     pub fn may_lose_setgid(&self, caller: Caller, inode: InodeId) -> bool {
         if caller.keeps_suid_sgid {
             return false;

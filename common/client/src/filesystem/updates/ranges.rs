@@ -94,7 +94,8 @@ impl Updates {
     }
 
     /// Records a copy as a read of the source file. The kernel sends no READ when the cluster performs a copy, or when
-    /// the pages are cached. In these cases, the kernel does not expect the access time to change.
+    /// the pages are cached. In these cases, the kernel does not expect the access time to change, so this function
+    /// also invalidates the kernel's cached attributes.
     async fn is_read_by_copy(&self, source: &FileHandle) {
         self.access_times.handle_accessed(source);
         self.shared.kernel().invalidate_attributes(source.file().inode).await;

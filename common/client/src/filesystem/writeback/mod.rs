@@ -141,9 +141,9 @@ impl Writeback {
                 Ok(()) => self.send_pending(request, file).await,
                 Err(error) => Err(error),
             },
-            // The attribute changes are sent even though the upload has failed, because they need no chunk server.
-            // Another client that waits for this flush proceeds despite the error, and the attribute changes must be
-            // stored before that client's changes.
+            // The attribute changes are sent even though the upload has failed, because they need no chunk server. If
+            // another client is waiting for this flush, that client proceeds despite the error. The attribute changes
+            // must be stored before that client makes its own changes.
             Err(error) => self.send_pending(request, file).await.and(Err(error)),
         };
         if let Err(error) = &result {
@@ -290,8 +290,8 @@ impl Writeback {
                     // setuid and setgid bits in that mode. Those bytes were written before the mode was set, because a
                     // later write would have changed `pending`.
                     inner.clear_suid_sgid &= !pending.sets_mode();
-                    // Bytes that were written after this flush began but before the mtime was set are committed later.
-                    // That commit must not overwrite the mtime.
+                    // An application may have written more bytes during this flush and then set the mtime. Those bytes
+                    // are committed later. That commit must not overwrite the mtime.
                     inner.local_mtime = inner.local_mtime.filter(|_| pending.mtime.is_none());
                 }
             }

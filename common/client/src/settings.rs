@@ -16,8 +16,8 @@ use crate::lease::CacheLimits;
 pub struct Relatime(Option<Arc<AtomicBool>>);
 
 impl Relatime {
-    /// The setting for a client that is not allowed to store access times in the cluster. This setting cannot be turned
-    /// on.
+    /// The value for a client that is not allowed to store access times in the cluster. With this value, reads never
+    /// update access times, and [`Self::set`] has no effect.
     pub const NEVER: Self = Self(None);
 
     /// Creates a setting with this initial value.
@@ -45,7 +45,7 @@ pub struct MountSettings {
     pub dirty_limit_bytes: u64,
     /// The time after which the client commits data that no application has flushed.
     pub flush_interval: Duration,
-    /// The number of uploaded but uncommitted bytes in one file that starts a commit in the background.
+    /// A background commit starts when a file has this many bytes that are uploaded but not committed.
     pub commit_batch_bytes: u64,
     /// Whether reads update access times.
     pub relatime: Relatime,

@@ -89,7 +89,8 @@ pub struct LeaseCache {
     kernel_acls: BTreeSet<InodeId>,
     /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
     pub(super) accesses: UnsentAccesses,
-    /// The attributes that have left `inodes`, or that arrived without a lease.
+    /// The last known attributes of inodes that were removed from `inodes`, and attributes that arrived without a
+    /// lease.
     last: LastAttributes,
     /// The ACLs that new inodes have inherited most recently.
     inherited_acls: VecDeque<Bytes>,
@@ -403,7 +404,7 @@ impl LeaseCache {
     }
 
     /// Returns all entries of a directory, if all entries are known. If the server's cookies are not known, name hashes
-    /// serve as the cookies. This is done only for a directory with at most `most` entries.
+    /// serve as the cookies. Name hashes are used only if the directory has at most `most` entries.
     pub fn whole_listing(&mut self, directory: InodeId, most: usize, time: &LeaseTime) -> Option<WholeListing> {
         let cached = self.read_cached(directory, time)?;
         if let Some(whole) = cached.whole_listing() {

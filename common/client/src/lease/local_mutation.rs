@@ -20,7 +20,8 @@ pub struct MutationScope {
     pub inodes: Vec<InodeId>,
     /// The directory entries that the mutation may change.
     pub names: Vec<(InodeId, Name)>,
-    /// Whether the mutation only makes changes that the holder of the file's exclusive lease already knows about.
+    /// Whether this client can predict all effects of the mutation, provided that the client holds the file's exclusive
+    /// lease.
     pub flushes: bool,
 }
 

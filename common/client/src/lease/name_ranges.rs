@@ -12,8 +12,8 @@ use cairn_proto::tunables::tunables;
 
 /// A bound that is larger than every name.
 const END: &[u8] = &[u8::MAX; NAME_MAX_BYTES + 1];
-/// The size of the filter in words, for each name that a directory may have in the cache. The filter then takes 4 MiB.
-/// It mistakes about one new name in a thousand for a dropped name when it holds a million names.
+/// The Bloom filter has this many 64-bit words for each name that a directory may have in the cache, which makes 4 MiB
+/// in total. When the filter holds a million names, it wrongly reports about one new name in a thousand as dropped.
 const WORDS_PER_NAME: usize = 4;
 /// The number of words that take as much memory as one cached name.
 const WORDS_OF_A_NAME: usize = 12;
@@ -30,7 +30,8 @@ pub(super) struct NameRanges {
 impl NameRanges {
     /// Adds a range that includes its bounds. `None` extends the range to the start or the end of the directory.
     pub(super) fn add(&mut self, first: Option<&Name>, last: Option<&Name>) {
-        // Ranges may be forgotten at any time. This limit matters only if the entries keep changing.
+        // It is always safe to forget ranges. The number of ranges reaches this limit only if the directory's entries
+        // keep changing.
         if self.ranges.len() >= tunables().names_per_directory / 2 {
             self.ranges.clear();
         }

@@ -1,24 +1,25 @@
-//! Decides when a client takes turns with other writers of a file, and how long its own turn lasts. A turn helps only if
-//! the application would fill it, so the decision depends on the pace of the writes. Each write earns credit, and the
-//! time between writes uses the credit up. No guarantee depends on these decisions: they only delay a request or the
-//! handling of a recall.
+//! Decides when a client takes turns with other writers of a file, and how long its own turn lasts. A turn helps only
+//! if the application keeps writing throughout the turn, so the decision depends on the pace of the writes. Each write
+//! earns credit, and the time between writes uses the credit up. No guarantee depends on these decisions: they only
+//! delay a request or the handling of a recall.
 
 use std::time::Duration;
 
 use cairn_proto::tunables::tunables;
 
-/// The credit for each `WRITE_UNIT` of a write. It is less than the duration of an unbuffered write, so an application
-/// that earns more credit than it uses would be slower with unbuffered writes.
+/// The credit that a write earns for each `WRITE_UNIT` of data. This credit is less than the duration of an unbuffered
+/// write. If an application's credit grows, the application is therefore writing faster than unbuffered writes would
+/// allow.
 const CREDIT_PER_WRITE: Duration = Duration::from_millis(2);
 const WRITE_UNIT: usize = 64 << 10;
-/// The credit from which the client is a streaming writer.
+/// With at least this much credit, the client is a streaming writer, which is willing to wait for its turn.
 const STREAMING_CREDIT: Duration = Duration::from_millis(16);
-/// The maximum credit, which is the longest pause that does not end a turn.
+/// The maximum credit. A longer pause between writes uses up all credit and therefore ends a turn.
 const MAX_CREDIT: Duration = Duration::from_millis(40);
 /// The maximum time for which a client delays a recall.
 const LONGEST_TURN: Duration = Duration::from_millis(250);
-/// A turn was not worth its cost if the application stopped after fewer writes than this. Such an application probably
-/// waits for the writer on the other client, so this client takes no turns for the duration of `RETRY_DELAY`.
+/// A turn was not worth its cost if the application stopped after fewer writes than this. Such an application is
+/// probably waiting for the writer on the other client, so this client stops taking turns for `RETRY_DELAY`.
 const USEFUL_WRITES: u64 = 32;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -75,8 +76,8 @@ impl WritePace {
         self.bytes += bytes as u64;
     }
 
-    /// Records a completed unbuffered write, which also earns half of its duration. The slower such writes are, the
-    /// longer an application may pause between them and still gain from a turn.
+    /// Records a completed unbuffered write. In addition to the normal credit, the write earns half of its duration as
+    /// credit. The slower such writes are, the longer an application may pause between them and still gain from a turn.
     pub fn wrote_unbuffered(&mut self, bytes: usize, took: Duration, now: Duration) {
         self.wrote(bytes, now);
         self.credit = MAX_CREDIT.min(self.credit + took / 2);
@@ -97,7 +98,8 @@ impl WritePace {
         self.is_recalled_in_turn && self.is_streaming(now)
     }
 
-    /// Records a recall of the exclusive lease. Without `in_turn`, the recall also ends a turn that has begun earlier.
+    /// Records a recall of the exclusive lease. If `in_turn` is false, the recall also ends any turn that is in
+    /// progress.
     pub fn recalled(&mut self, in_turn: bool, now: Duration) -> Turn {
         self.is_recalled_in_turn = in_turn;
         Turn { began: now, before: *self }

@@ -1,6 +1,6 @@
 //! Caches the extents of a file that have been queried so far. All cached extents belong to one data version, and a
-//! lookup for any other version finds nothing. The cost of a call depends on the extents that the call returns, passes
-//! or replaces, and only logarithmically on the size of the cache. This module performs no I/O.
+//! lookup for any other version finds nothing. The cost of a call grows with the number of extents that the call
+//! returns, skips or replaces. It grows only logarithmically with the size of the cache. This module performs no I/O.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -101,7 +101,7 @@ impl ExtentMap {
         (from < to).then(|| seek_among(self.overlapping(from, to), from..to, data))
     }
 
-    /// Records that a seek from the start of `skipped` has stopped at its end.
+    /// Records that a seek began at `skipped.start` and stopped at `skipped.end`.
     pub fn sought(&mut self, version: DataVersion, skipped: Range<u64>, data: bool) {
         let last = &mut self.skipped[usize::from(data)];
         let is_known = last.start <= skipped.start && last.end == skipped.end;
@@ -110,8 +110,9 @@ impl ExtentMap {
         }
     }
 
-    /// Returns how many spare extents a query that begins at `from` should request. Sequential access leaves a known
-    /// range that reaches `from`, so the number grows with the extents in that range.
+    /// Returns how many additional (spare) extents a query that begins at `from` should prefetch. A known range that
+    /// reaches up to `from` indicates sequential access. The more extents that range has before `from`, the more spare
+    /// extents are requested.
     pub fn spare_for(&self, version: DataVersion, from: u64) -> usize {
         let run = self.covered.range(..=from).next_back().filter(|(_, end)| version == self.version && **end >= from);
         let passed = |start: u64| self.extents.range(start..from).take(tunables().extents_per_message).count();
@@ -183,8 +184,9 @@ impl ExtentMap {
         self.extents_weight + self.covered.len()
     }
 
-    /// Evicts one extent or one range without extents at a time, until entries with the weight `needed` fit. Eviction
-    /// sweeps through the file in ascending order, and then starts again at the beginning.
+    /// Evicts entries until new entries with the weight `needed` fit. Each step evicts either one extent or one known
+    /// range that has no extents. Eviction sweeps through the file in ascending order, and then starts again at the
+    /// beginning.
     fn make_room(&mut self, needed: usize) {
         while !self.covered.is_empty() && self.total_weight() + needed > tunables().open_file_extents {
             let around = self.covered.range(..=self.hand).next_back().filter(|(_, end)| **end > self.hand);

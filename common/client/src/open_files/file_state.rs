@@ -20,7 +20,7 @@ use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::extent_map::ExtentMap;
 
-/// The way in which an access time that a read has updated reaches the cluster.
+/// Specifies how the client sends a new access time to the cluster after a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessIsSent {
     /// The new access time replaces a buffered access time that an application has set, and is sent with the other
@@ -87,9 +87,8 @@ pub struct FileInner {
     pub dirty_since: Option<Instant>,
     /// The time at which the last dirty block was started. It is set only if all writes since that time were appends.
     pub last_block_since: Option<Instant>,
-    /// The modification time that applications see as a result of the newest buffered write. The field is reset to
-    /// `None` when an application sets the modification time explicitly after that write and the cluster has stored the
-    /// explicit time.
+    /// The modification time that applications see as a result of the newest buffered write. If an application later
+    /// sets the modification time explicitly, this field is reset to `None` once the cluster has stored that time.
     pub local_mtime: Option<Timestamp>,
     /// Whether some of the dirty data was written by a caller whose writes clear the setuid and setgid bits. This flag
     /// has no meaning while `dirty` is empty.

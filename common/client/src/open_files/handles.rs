@@ -26,9 +26,9 @@ pub enum KernelPages {
     /// shortly before the open, or the client opens the file for writing without the exclusive lease. A mount with
     /// `strictatime` uses this mode for all files.
     ///
-    /// The page cache would cause two problems for shared files. The kernel requests the file's length before a cached
-    /// read, and discards that reply if the attributes are invalidated in the meantime. In addition, a WRITE that waits
-    /// for the other client would lock pages that the other client is waiting for.
+    /// The page cache would cause two problems for shared files. First, the kernel requests the file's length before a
+    /// cached read, and discards the reply if the attributes are invalidated in the meantime. Second, a WRITE that
+    /// waits for the other client would lock pages that the other client is waiting for.
     Bypass,
 }
 

@@ -64,9 +64,9 @@ impl PendingChanges {
         }
     }
 
-    /// Records that the file has this ctime in the cluster, which has not received these changes yet. The cluster will
-    /// give the changes a later ctime. Applications must see that later ctime already, because a ctime that changed
-    /// during the flush would look like another change of the file.
+    /// Records the file's current ctime in the cluster. The cluster has not received the buffered changes yet. The
+    /// cluster will give the changes a later ctime. Applications must see that later ctime before the flush. If the
+    /// ctime changed during the flush, applications would conclude that the file had changed again.
     pub fn follow(&mut self, ctime: Timestamp) {
         self.ctime = self.ctime.max(ctime.plus(TICK));
     }

@@ -110,8 +110,9 @@ impl AccessList {
         let is_plausible = match self.policy {
             RecordPolicy::RevocationsOnly => true,
             // The key has no record. Admit the key only if the peer could have joined normally with a token. That
-            // requires two things. The name must have no records, because a new member never gets a revoked name. A
-            // client must also have a grant, because every version of Cairn gives a grant to each client that joins.
+            // requires two things. First, the peer's name must have no records, because a new member never gets a
+            // revoked name. Second, if the peer is a client, it must have a grant, because every version of Cairn gives
+            // a grant to each client that joins.
             RecordPolicy::NotRecorded | RecordPolicy::FirstUse => {
                 records.is_none() && (shown.key.role != Role::Mount || self.grants.contains_key(&shown.key.name))
             }

@@ -178,7 +178,7 @@ impl Authority {
     }
 
     /// Issues a renewed certificate. The new certificate has the same start date as the old certificate. A revocation
-    /// by date compares start dates, so it covers both certificates.
+    /// by date compares start dates, so revoking the old certificate in that way also revokes the new certificate.
     pub fn renew(&self, shown: &ShownCertificate, public_key: &[u8]) -> Result<String, IdentityError> {
         let from_s = shown.valid_from_s.saturating_sub(OffsetDateTime::now_utc().unix_timestamp());
         // `from_s` is relative to the time of signing. If the clock advances to the next second before the certificate

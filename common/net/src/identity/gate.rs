@@ -15,8 +15,8 @@ use cairn_proto::protocol::access_list::NamedKey;
 /// process has received the record of the machine's key.
 const NEWER_LIST_WAIT: Duration = Duration::from_secs(2);
 /// The maximum number of unrecorded keys that the gate remembers. An unrecorded key was admitted although the access
-/// list has no record of it. The gate remembers such keys so that the leader can record them. A key that does not fit
-/// gets another chance when its holder connects again.
+/// list has no record of it. The gate remembers such keys so that the leader can record them. A key beyond this limit
+/// is not remembered, but the gate tries again when the key's holder reconnects.
 const MAX_UNRECORDED: usize = 20_000;
 
 /// The reason why a connection is rejected.

@@ -10,8 +10,8 @@ use super::{Gate, PeerCertificates, ShownCertificate};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::certificates::CertificateStatus;
 
-/// The report omits a client or administrator whose certificate expired more than this long ago. Such a certificate may
-/// no longer be in use.
+/// If the certificate of a client or administrator has been expired for longer than this, the report omits the
+/// certificate. Such a certificate may no longer be in use.
 const FORGOTTEN_S: i64 = 30 * 24 * 3600;
 /// The maximum number of clients and administrators in a report. Those whose certificates expire first are listed.
 const MAX_USERS: usize = 100;

@@ -26,15 +26,15 @@ pub struct DiskSlot {
     pub uuid: DiskUuid,
     capacity_bytes: u64,
     state: RwLock<SlotState>,
-    /// Whether the disk would be reopened promptly after a failure. If so, the server does not report a failure of the
-    /// disk to the leader.
+    /// Whether the server will reopen the disk promptly if the disk fails. Such a failure is not reported to the
+    /// leader.
     returns: AtomicBool,
 }
 
 /// The state of a disk. The disk's directory stays locked in all states. The field `directory` is `None` in tests, and
 /// for a disk whose directory is unavailable.
 enum SlotState {
-    /// The disk has been opening since this time.
+    /// The disk is being opened. The value is the time at which opening began.
     Opening(Instant),
     Open {
         store: Arc<DiskStore>,

@@ -26,8 +26,9 @@ pub enum Step {
 }
 
 impl Replica {
-    /// Returns the step for a client's put request. `put` is the generation of the request. An existing replica counts
-    /// as newly written: if the replica's generation is lower than `put`, the step raises it to `put`.
+    /// Returns the step for a client's put request. `put` is the generation of the request. If a replica already exists
+    /// with a lower generation, the step raises the replica's generation to `put`, as if the replica had just been
+    /// written.
     pub fn put(here: Option<Self>, put: Generation) -> Step {
         match here {
             None => Step::Write(put),

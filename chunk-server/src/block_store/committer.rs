@@ -37,8 +37,8 @@ const RESERVE_STEP_BYTES: u64 = 32 << 20;
 /// Space is preallocated only if more than this many bytes are free. On a nearly full disk, preallocated space would
 /// count as used, so the write reserve would appear smaller than it is.
 const MIN_FREE_TO_PREALLOCATE_BYTES: u64 = 8 * RESERVE_STEP_BYTES;
-/// The number of zero bytes that the committer appends after a small batch. The zeros leave space for about 60 blocks
-/// of 4 KiB.
+/// The number of zero bytes that the committer appends after a small batch. Later batches overwrite the zeros, which
+/// cover about 60 blocks of 4 KiB.
 const BLANK_BYTES: usize = 256 << 10;
 /// The maximum size of a small batch, in bytes. Appending zeros does not pay off for a larger batch, because writing
 /// the batch takes longer than the file system's metadata commit.
@@ -173,9 +173,9 @@ impl Committer {
         places.into_iter().map(|places| places.into_iter().map(outcome).collect()).collect()
     }
 
-    /// Makes the file system update its free space figure if the next write might reach into the write reserve. The
-    /// current figure may not include recent writes, so this check subtracts the recently written bytes and the
-    /// `incoming` bytes from it. Returns whether an update was requested.
+    /// Asks the file system to recount its free space if the next write might need the write reserve. The last count
+    /// may not include recent writes, so this check subtracts both the recently written bytes and the `incoming` bytes
+    /// from that count. Returns whether an update was requested.
     fn update_space(&mut self, free_space: FreeSpace, incoming: u64) -> bool {
         let is_due = self.uncounted_bytes > 0 && self.uncounted_bytes + incoming > free_space.for_puts(false);
         if is_due {
@@ -218,9 +218,10 @@ impl Committer {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
         free_space.take(bytes);
-        // `first` lists the write of each block, so that a later put of the same block in this batch can share that
-        // write. A copy that moves a record out of an old segment is not listed. The index may discard such a copy, and
-        // a put that shared it would then be acknowledged without a replica.
+        // `first` maps each block to its write in this batch. If the batch contains a second put of the same block,
+        // both puts share that write. A copy that moves a record out of an old segment is not listed. The index may
+        // discard such a copy. If a put shared the copy's write, the put would then be acknowledged although no replica
+        // exists.
         if block.origin().is_none() {
             first.insert(name, writes.len());
         }

@@ -3,8 +3,8 @@
 use super::disk::Space;
 use super::options::StoreOptions;
 
-/// A part of the write reserve is kept for the index and the file system. This is the maximum size of that part, in
-/// bytes. No put may use this part, not even a put that may use the rest of the reserve.
+/// The maximum number of bytes of the write reserve that are set aside for the index and the file system. These bytes
+/// are unavailable even to a put that may use the write reserve.
 const FLOOR_BYTES: u64 = 64 << 20;
 
 /// The space on a disk, in bytes.

@@ -31,8 +31,8 @@ pub(super) const KEY_SCRUB: [u8; 2] = [Table::Single as u8, 2];
 /// The key of the base generation, which is the lowest generation of any replica on this disk.
 const KEY_BASE: [u8; 2] = [Table::Single as u8, 3];
 /// The key of a copy of the index's state record. The copy is written whenever the segment usage is updated. Version
-/// 0.1.0 updates the state record, but neither the usage nor the copy. A copy that differs from the state record
-/// therefore shows that the stored usage is outdated and must be recounted.
+/// 0.1.0 updates the state record, but neither the usage nor the copy. If the copy differs from the state record, the
+/// stored usage is therefore outdated and must be recounted.
 const KEY_COUNTED: [u8; 2] = [Table::Single as u8, 4];
 const FORMAT_VERSION: u8 = 1;
 
@@ -208,8 +208,8 @@ impl Index {
         self.state.lock().usage.values().map(|usage| usage.bytes).sum()
     }
 
-    /// Returns those of the given segments that are permanently unreferenced: no index entry points to them, and a
-    /// crash cannot restore such an entry.
+    /// Filters `segments` down to the permanently unreferenced ones. No index entry points to such a segment, and a
+    /// crash cannot restore an entry that does.
     pub(super) fn abandoned(&self, segments: impl Iterator<Item = SegmentId>) -> Vec<SegmentId> {
         let state = self.state.lock();
         let may_return = state.dead.may_return();

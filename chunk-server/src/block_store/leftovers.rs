@@ -46,8 +46,9 @@ fn suspects(shared: &Shared) -> Vec<SegmentId> {
     let is_suspect = |(segment, taken): &(SegmentId, u64)| {
         let live = usage.get(segment).map_or(0, |usage| usage.bytes);
         let usual = live + live / 8 + USUAL_BYTES;
-        // On file systems where holes do not count as free space, `taken` includes dead records that have already been
-        // replaced by holes. Check the file's allocated size as well, so that such a segment is not scanned needlessly.
+        // On some file systems, holes do not count as free space. There, `taken` still includes the dead records that
+        // have already been reclaimed by punching holes. Check the file's allocated size as well, so that such a
+        // segment is not scanned needlessly.
         let allocated = || shared.segments.file(*segment).and_then(|file| file.allocated()).unwrap_or(*taken);
         *segment < active && live > 0 && *taken > usual && allocated() > usual
     };

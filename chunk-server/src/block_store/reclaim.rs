@@ -21,7 +21,7 @@ use super::record::HEADER_BYTES;
 use super::rewrite::Rewriter;
 use super::shared::Shared;
 
-/// One call of `Reclaimer::step` punches holes in a range of a segment that is about this many bytes long.
+/// The approximate length, in bytes, of the part of a segment in which one call of `Reclaimer::step` punches holes.
 const STEP_BYTES: u64 = 8 << 20;
 /// The maximum number of steps in one call of `Reclaimer::portion`. Each step costs a sync, so the limit matters when
 /// small records are far apart.
@@ -190,8 +190,9 @@ impl Reclaimer {
 }
 
 /// Returns whether the index references a record that was listed as dead. This can happen when an interrupted recovery
-/// resumes and indexes some records a second time, in their original order. An older record of a block then replaces
-/// the newer record, which is listed as dead until recovery reaches it again.
+/// resumes and indexes some records a second time, in their original order. If a block has two records, the index then
+/// temporarily points to the older record again. The newer record is listed as dead until recovery indexes it once
+/// more.
 fn is_live(shared: &Shared, record: &DeadRecord) -> bool {
     match shared.index.entry(&record.block) {
         Ok(entry) => entry.is_some_and(|entry| (entry.segment, entry.offset) == (record.segment, record.offset)),

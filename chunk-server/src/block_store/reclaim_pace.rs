@@ -24,8 +24,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct ReclaimPace {
     busy_until: Option<Instant>,
     rests_until: Option<Instant>,
-    /// An earlier total size of the live and dead records, in bytes. The current total is compared with this value to
-    /// detect growth. The value is updated only while dead records make up less than a third of the total.
+    /// The baseline for detecting growth: the combined size of the live and dead records at an earlier time, in bytes.
+    /// The baseline is updated only while dead records make up less than a third of the combined size.
     taken_bytes: u64,
 }
 

@@ -31,12 +31,13 @@
 //! | 192 | 32 per group | chaining values of the groups; none if there is only one group |
 //! | … | stored length | payload |
 //!
-//! The header contains the record's own location: the disk, segment and offset. A copy of a record inside a user's file
-//! is therefore never mistaken for a real record, and neither is stale data on the disk. A batch starts only after the
-//! previous batch is durable. After a crash, the batch number therefore distinguishes two kinds of damage. A torn
-//! record belongs to a put that was never acknowledged. A corrupt record was once durable and was damaged later. The
-//! chaining values need no checksum of their own, because they must combine to the payload's hash. Later versions must
-//! keep the magic number, the version and the checksum at the same offsets.
+//! The header contains the record's own location: the disk, segment and offset. If a user's file happens to contain a
+//! copy of a record, the location in the copy is wrong, so the copy is never mistaken for a real record. The same
+//! applies to stale data on the disk. A batch starts only after the previous batch is durable. After a crash, the batch
+//! number therefore distinguishes two kinds of damage. A torn record belongs to a put that was never acknowledged. A
+//! corrupt record was once durable and was damaged later. The chaining values need no checksum of their own, because
+//! they must combine to the payload's hash. Later versions must keep the magic number, the version and the checksum at
+//! the same offsets.
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::{CHAINING_VALUE_BYTES, stored_group_count};

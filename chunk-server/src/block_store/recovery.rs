@@ -301,7 +301,8 @@ fn blame_missing(segments: &Segments, index: &Index, all: &[SegmentId]) -> Resul
     if all.binary_search(&last).is_err() {
         return Err(RecoveryError::Gone(last));
     }
-    // A segment counts as missing only if it has live records. Any other segment may have been removed on purpose.
+    // A segment counts as missing only if the index lists live records in it. A segment without live records may have
+    // been removed on purpose.
     let missing: HashSet<SegmentId> =
         index.usage().into_keys().filter(|segment| *segment < last && all.binary_search(segment).is_err()).collect();
     let length = segments.file(last).and_then(|file| file.length());

@@ -25,8 +25,8 @@ const PORTION_BYTES: u64 = 8 << 20;
 /// A segment is worth rewriting if it occupies at least 1/`LEAST_PART` of the maximum segment size, and live records
 /// fill less than half of the occupied space.
 const LEAST_PART: u64 = 8;
-/// A segment is rewritten as soon as 1/`LEAST_DEAD_PART` of it is dead, if space is needed urgently. That is the case
-/// if holes are not known to free space, and the disk has more dead bytes than free bytes.
+/// When space is needed urgently, a segment is rewritten as soon as 1/`LEAST_DEAD_PART` of it is dead. Space is needed
+/// urgently if the disk has more dead bytes than free bytes and holes are not known to free space.
 const LEAST_DEAD_PART: u64 = 8;
 
 /// Rewrites one segment at a time, and remembers its position in that segment.

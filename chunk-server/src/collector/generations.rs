@@ -1,7 +1,8 @@
 //! Tracks the cluster's garbage collection generations, as far as this server knows them. The server learns them only
-//! from the leader. They arrive in each `Collect` request, and in the leader's requests for a replica with a newer
-//! generation. The values are kept only in memory, so a server that has just started assigns the lowest generation to
-//! new replicas. A generation that is too low can force a client to repeat a put, but cannot cause the loss of a block.
+//! from the leader. The leader includes them in each `Collect` request, and whenever it asks the server to raise a
+//! replica's generation. The values are kept only in memory, so a server that has just started assigns the lowest
+//! generation to new replicas. A generation that is too low can force a client to repeat a put, but cannot cause the
+//! loss of a block.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

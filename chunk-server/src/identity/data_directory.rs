@@ -43,8 +43,8 @@ pub enum DiskState {
 
 impl DataDirectory {
     /// Fails if a directory is on encrypted storage that is still locked. [`Self::open`] would wrongly treat such a
-    /// directory as empty. The check accepts a formatted disk that is not mounted. That disk may have failed
-    /// permanently, and the other disks must still serve requests. Such a disk is never formatted again.
+    /// directory as empty. A disk that was formatted earlier but is not mounted now passes the check. That disk may
+    /// have failed permanently, and the other disks must still serve requests. Such a disk is never formatted again.
     pub fn check_unlocked(data: &Path, disks: &[PathBuf]) -> Result<(), Locked> {
         locked_storage::check(data)?;
         // If the file cannot be read, `open` will report the error.
@@ -118,7 +118,8 @@ impl DataDirectory {
         self.incarnation
     }
 
-    /// Takes the disks of all configured directories, including missing disks. The data directory stays locked.
+    /// Moves the list of configured disks, including missing disks, out of this value and returns it. The data
+    /// directory stays locked.
     pub fn take_disks(&mut self) -> Vec<KnownDisk> {
         std::mem::take(&mut self.disks)
     }

@@ -21,8 +21,8 @@ struct Text {
     incarnation: String,
 }
 
-/// The UUID of a disk, together with the IDs of the cluster and of the server's data directory (the incarnation) to
-/// which the disk belongs.
+/// Identifies a disk, and the cluster and server to which the disk belongs. The server is identified by its
+/// incarnation, which is the ID of its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DiskIdentity {
     pub(super) uuid: DiskUuid,

@@ -161,7 +161,8 @@ async fn run(config: NodeConfig, options: StoreOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps the liveness probes of `/healthz` and the service manager up to date as disks are opened or reopened.
+/// Updates the liveness probes whenever a disk is opened or reopened. Both `/healthz` and the service manager rely on
+/// these probes.
 async fn watch(disks: Arc<DiskSet>, health: Health) {
     let mut opened = disks.subscribe_opened();
     loop {

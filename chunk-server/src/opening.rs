@@ -1,6 +1,6 @@
 //! Opens the disks when a server starts. To rebuild an index, the server reads the whole disk, which can take hours.
-//! The other disks serve requests in the meantime. While no disk is open, the server extends the service manager's
-//! start timeout, but only as long as recovery makes progress. A start that hangs therefore still times out.
+//! The other disks serve requests in the meantime. Until the first disk is open, the server extends the service
+//! manager's start timeout each time recovery makes progress. A start that hangs therefore still times out.
 
 use std::sync::Arc;
 use std::time::Duration;

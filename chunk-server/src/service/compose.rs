@@ -100,8 +100,9 @@ fn owners(table: &PartitionTable, block: &BlockId) -> Vec<DiskId> {
     table.row_of(block).map(|row| row.write_set()).unwrap_or_default()
 }
 
-/// Returns a buffer for the new block that already contains the inline pieces, and the sources of the other pieces.
-/// Returns `None` unless the pieces are valid, start at offset 0 and follow each other without gaps.
+/// Returns two values: a buffer for the new block with the inline pieces already filled in, and the source blocks from
+/// which the other pieces must be read. Returns `None` unless the pieces are valid, start at offset 0 and follow each
+/// other without gaps.
 fn lay_out(pieces: &[Extent]) -> Option<(Vec<u8>, Vec<Source>)> {
     let (mut data, mut sources) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
     for piece in pieces {
@@ -141,7 +142,8 @@ impl Source {
         groups
     }
 
-    /// Cuts the parts out of the data of [`Self::groups`].
+    /// Extracts the needed parts of this source block from `data`, which contains the bytes of the ranges that
+    /// [`Self::groups`] returned.
     fn cut(&self, groups: &[Range<u32>], data: &[Bytes]) -> Vec<(usize, Bytes)> {
         let cut = |(part, at): &(Range<u32>, usize)| {
             let number = groups.partition_point(|group| group.end <= part.start);

@@ -20,7 +20,7 @@ pub(super) enum Source {
     /// The data is on `disk`. If `reserve` is true, the write has been acknowledged to an application, so the block may
     /// use the write reserve.
     Owner { disk: DiskId, reserve: bool },
-    /// The data is stored under the same block hash in the given pool, on the disks that own the block there.
+    /// The given pool has a block with the same hash, and the data is fetched from that block's owners.
     Pool(PoolId),
 }
 

@@ -80,8 +80,8 @@ fn read(
     Answer::with_payload(&ChunkReply::Got(got), payload)
 }
 
-/// Returns whether the disk is a current owner of the block, as opposed to a disk to which the block's partition is
-/// still moving.
+/// Returns whether the disk is a current owner of the block. A disk does not count if the block's partition is still
+/// moving to it.
 fn owns(table: &PartitionTable, range: &GetRange) -> bool {
     let has = |owners: &[DiskId]| owners.contains(&range.disk);
     table.row_of(&range.block).is_some_and(|row| has(&row.current))

@@ -175,8 +175,8 @@ impl RequestHandler for ChunkService {
     }
 
     fn answer_bytes(&self, incoming: &Incoming) -> usize {
-        // Only the response to a get request has a payload. A request that arrives with a payload is a put and not a
-        // get, so there is no need to decode it here.
+        // Only the response to a get request has a payload. A request that itself carries a payload must be a put, so
+        // it need not be decoded here.
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
         let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
         let groups = |range: &GetRange| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES;

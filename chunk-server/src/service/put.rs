@@ -21,8 +21,8 @@ use crate::block_store::PreparedBlock;
 const HASH_INLINE_BYTES: usize = 64 << 10;
 
 impl ChunkService {
-    /// Stores blocks, each with at least the corresponding generation in `at_least`. Returns the outcome and the
-    /// generation for each block.
+    /// Stores blocks. `at_least` contains the minimum generation for each block. Returns the outcome and the generation
+    /// for each block.
     pub(super) async fn put(
         &self,
         epoch: TableEpoch,

@@ -34,8 +34,8 @@ pub trait Backend: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Changed, ClientError>>;
     /// Requests shared leases on open files.
     async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError>;
-    /// Returns shared leases of one lease epoch to the leader. The leader may process the request even if this call
-    /// fails.
+    /// Tells the leader that the client releases its shared leases on `inodes`. All these leases belong to the lease
+    /// epoch `generation`. The leader may process the request even if this call fails.
     async fn return_leases(
         &self,
         request: RequestId,

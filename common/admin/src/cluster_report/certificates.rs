@@ -36,8 +36,8 @@ impl CertificateView {
 /// The parts of the access list that need an administrator's attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AccessView {
-    /// Whether the cluster still admits unknown certificates from the joining CA on first use. The joining CA signs the
-    /// certificates of machines that join with a token.
+    /// Whether the cluster still admits a certificate that it has never seen, provided that the joining CA signed it.
+    /// That CA signs the certificates of machines that join with a token.
     pub admits_first_use: bool,
     /// The names of revoked metadata servers that are still members.
     pub revoked_metadata_servers: Vec<String>,

@@ -29,8 +29,8 @@ pub struct RepairView {
     pub state: RepairState,
     /// The number of under-replicated blocks that still have a replica to copy from.
     pub blocks: u64,
-    /// The number of seconds until the leader starts to replace the first of the servers that are down. The value is
-    /// null if the leader is not waiting for any server, or if too few other servers are up.
+    /// The number of seconds until the leader next starts to replace a server that is down. The value is null if the
+    /// leader is not waiting for any server, or if too few other servers are up.
     pub begins_in_s: Option<u64>,
     /// The chunk servers that are down and still own partitions.
     pub absent: Vec<AbsentView>,

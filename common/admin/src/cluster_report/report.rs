@@ -135,7 +135,8 @@ pub struct NodeReport {
     pub failure_domain: Option<String>,
     /// Time since a chunk server's last report.
     pub silent_ms: Option<u64>,
-    /// The percentage of a chunk server's capacity that is used to calculate its share of the data.
+    /// The weight of a chunk server, in percent. Only this percentage of the server's capacity counts when data is
+    /// distributed among the servers.
     pub weight_percent: Option<u32>,
     /// The progress of the drain, if the chunk server is draining or drained.
     pub drain: Option<DrainView>,

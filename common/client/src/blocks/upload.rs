@@ -48,7 +48,8 @@ struct State {
     stored: Arc<OnceCell<Stored>>,
     /// The extra conditions for the next upload of the block. They are set when a commit of the block is rejected.
     terms: PutTerms,
-    /// Whether a commit was rejected, possibly because the block was in a directory's pool instead of the default pool.
+    /// Whether the next upload must go to the default pool. This is set if a commit was rejected and the directory's
+    /// pool may have been the cause.
     needs_default_pool: bool,
     /// The list to which the block is added if it is never committed.
     discards: Option<Arc<Discards>>,

@@ -196,8 +196,8 @@ impl MetadataClient {
         }
     }
 
-    /// Returns shared leases of one lease epoch to the leader. After an error, the leader may have processed the
-    /// request, or may still process it later.
+    /// Tells the leader that the client releases its shared leases on `inodes`. All these leases belong to the lease
+    /// epoch `generation`. After an error, the leader may have processed the request, or may still process it later.
     pub async fn return_leases(
         &self,
         request: RequestId,

@@ -110,8 +110,8 @@ pub(super) fn add_full(report: &Report, findings: &mut Vec<Finding>) {
     }
     let Some(reserve) = report.write_reserve.filter(|reserve| reserve.full || reserve.full_mounts > 0) else { return };
     if reserve.full_mounts == 0 && report.availability.as_ref().is_some_and(|known| known.unwritable_partitions > 0) {
-        // The write reserve counts unresponsive disks as full. Another finding already reports that outage, so add no
-        // finding about full disks.
+        // The leader treats unresponsive disks as full when it calculates the write reserve. Another finding already
+        // reports the unresponsive disks, so add no finding about full disks.
         return;
     }
     let text = format!(

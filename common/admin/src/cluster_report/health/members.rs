@@ -12,8 +12,8 @@ use crate::cluster_report::text::{duration, some_of};
 const DAY_S: i64 = 24 * 3600;
 /// A certificate that expires within this many days makes the cluster degraded.
 const SOON_DAYS: i64 = 60;
-/// Servers warn at most this many days before a certificate expires. A warning about a certificate with a later expiry
-/// date therefore has another cause: the certificate is not valid yet.
+/// Servers warn at most this many days before a certificate expires. If a server warns about a certificate that expires
+/// later than that, the certificate must be one that is not valid yet.
 const WARNING_DAYS: i64 = 180;
 /// A client is reported as unresponsive after this many milliseconds without contact. A working client renews its
 /// session four times per second. After this long without a renewal, the client's shared leases have expired.

@@ -1,7 +1,8 @@
 //! Lets a call continue after its caller has timed out. This is the only module that keeps timed-out calls running. The
-//! application gets a reply within the timeout, but the call still runs to completion. The cluster may have made the
-//! change, and the client's state must then reflect that change. The lower layers are therefore sequential code that is
-//! never cancelled. However, a call starts no further change once it has timed out ([`check_deadline`]).
+//! application gets a reply within the timeout, but the call still runs to completion. This is necessary because the
+//! cluster may already have applied the call's change, and the client must then update its own state to match. The
+//! lower layers are therefore sequential code that is never cancelled. However, a call starts no further change once it
+//! has timed out ([`check_deadline`]).
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -126,7 +127,7 @@ pub fn check_deadline(what: &'static str) -> Result<(), ClientError> {
     let waited = DEADLINE.try_with(|(has_timed_out, limit)| has_timed_out.load(Ordering::SeqCst).then_some(*limit));
     match waited {
         Ok(Some(limit)) => Err(timed_out(what, limit)),
-        // This case includes calls that did not come from an application.
+        // Either the call has not timed out, or it did not come from an application and has no deadline.
         _ => Ok(()),
     }
 }

@@ -40,7 +40,7 @@ impl ExtentPage {
         self.version
     }
 
-    /// Returns the length that the file has in the data version that the page describes.
+    /// Returns the length of the file, as of the version that this page describes.
     pub fn file_size(&self) -> u64 {
         self.file_size
     }

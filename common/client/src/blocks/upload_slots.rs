@@ -20,13 +20,13 @@ const MIN_SAMPLE_BYTES: usize = 1 << 20;
 /// limits their uploads. With a round-trip time of 20 ms, eight concurrent uploads store only 400 blocks per second.
 /// That rate is too low for a source tree, which has thousands of small blocks.
 const SMALL_BYTES: usize = 128 << 10;
-/// The number of small blocks that together count as one upload toward the limit on concurrent uploads.
+/// The number of small blocks that can share one upload slot.
 const SMALL_IN_PLACE: u32 = 4;
 
 /// Limits the number of concurrent block uploads. Each running upload occupies a slot or a part of a slot.
 #[derive(Debug)]
 pub struct UploadSlots {
-    /// The free upload capacity. This field and `count` use the same unit: one upload of a small block.
+    /// The free upload capacity. Both this field and `count` are measured in uploads of small blocks.
     free: Semaphore,
     count: usize,
     most_bytes: u64,

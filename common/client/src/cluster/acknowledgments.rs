@@ -1,5 +1,6 @@
-//! Acknowledges recalls. A few acknowledgments are sent immediately, each in its own message. When another client
-//! removes a directory tree, however, thousands of recalls arrive together, and their acknowledgments share messages.
+//! Acknowledges recalls. As long as there are only a few recalls, each acknowledgment is sent immediately in its own
+//! message. When another client removes a directory tree, however, thousands of recalls arrive together, and their
+//! acknowledgments share messages.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use tokio::sync::Semaphore;
 use super::error::ClientError;
 use super::session::Session;
 
-/// The time for which an acknowledgment waits for others. It never waits for a message in flight, because that message
-/// may be addressed to a failed leader.
+/// How long an acknowledgment is delayed so that later acknowledgments can share its message. The client does not wait
+/// for the response to the previous message instead, because that message may be addressed to a failed leader.
 const GATHER: Duration = Duration::from_millis(1);
 
 /// The acknowledgments of one session.

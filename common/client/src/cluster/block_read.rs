@@ -33,8 +33,8 @@ const HANG_THRESHOLD: Duration = Duration::from_secs(1);
 /// Ranges of more than this many bytes are hashed on the blocking pool. Hashing this much takes about 0.1 ms.
 const HASH_INLINE_BYTES: usize = 256 << 10;
 
-/// A factor and a margin. A server counts as distant if its round-trip time exceeds `factor * nearest + margin`, where
-/// `nearest` is the round-trip time to the block's nearest owner.
+/// The pair `(factor, margin)` that defines a distant server. A server counts as distant if its round-trip time exceeds
+/// `factor * nearest + margin`, where `nearest` is the round-trip time to the block's nearest owner.
 const FAR: (u32, Duration) = (3, Duration::from_millis(3));
 
 /// The parameters of a read.
@@ -311,8 +311,8 @@ impl ChunkClient {
         known.is_some_and(|known| known.read(offset, target, false)) && count_local(target)
     }
 
-    /// Works like `read_local_now`, but waits for the disk. The timeout is the time that a network read would wait for
-    /// a healthy server.
+    /// Works like `read_local_now`, but waits for the disk. The call times out after the delay at which a network read
+    /// would ask a second server.
     pub async fn read_local(&self, block: BlockId, block_bytes: u32, offset: u32, target: &mut [u8]) -> bool {
         let Some((local, replicas)) = self.local_replicas(&block) else { return false };
         local.connect(&replicas).await;

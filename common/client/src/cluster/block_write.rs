@@ -318,7 +318,8 @@ impl<'a> Put<'a> {
                 }
             }
         }
-        // These owners fetch the block from another owner. If that fails, the client sends the block to them directly.
+        // The owners in `behind` fetch the block from another owner. If that fails, the client sends the block to them
+        // directly.
         let mut behind = self.split_behind(&mut unsent);
         let (mut waiting, mut fetching) = (FuturesUnordered::new(), BTreeSet::new());
         for (disk, location) in unsent {

@@ -245,8 +245,8 @@ impl Channel {
 enum Attempt {
     Answered(MetadataReply),
     /// The attempt was abandoned for a reason unrelated to the server's health. The server must not be marked as
-    /// failed, because it may be the next leader. The client avoids a server for one second after marking it as failed.
-    /// If that server is the next leader, the whole cluster has to wait for this client.
+    /// failed, because the client would then avoid it for one second. If the server became the next leader during that
+    /// second, the whole cluster would have to wait for this client.
     GivenUp(&'static str),
     Failed(TransportError),
 }

@@ -41,9 +41,9 @@ pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>
     }
 }
 
-/// Removes one piece of information that a leader with the protocol `cairn/1` does not support. The first call removes
-/// the user ID for the audit log, and the next call removes the replica generations from a commit. Returns false if
-/// there is nothing left to remove.
+/// Makes a mutation acceptable to a leader with the protocol `cairn/1`, by removing one unsupported field per call. The
+/// first call removes the user ID for the audit log, and the next call removes the replica generations from a commit.
+/// Returns false if there is nothing left to remove.
 pub(super) fn downgrade(mutation: &mut Mutation, user: &mut Option<u32>) -> bool {
     if user.take().is_some() {
         return true;

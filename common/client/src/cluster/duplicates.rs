@@ -15,7 +15,7 @@ const MAX_MISSES: u32 = 8;
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     blocks: AtomicU32,
-    /// The number of further probes that may find nothing before the client stops probing for every block.
+    /// A countdown of unsuccessful probes. When it reaches zero, the client stops probing for every block.
     time_limit: AtomicU32,
 }
 

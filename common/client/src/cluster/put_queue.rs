@@ -108,7 +108,7 @@ impl PutQueues {
         if queue.under_way < REQUESTS_PER_SERVER {
             queue.under_way += 1;
             let queues = self.clone();
-            // The task counts toward `under_way` until it finds the queue empty.
+            // When the task finds the queue empty, it decrements `under_way` and exits.
             tokio::spawn(persistent::run("block uploads", move || queues.clone().drain(address)));
         }
     }

@@ -16,7 +16,8 @@ pub trait SenderMemory: Send + Sync + 'static {
     /// Suspends the entries of further inodes, after the leader has reported that the mutation affects them too.
     async fn suspend(&self, inodes: Vec<InodeId>);
 
-    /// Returns the inodes that the mutation's file names refer to according to the cache of the sender's kernel.
+    /// Returns the directory that each name in the mutation refers to, according to the dentry cache of the sender's
+    /// kernel.
     fn expected_dentries(&self) -> Vec<TakenFor>;
 
     /// Returns the user on whose behalf the mutation is made, if known.
@@ -25,13 +26,14 @@ pub trait SenderMemory: Send + Sync + 'static {
     }
 
     /// Returns whether the mutation writes back changes that the sender has buffered under an exclusive lease. The
-    /// sender keeps that lease until the response arrives. A recall of the lease waits for such a mutation, and the
-    /// mutation itself never waits for another client.
+    /// sender keeps that lease until the response arrives. If the lease is recalled, the recall waits for the mutation
+    /// to finish. The mutation itself never waits for another client.
     fn is_write_back(&self) -> bool {
         false
     }
 
-    /// Returns whether the sender is a streaming writer that is willing to wait for its turn.
+    /// Returns whether the sender is a streaming writer that is willing to wait in a queue for the file's exclusive
+    /// lease, while the current holder finishes its turn at writing.
     fn waits_for_turn(&self) -> bool {
         false
     }

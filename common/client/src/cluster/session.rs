@@ -142,8 +142,9 @@ impl Session {
                 // detect a duplicate. A previous attempt may have been applied although its response was lost.
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
                 Ok(other) => return Err(unexpected("change", &other)),
-                // A writer waits for its turn during one attempt only, so that a long queue cannot make the write time
-                // out. It then sends an ordinary mutation, as it does if the leader is too old to know about turns.
+                // A writer queues for the file's exclusive lease only during its first attempt, so that a long queue
+                // cannot make the write time out. After that attempt, the writer sends an ordinary mutation. The writer
+                // does the same if the leader is too old to support the queue.
                 Err(ClientError::TimedOut { .. } | ClientError::TooOld { .. }) if in_turn => in_turn = false,
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
                     tracing::warn!(%request, slot = %slot.id, tried, "no response to a mutation yet; sending it again");

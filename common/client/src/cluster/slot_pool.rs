@@ -58,7 +58,7 @@ pub struct SlotPool {
     /// Each free slot, with the sequence number of its next mutation.
     free: Mutex<Vec<(SlotId, u64)>>,
     available: Semaphore,
-    /// The number of further mutations of [`SlotClass::MayWait`] that may take a slot.
+    /// Has one permit for each additional [`SlotClass::MayWait`] mutation that may take a slot.
     unreserved: Semaphore,
 }
 

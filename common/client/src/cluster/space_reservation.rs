@@ -19,8 +19,8 @@ const WRITER_WINDOW: Duration = Duration::from_secs(10);
 /// The maximum time that a write waits for the leader to increase a reservation that is too small for the write.
 const GROWTH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The minimum time for which a client treats the disks as full after it has encountered full disks. If a keep-alive is
-/// sent within this time, the client ignores any free space that the response reports. Only the responses to later
-/// keep-alives are based on chunk server heartbeats that were sent after the disks became full.
+/// sent within this time, the client ignores any free space that the response reports. Such a response may be based on
+/// heartbeats that the chunk servers sent before the disks became full.
 const FULL_AT_LEAST: Duration = CHUNK_SERVER_TIMEOUT.saturating_add(CHUNK_HEARTBEAT_INTERVAL);
 
 /// A client's space reservation, and the bytes that are charged to it.
@@ -131,7 +131,7 @@ impl SpaceReservation {
             state.granted = 0;
             state.full_since.replace(now).is_none()
         };
-        // Wake the writes that wait for space, because they must not be buffered now.
+        // Wake the writes that are waiting for space, so that they see that buffering is no longer allowed.
         self.changed.notify_waiters();
         self.needs_more.notify_one();
         is_new

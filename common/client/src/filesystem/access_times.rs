@@ -1,7 +1,7 @@
 //! Updates access times on reads, following the mount's access time rule (`relatime` or `strictatime`). A new access
 //! time is visible on this client immediately, and is sent to the cluster shortly afterwards in a batch. The client
-//! does not see reads that the kernel serves from its page cache. If the kernel keeps a file's cached pages at a
-//! read-only open, the client therefore counts the open itself as a read.
+//! does not see reads that the kernel serves from its page cache. The client therefore counts a read-only open as a
+//! read if the kernel keeps the file's cached pages across that open.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -78,7 +78,8 @@ impl AccessTimes {
 
     /// Records that an application is about to read a file from the page cache. If the access time changes, this
     /// function invalidates the kernel's cached attributes. The function must be called before the client replies to
-    /// the open. A later invalidation would make the kernel discard the reply to the application's next call.
+    /// the open. If the invalidation came after that reply, the kernel would discard the reply to the application's
+    /// next call.
     pub(super) fn opened_to_read(&self, handle: &FileHandle) {
         if self.handle_accessed(handle) {
             let _runtime = self.shared.runtime.enter();

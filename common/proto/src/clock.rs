@@ -103,9 +103,9 @@ impl Clock for SystemClock {
 
 /// Clocks that differ by at most this much are considered to agree.
 const TOLERANCE_NANOS: i128 = 1_000_000_000;
-/// How far the hybrid clock may be ahead of the time that the metadata servers agree on. Within this limit, the clock
-/// does not step back, but waits for the agreed time to catch up. The clocks of successive leaders may legitimately
-/// differ by this amount.
+/// How far the hybrid clock may be ahead of the time that the metadata servers agree on. A clock that is ahead by no
+/// more than this limit never steps back. Instead, it waits for the agreed time to catch up. The limit allows for
+/// normal differences between the clocks of successive leaders.
 const LED_AHEAD_NANOS: i128 = 10 * TOLERANCE_NANOS;
 
 /// The clock of the metadata servers. Its time never repeats and, with the exception below, never moves backward. The
@@ -215,10 +215,10 @@ impl HybridClock {
     /// the wall clock is ahead of the agreed time.
     ///
     /// If the number of clocks is even, the time that was previously agreed with other members breaks the tie. If there
-    /// is no such time, the method normally chooses the earlier of the two middle clocks. A clock that is behind is the
-    /// safer choice, because timestamps still increase. However, a machine may boot with its clock set to 1970. The
-    /// method therefore chooses the later clock if the earlier clock is behind the newest known timestamp and the later
-    /// clock is not.
+    /// is no such time, the method normally chooses the earlier of the two middle clocks. The earlier clock is safer,
+    /// because the hybrid clock returns increasing timestamps even if the agreed time is in the past. There is an
+    /// exception for machines that boot with their clock set to 1970. If only the earlier clock is behind the newest
+    /// known timestamp, the method chooses the later clock.
     pub fn agree(&self, others: &[i128]) -> i128 {
         let mut state = self.state.lock();
         let (wall, at) = (self.clock.wall().as_nanos(), self.clock.monotonic());

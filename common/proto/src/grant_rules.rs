@@ -168,8 +168,8 @@ pub fn need_to_change(changes: &AttributeChanges) -> Need {
     if changes_rights || (chooses_time && !changes.was_kept_in_memory()) { Need::Own } else { Need::Write }
 }
 
-/// Returns the attribute changes as they are applied under a grant. If the grant does not cover the new owner or group,
-/// returns that user or group ID as the error.
+/// Restricts the requested attribute changes to what the grant allows, and returns the result. Fails if the grant does
+/// not cover the new owner or group. The error contains the rejected user or group ID.
 pub fn limit_changes(grant: &Grant, inode: &Attributes, changes: AttributeChanges) -> Result<AttributeChanges, u32> {
     if let Some(id) = [changes.uid, changes.gid].into_iter().flatten().find(|id| !grant.speaks_for(*id)) {
         return Err(id);

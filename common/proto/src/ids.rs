@@ -129,9 +129,10 @@ numeric_id!(
     SlotId(u16)
 );
 numeric_id!(
-    /// A garbage collection generation. The cluster increments its generation each time it marks blocks for deletion. A
-    /// put request carries the cluster generation that its sender knew when the request began. The generation of a
-    /// replica is the highest generation of the put requests that stored the replica.
+    /// A garbage collection generation. The cluster increments its generation each time it marks blocks for deletion.
+    /// Each put request carries the newest generation that its sender knew of when the request began. A replica takes
+    /// the generation of the put request that stored it. If several requests stored the same replica, the highest
+    /// generation applies.
     Generation(u64)
 );
 numeric_id!(

@@ -11,8 +11,8 @@ use crate::ids::{ChunkNodeId, DiskId, PartitionId, PoolId, TableEpoch};
 use crate::limits::{MAX_HEADER_BYTES, MAX_REPLICAS};
 
 /// The next three constants are the sizes of a row without its owners, of one owner, and of the location of one disk.
-/// Each size is the amount that the part uses of the decoder's size limit. The decoder counts the full width of each
-/// integer, not the encoded length.
+/// The sizes are measured as the decoder measures them when it checks its size limit: each integer counts with its full
+/// width, not with its encoded length.
 const ROW_BYTES: usize = 16;
 const OWNER_BYTES: usize = 4;
 /// A location with a name of 63 bytes and an IPv6 address uses 101 bytes.

@@ -154,9 +154,9 @@ impl Identity {
     }
 
     /// Returns the fingerprint (pin) that a joining machine uses to verify this server. The fingerprint belongs to the
-    /// first trusted CA that can verify the server's certificate. During a CA rotation, the result refers to the old CA
-    /// for as long as possible. A joining machine can use the old CA to verify all servers, whether their certificates
-    /// come from the old CA or the new CA.
+    /// first trusted CA that can verify the server's certificate. During a CA rotation, the result is the fingerprint
+    /// of the old CA for as long as possible. The reason is that the old CA can verify all servers, even those that
+    /// already have a certificate from the new CA.
     pub fn pin(&self) -> Option<AuthorityPin> {
         let current = self.current.get();
         let shown = &current.handshake.own_for_guests.cert;

@@ -32,9 +32,9 @@ impl Renewable {
     /// Returns the time at which renewal is due, in seconds since 1970.
     pub fn due_s(&self) -> i64 {
         let Period { from_s, until_s } = self.period;
-        // A renewed certificate keeps its original start date, so its lifetime can be much longer than the standard
-        // validity. Renewal is due when half of the lifetime remains, which would be too early for such a certificate.
-        // This calculation therefore limits the lifetime to the standard validity.
+        // Renewal is due when half of the lifetime remains. However, a renewed certificate keeps its original start
+        // date, so its lifetime grows with each renewal and the next renewal would be due too early. This calculation
+        // therefore caps the lifetime at the standard validity.
         until_s.saturating_sub(until_s.saturating_sub(from_s).min(Validity::MEMBER.until_s) / 2)
     }
 

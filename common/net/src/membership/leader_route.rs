@@ -107,7 +107,7 @@ impl LeaderRoute {
     }
 
     /// Redirects all calls, including waiting ones, to a leader that another server has reported. The report is ignored
-    /// if that leader failed recently. The reporting server may not know about the failure yet.
+    /// if that leader failed recently, because the reporting server may not know about the failure yet.
     pub fn found(&self, leader: SocketAddr) {
         let now = Instant::now();
         let mut state = self.state.lock();

@@ -1,5 +1,5 @@
 //! The client side of short-circuit reads. The client requests file descriptors from the chunk servers on this machine.
-//! It keeps the descriptors only briefly. When a server deletes a file, the file occupies space until the last
+//! It keeps the descriptors only briefly, because a file that the server deletes still occupies space until its last
 //! descriptor is closed.
 
 use std::collections::HashMap;

@@ -89,8 +89,9 @@ pub enum ChunkRequest {
         run: u64,
         /// The newest generation.
         newest: Generation,
-        /// The generation below which the leader may have forgotten deletions. A replica with a lower generation may
-        /// belong to a deleted block, even if the leader has no record of the deletion.
+        /// The highest generation among the deletion records that the leader has already removed. A replica with a
+        /// lower generation may belong to a deleted block, even though the leader no longer has a record of the
+        /// deletion.
         floor: Generation,
         /// Replicas to delete.
         deletes: Vec<DeleteReplicas>,

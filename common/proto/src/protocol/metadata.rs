@@ -41,9 +41,9 @@ pub enum MetadataRequest {
         session: SessionId,
         /// The session's epoch.
         epoch: SessionEpoch,
-        /// The generation of the client's shared leases. The client sends the generation that the current leader
-        /// assigned only after two steps. First, the client drops the leases of previous generations. Second, it
-        /// requests new leases on its open files.
+        /// The generation of the client's shared leases. When the leader assigns a new generation, the client drops the
+        /// leases of previous generations and requests new leases on its open files. Only then does the client send the
+        /// new generation in this field.
         leases: LeaseGeneration,
         /// The client's use of the write reserve.
         reserve: ReserveReport,
@@ -64,10 +64,10 @@ pub enum MetadataRequest {
         /// The inodes whose cached state the client has suspended until the response arrives. The leader does not need
         /// to recall this client's leases on these inodes.
         covered: Vec<Covered>,
-        /// The names in the mutation that refer to directories according to the cache of the client's kernel. Each name
-        /// comes with the directory that the kernel expects. If such a name now refers to another directory, the
-        /// mutation fails with `Stale` and changes nothing. The mutation also fails in this way if such a name is the
-        /// target of a rename and no longer exists.
+        /// For each name in the mutation that the client's kernel has cached as a directory, the directory that the
+        /// kernel expects. If one of these names now refers to another directory, the mutation fails with `Stale` and
+        /// changes nothing. It also fails with `Stale` if one of these names is the target of a rename and no longer
+        /// exists.
         taken_for: Vec<TakenFor>,
     },
     /// Performs a linearizable read. Response: `Answered`.
@@ -335,9 +335,9 @@ pub enum Query {
         lock: LockRequest,
     },
     /// Lists the files for which a session is registered as a reader, ordered by inode number. The client may not know
-    /// about all of these registrations. The reason is that the leader cannot ask an unresponsive client which files
-    /// are open. When a file's last link is removed, the leader therefore registers such a client as a reader of the
-    /// file. Response: `Inodes`.
+    /// about all of these registrations, because the leader creates some of them. When a file's last link is removed
+    /// while a client is unresponsive, the leader cannot ask that client whether it has the file open. The leader then
+    /// registers the client as a reader, as a precaution. Response: `Inodes`.
     KeptForReaders {
         /// The session.
         session: SessionId,

@@ -324,9 +324,9 @@ pub enum Mutation {
     },
     /// Requests exclusive leases for a session that is about to perform namespace operations. Directories can be
     /// leased. Any other inode can be leased only if it has exactly one link and is not open. Inodes that other
-    /// sessions hold or use are skipped. Each lease lasts until the session releases it. If the session opens a leased
-    /// file, the lease ends when the file is closed. Result: `Held`. This mutation requires the same feature level as
-    /// `Batch`.
+    /// sessions hold or use are skipped. Each lease normally lasts until the session releases it. However, if the
+    /// session opens a leased file, the lease ends when the file is closed. Result: `Held`. This mutation requires the
+    /// same feature level as `Batch`.
     Hold {
         /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,

@@ -1,10 +1,10 @@
 //! Opens a connection to a local socket of a chunk server, and verifies that the intended server is at the other end.
 //!
 //! The client sends nothing on the socket for this check. It reads a challenge from the listener, and then asks the
-//! server over QUIC to confirm the connection. The server confirms the connection under two conditions. The server must
-//! have sent this challenge to a socket with the same name as the client's socket. Both processes must also be in the
-//! same network namespace. A process that relays between the client and the server would need a socket with the
-//! client's name, but the client has already bound that name.
+//! server over QUIC to confirm the connection. The server confirms the connection only if both processes are in the
+//! same network namespace, and the server sent the challenge to a socket with the same name as the client's socket.
+//! This check defeats a man-in-the-middle attack. The attacker would have to connect to the server from a socket with
+//! that name, but the client has already bound the name.
 
 use std::io;
 use std::net::SocketAddr;

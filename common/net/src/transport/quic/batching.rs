@@ -49,8 +49,8 @@ fn capacity(packet_bytes: usize) -> usize {
 }
 
 impl Batch {
-    /// Starts a batch if another transmit of the same size would fit. A single packet never starts a batch, so a small
-    /// request is sent without a copy.
+    /// Starts a batch with the packets in `transmit`, but only if they fill at most half of the batch. A single packet
+    /// never starts a batch, so a small request is sent without being copied.
     fn start(socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) -> Option<Self> {
         let packet_bytes = transmit.segment_size?;
         (2 * transmit.contents.len() <= capacity(packet_bytes)).then(|| {

@@ -4,7 +4,8 @@
 //! idle timeout. The MAC is a keyed BLAKE3 hash.
 //!
 //! Stateless resets also require connection IDs to be plain random numbers. By default, quinn signs the IDs with a key
-//! that changes at each start. A restarted server would then ignore packets that carry the old IDs.
+//! that changes at each start. With that default, a restarted server would ignore packets that carry the old IDs
+//! instead of responding with a reset.
 
 use std::sync::Arc;
 use std::time::Duration;

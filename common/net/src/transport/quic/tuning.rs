@@ -29,8 +29,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 /// buffer.
 const LOOPBACK_INITIAL_WINDOW_BYTES: usize = 1 << 20;
 /// The initial congestion window on a network, in bytes. A small value is enough, because the window doubles with each
-/// round trip. A large value would be harmful. Several connections start at once, and a low-bandwidth link drops
-/// packets when its queue is full.
+/// round trip. A large value would cause packet loss, because several connections start at once and could overflow the
+/// queue of a low-bandwidth link.
 const NETWORK_INITIAL_WINDOW_BYTES: usize = 64 << 10;
 
 /// The configurable QUIC parameters. The defaults are the values that performed best in measurements.
@@ -43,8 +43,8 @@ pub struct Tuning {
     /// large packets (RFC 8899). If the network cannot carry packets of the maximum size, only a few of these probes
     /// are lost.
     pub network_mtu_bytes: u16,
-    /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB. Linux rejects a larger
-    /// batch. The packets would then be lost silently, because quinn-udp treats a rejected batch as sent.
+    /// Whether to pass packets to the kernel in batches (UDP GSO). A batch is kept below 64 KiB, because Linux rejects
+    /// a larger one. quinn-udp treats a rejected batch as sent, so its packets would be lost silently.
     pub segmentation_offload: bool,
     /// The timeout of a handshake, on both the client and the server.
     pub connect_timeout: Duration,

@@ -18,7 +18,8 @@ impl MetadataCache {
         !known.is_subdirectory && InodeFacts::of(*file).allow(&known.grant, Need::Read)
     }
 
-    /// Returns whether the server will apply exactly these changes to a file that is registered for writing.
+    /// Returns whether the grant allows these attribute changes, so that the server will apply them unmodified. The
+    /// file is assumed to be registered as open for writing.
     pub(crate) fn may_keep_changes(&self, file: &Attributes, changes: &AttributeChanges) -> bool {
         let grant = &self.shared.settings.grant.grant;
         let facts = InodeFacts { is_open_to_write: true, ..InodeFacts::of(*file) };

@@ -183,7 +183,7 @@ impl MetadataCache {
     }
 
     /// Returns whether the kernel may cache an access control list that it is about to receive. A `value` of `None`
-    /// means that the inode has no list. From then on, a recall invalidates the kernel's copy.
+    /// means that the inode has no list. If the result is true, a later recall invalidates the kernel's copy.
     pub fn let_kernel_cache_acl(&self, inode: InodeId, name: &[u8], value: Option<&Bytes>) -> bool {
         self.shared
             .leases
@@ -210,8 +210,8 @@ impl MetadataCache {
     }
 
     /// Returns `ttl`, or zero while the kernel has pages of the file that no lease covers. The caller must compute
-    /// `ttl` from the file's lease before this call. In that order, no READ is missed: this check finds the pages of
-    /// earlier READs, and the lease covers the pages of later READs.
+    /// `ttl` from the file's lease before this call. That order accounts for every READ request. Pages from READs
+    /// before this call are found by this check, and pages from later READs are covered by the lease.
     fn unless_unleased(&self, inode: InodeId, ttl: Duration) -> Duration {
         if ttl.is_zero() || self.pages.has_unleased_pages(inode) { Duration::ZERO } else { ttl }
     }
@@ -237,8 +237,8 @@ impl MetadataCache {
         places: Range<usize>,
     ) -> Vec<(Option<Attributes>, Duration)> {
         let wanted = &entries[places.clone()];
-        // Files in use have newer state than the lease cache. Files that are opened after this point need no check,
-        // because the kernel itself tracks the application's changes to those files.
+        // For a file that is in use, the file's own state is newer than the lease cache. Files that are opened after
+        // this point need no check, because the kernel itself tracks the application's changes to those files.
         let in_use = self.shared.files.which_are_in_use(wanted.iter().map(|entry| entry.inode));
         let cached = self.shared.leases.read_cached(|cache, time| Some(cache.listed(directory, entries, places, time)));
         let mut cached = cached.unwrap_or_default();
@@ -366,9 +366,9 @@ impl MetadataCache {
         for (inode, _) in cached.iter().filter(|(_, cached)| cached.acls && !cached.attributes) {
             kernel.invalidate_acls(*inode);
         }
-        // The invalidations run concurrently, because running them one by one could take very long. The notification
-        // for an inode that the kernel has dropped is retried after delays, and `rm -r` leaves thousands of such
-        // inodes.
+        // The invalidations run concurrently, because running them one by one could take very long. If the kernel has
+        // already dropped an inode, the client repeats the invalidation several times, with a delay before each
+        // attempt. After `rm -r`, there can be thousands of such inodes.
         let with_attributes = cached.iter().filter(|(_, cached)| cached.attributes);
         let invalidations: Vec<_> = with_attributes.map(|(inode, _)| kernel.invalidate_attributes(*inode)).collect();
         join_all(invalidations).await;

@@ -128,7 +128,7 @@ impl MovedCopies {
         }
     }
 
-    /// Returns the blocks whose local replica can safely be deleted. A majority of a block's owners must have stored it
+    /// Returns the blocks that are safely stored on their owners. A majority of a block's owners must have stored it
     /// durably, and no owner may report it as missing.
     async fn held_by_owners(&self, table: &PartitionTable, blocks: Vec<BlockId>) -> Vec<BlockId> {
         let mut by_owner: BTreeMap<DiskId, Vec<BlockId>> = BTreeMap::new();

@@ -43,8 +43,8 @@ pub enum DiskState {
 
 impl DataDirectory {
     /// Fails if a directory is on encrypted storage that is still locked. [`Self::open`] would wrongly treat such a
-    /// directory as empty. A disk that was formatted earlier but is not mounted now passes the check. That disk may
-    /// have failed permanently, and the other disks must still serve requests. Such a disk is never formatted again.
+    /// directory as empty. If a previously formatted disk is not mounted, the check still succeeds. That disk may have
+    /// failed permanently, and the other disks must still serve requests. Such a disk is never formatted again.
     pub fn check_unlocked(data: &Path, disks: &[PathBuf]) -> Result<(), Locked> {
         locked_storage::check(data)?;
         // If the file cannot be read, `open` will report the error.

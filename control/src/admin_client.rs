@@ -102,8 +102,9 @@ impl AdminClient {
         Details::ask(|message| async move { self.send(leader, &message, timeout).await.ok() }).await
     }
 
-    /// Returns the status and its details. The leader waits for the chunk servers' heartbeats before it answers either
-    /// request, so the details are requested from all servers before the leader is known.
+    /// Returns the status and its details. The leader answers each of these two requests only after it has waited for
+    /// the chunk servers' heartbeats. To wait only once, this function requests the details from all servers without
+    /// first finding out which one is the leader.
     pub(crate) async fn status_with_details(
         &self,
         timeout: Duration,
@@ -124,7 +125,8 @@ impl AdminClient {
         {
             arrived.extend([details]);
         }
-        // The leader may be a server that was not asked, or may have been elected after it was asked.
+        // The leader's details may be missing, because the leader was not among the servers asked or was elected only
+        // afterwards. In that case, ask the leader again.
         match arrived.remove(&leader).filter(|details| details.redundancy.is_some()) {
             Some(details) => Ok((status, details)),
             None => Ok((status, self.details(leader, timeout).await)),

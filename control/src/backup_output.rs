@@ -36,8 +36,8 @@ impl BackupOutput {
     }
 
     /// Creates a temporary file, or uses standard output if the path is `-`. The file gets its final name only when the
-    /// backup is complete. An interrupted backup therefore leaves no file that looks like a backup or blocks the next
-    /// attempt.
+    /// backup is complete. The file of an interrupted backup therefore cannot be mistaken for a complete backup, and
+    /// does not block the next attempt.
     pub(crate) fn open(path: &Path) -> Result<Self, ControlError> {
         if path != Path::new("-") {
             check_absent(path)?;

@@ -14,7 +14,7 @@ use crate::ids::InodeId;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Exchange {
     Nothing,
-    /// Inode 1 in messages refers to this directory, which the process knows by its real number.
+    /// Messages call this directory inode 1, while the process uses the directory's real number.
     Granted(u64),
     /// The process swaps inode 1 with the given number. Inside the process, inode 1 refers to the given directory, and
     /// the directory's number refers to the real root.

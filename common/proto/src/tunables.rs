@@ -1,6 +1,6 @@
-//! The limits that determine which code path runs. Examples are window, page and batch sizes, the number of slots,
-//! cache capacities, and the maximum size of inline data. [`Tunables::check`] asserts the relations between these
-//! limits.
+//! Size and count limits. The code takes a different path when one of them is reached. Examples are window, page and
+//! batch sizes, the number of slots, cache capacities, and the maximum size of inline data. [`Tunables::check`] asserts
+//! the relations between these limits.
 //!
 //! The binaries always run with [`Tunables::PRODUCTION`], and no flag or configuration key changes that. An ordinary
 //! test never reaches the production limits. The simulation and the in-process tests therefore derive small values from
@@ -92,14 +92,15 @@ tunables! {
     blocks_per_command: usize = 1000, small 6..=16;
     /// The maximum number of referenced blocks that the inventory reads at once.
     referenced_blocks_page: usize = 4096, small 2..=8;
-    /// The maximum number of blocks, and of entries of the repair queue, that a count of replicas reads for a request.
-    /// The rest is counted in the background.
+    /// Limits the work that one request spends on counting replicas. The request reads at most this many blocks, and at
+    /// most this many entries of the repair queue. The rest is counted in the background.
     counted_per_request: usize = 262_144, small 4..=64;
-    /// While unfinished moves have this many entries in the repair queue, the blocks of further moves are not queued.
-    /// A partition that lacks an owner waits only for other such partitions.
+    /// The leader stops adding partition moves to the repair queue once the unfinished moves have added this many
+    /// entries. Partitions with fewer usable owners than their replication factor go first, and the entries of other
+    /// moves do not hold them back.
     queued_for_moves: usize = 16_384, small 8..=64;
-    /// The maximum number of consecutive deletion markers (tombstones) that a database scan skips. After that many
-    /// markers, the scan checks whether it is in a key range that is known to be empty.
+    /// A database scan steps over at most this many consecutive deletion markers (tombstones). The scan then checks
+    /// whether it is in a key range that is known to be empty.
     skipped_tombstones: usize = 32, small 1..=3;
     /// The maximum number of empty key ranges that a database or a transaction remembers, at about 200 bytes each.
     empty_ranges: usize = 16_384, small 1..=8;
@@ -110,14 +111,15 @@ tunables! {
 
     /// Files are split into blocks at offsets that are multiples of this size.
     block_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 1024..=8192;
-    /// A client may write this many blocks of a file while a streaming writer on another client waits for its turn.
+    /// Two clients that stream writes to the same file take turns. After its lease is recalled, a client may write this
+    /// many more blocks before it hands the file over.
     turn_blocks: u64 = 8, small 1..=64;
     /// Contiguous ranges of dirty data that are shorter than this size are packed into a shared block.
     pack_below_bytes: u64 = 256 << 10, small 16..=2048;
     /// If an fsync has at most this many dirty bytes to write, the data is stored in the metadata instead of in a
     /// block.
     synced_inline_bytes: u64 = 16 << 10, small 16..=4096;
-    /// Extents are queried in windows of this length, in bytes.
+    /// The client fetches a file's extents for aligned ranges of this many bytes.
     extent_window_bytes: u64 = 256 << 20, small 64..=8192;
     /// The number of extents that a random read or seek fetches in addition to those that it needs.
     spare_extents: usize = 32, small 0..=3;
@@ -142,19 +144,20 @@ tunables! {
     cached_xattrs: usize = 32, small 0..=2;
     /// The maximum number of entries in a cached directory listing.
     cached_listing_entries: usize = 1 << 16, small 1..=8;
-    /// The maximum size, in entries, of a directory listing for which the client assigns the positions (cookies)
-    /// itself.
+    /// The client assigns the positions (cookies) in a directory listing itself if the listing has at most this many
+    /// entries.
     numbered_listing_entries: usize = 8192, small 1..=8;
     /// The number of entries in the first page of a listing.
     first_page_entries: u32 = 512, small 1..=3;
     /// The number of entries in each page of a listing after the first page.
     page_entries: u32 = 2048, small 1..=4;
-    /// The number of entries in a page that the client fetches after a lookup, to prefetch the attributes of
-    /// neighboring entries. Such a page is about 150 KiB.
+    /// After a lookup, the client may fetch one page of the directory's listing to prefetch the attributes of
+    /// neighboring entries. This is the number of entries in that page. Such a page is about 150 KiB.
     prefetch_page_entries: u32 = 1024, small 1..=4;
-    /// The number of inodes in one page of the list of files that are registered as open for this client.
+    /// The page size, in inodes, for listing the files that this client has registered as open.
     registrations_page: u32 = 1024, small 1..=3;
-    /// The number of names on each side of an unknown name that the client fetches in a delegated directory.
+    /// If a name in a delegated directory is not cached, the client fetches this many names before it and this many
+    /// after it, in sort order.
     neighbor_names: u32 = 512, small 1..=3;
     /// The maximum number of cached names of one directory. Beyond this limit, a Bloom filter replaces the names.
     names_per_directory: usize = 1 << 17, small 2..=8;
@@ -164,7 +167,8 @@ tunables! {
     held_inodes: usize = 4096, small 2..=8;
     /// The client tracks the inodes that no other client has seen yet. This is the maximum number of tracked inodes.
     unseen_inodes: usize = 1 << 17, small 2..=8;
-    /// The client keeps the last attributes of this many inodes without asking whether the kernel still uses them.
+    /// The client keeps the last known attributes of inodes in case the kernel still needs them. This many of the
+    /// newest entries are always kept. An older entry is dropped if the kernel no longer caches the inode.
     recalled_inodes: usize = 4096, small 1..=4;
     /// The maximum number of pending operations in the operation log. Further callers wait until some of the pending
     /// operations have been committed.
@@ -174,8 +178,8 @@ tunables! {
     /// The maximum size of a batch of operations, in bytes. An operation that would exceed this size goes into the next
     /// batch.
     batch_bytes: usize = 512 << 10, small 1024..=8192;
-    /// The maximum number of recall acknowledgments in flight that were sent without delay. Further acknowledgments
-    /// are collected and share a message.
+    /// The client sends a recall acknowledgment immediately if fewer than this many immediate acknowledgments are in
+    /// flight. Otherwise it waits briefly, and sends the waiting acknowledgments together.
     undelayed_acknowledgments: usize = 8, small 0..=2;
     /// The maximum number of open-file registrations that one mutation releases.
     release_batch: usize = 1024, small 1..=3;

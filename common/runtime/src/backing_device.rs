@@ -56,7 +56,7 @@ impl BackingDevice {
             device.file_name() == source.file_name()
                 || mapped.is_ok_and(|name| source == Path::new("/dev/mapper").join(name.trim_end()))
         };
-        // The source names only one of the devices of a btrfs file system.
+        // A btrfs file system can span several devices, but the mount's source names only one of them.
         let mut members = entries(&sys.join("fs/btrfs")).into_iter().map(|system| entries(&system.join("devices")));
         members
             .find(|devices| devices.iter().any(is_source))

@@ -34,7 +34,7 @@ pub enum Locked {
     /// The directory, or its nearest existing ancestor, is encrypted, and the kernel does not have the encryption key.
     #[error("{0} is encrypted and locked: unlock it, for example with `fscrypt unlock`")]
     NoKey(PathBuf),
-    /// The directory belongs on a file system that is not mounted.
+    /// The file system that should contain the directory is not mounted.
     #[error(
         "{directory} is on the file system that /etc/fstab lists for {mount_point}, which is not mounted: unlock it if \
          it is encrypted and mount it, or remove its line from /etc/fstab"
@@ -155,7 +155,7 @@ fn lacks_key(directory: &File) -> io::Result<bool> {
 }
 
 fn check_mounted(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
-    // A non-empty directory is already in use at this path. It therefore counts as mounted, regardless of what fstab
+    // If the directory is not empty, it is already in use. It therefore counts as mounted, regardless of what fstab
     // says.
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Ok(());

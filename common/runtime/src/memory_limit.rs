@@ -11,8 +11,8 @@ pub fn bytes() -> u64 {
 }
 
 /// Returns the lowest memory limit of the process's cgroups and their ancestors. `groups` has one line of the form
-/// `ID:CONTROLLERS:PATH` for each hierarchy. In a container, the process's own cgroup may be mounted as `root`. Its
-/// path then does not exist, and the limit is found in `root`.
+/// `ID:CONTROLLERS:PATH` for each hierarchy. In a container, the directory `root` may be the process's own cgroup. The
+/// `PATH` from `groups` then does not exist below `root`, and the limit is read from `root` itself.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
     let mut files = Vec::new();
     for line in groups.lines() {

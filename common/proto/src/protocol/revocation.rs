@@ -1,5 +1,5 @@
-//! Revokes certificates by name. A revocation by name is needed for certificates that the cluster has never seen. If
-//! the cluster has recorded a certificate's key, that key is revoked individually.
+//! Revokes certificates by name. A revocation by name is needed for certificates that the cluster has never seen. A
+//! certificate whose key the cluster has recorded is revoked by its key instead.
 
 use serde::{Deserialize, Serialize};
 

@@ -9,8 +9,8 @@ pub struct ReserveReport {
     /// A number that increases with every keep-alive of the session. A retry uses the same number. The number lets the
     /// leader ignore a duplicate that arrives late.
     pub number: u64,
-    /// An upper bound on the number of bytes that the client has acknowledged to applications but not committed. The
-    /// bound holds until the client receives the response to this keep-alive.
+    /// An upper bound on the client's buffered bytes. These are bytes whose writes have returned to applications but
+    /// are not committed yet. The bound holds until the client receives the response to this keep-alive.
     pub held: u64,
     /// The number of bytes that the client would like to reserve.
     pub wanted: u64,
@@ -22,9 +22,11 @@ pub struct ReserveReport {
 /// A client's share of the write reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReserveShare {
-    /// The number of written bytes that the client may acknowledge to applications before committing the data.
+    /// The number of bytes that the client may buffer. A write of these bytes may return to the application before the
+    /// data is committed.
     pub granted: u64,
-    /// Whether so many disks are full that some blocks may need the write reserve to reach a write quorum.
+    /// Whether too many disks are full. In that state, some blocks may reach their write quorum only by using the write
+    /// reserve.
     pub full: bool,
 }
 

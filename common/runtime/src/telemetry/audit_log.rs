@@ -24,8 +24,8 @@ const FILE_BYTES: u64 = 64 << 20;
 const OLD_FILES: u32 = 8;
 /// The maximum number of bytes that may be queued for writing. Further lines are dropped and counted in a metric.
 const QUEUE_BYTES: usize = 64 << 20;
-/// A line that exceeds a quota is queued only if the queue stays within this size. The rest of the queue remains
-/// available to other users and certificates.
+/// The queue size, in bytes, beyond which lines are dropped if their user or certificate has exceeded its quota. The
+/// rest of the queue remains available to other users and certificates.
 const OVERFLOW_QUEUE_BYTES: usize = QUEUE_BYTES / 2;
 
 /// An audited operation.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use time::Date;
 
-/// The number of bytes that one user of a certificate may add to the audit log per day.
+/// The number of bytes that one user may add to the audit log per day. The same user ID is counted separately for each
+/// certificate.
 pub(super) const USER_BYTES: usize = 16 << 20;
 /// The number of bytes that all users of a certificate together may add to the audit log per day. This limit is needed
 /// because the holder of the certificate's key can claim to be any user.

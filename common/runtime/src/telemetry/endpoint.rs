@@ -164,8 +164,8 @@ async fn page_or_metrics(routes: &Routes, request: &Parts) -> (StatusCode, Page)
         && let Some((pages, names)) = routes.pages.get()
         && let Some(page) = pages.page(path).await
     {
-        // A request without a `Host` header is accepted. The check protects against requests from browsers, which
-        // always send that header.
+        // A request without a `Host` header is accepted. This is safe because the host name check only has to stop
+        // browsers, and browsers always send that header.
         let mut hosts = values(header::HOST).chain(request.uri.host().map(str::to_owned));
         return match names.as_ref().is_none_or(|names| hosts.all(|host| names.accept(&host))) {
             true => (StatusCode::OK, page),

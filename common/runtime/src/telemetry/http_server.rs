@@ -115,7 +115,8 @@ pub(super) mod tests {
         String::from_utf8(response).unwrap()
     }
 
-    /// Keeps the paused clock from advancing until the result is dropped, because a blocking task runs meanwhile.
+    /// Keeps the paused clock from advancing until the returned sender is dropped. Tokio does not advance the clock
+    /// while a blocking task runs, so this function starts such a task.
     fn hold_clock() -> std::sync::mpsc::Sender<()> {
         let (running, ended) = std::sync::mpsc::channel();
         tokio::task::spawn_blocking(move || ended.recv());

@@ -58,8 +58,8 @@ pub fn init(program: &'static str, name: &str) {
     }
 }
 
-/// The crate names that a log filter written for an older version may contain. Each of these crates has since been
-/// split, and is listed with the crates that now contain its code.
+/// Crates of older versions whose names may still appear in a log filter. Each of these crates has since been split,
+/// and is listed with the crates that now contain its code.
 const SPLIT_CRATES: [(&str, &[&str]); 2] = [
     ("cairn_common", &["cairn_proto", "cairn_runtime", "cairn_net", "cairn_admin", "cairn_client::cluster"]),
     ("cairn_mount", &["cairn_client"]),

@@ -11,9 +11,9 @@ use tracing::Level;
 
 use cairn_proto::printable::PrintableLines;
 
-/// The environment variable that identifies the stream that is connected to the journal. Child processes inherit the
-/// variable even if their output is redirected. This module therefore uses the variable only if it identifies the same
-/// stream as this process's standard error.
+/// The environment variable in which systemd says which output stream is connected to the journal. Child processes
+/// inherit the variable even if their output is redirected. This module therefore uses the variable only if it
+/// identifies the same stream as this process's standard error.
 pub const JOURNAL_STREAM: &str = "JOURNAL_STREAM";
 
 static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {

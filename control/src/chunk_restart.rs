@@ -71,8 +71,7 @@ impl ChunkUnit {
             Ok(ChunkControlReply::WithoutSender { replicas, availability: Some(without) }) => {
                 may_stop::chunk_objections(&without, replicas)
             }
-            // The cluster has no other chunk server. The restart is allowed, because it would be no safer at a later
-            // time.
+            // The cluster has no other chunk server. The restart is allowed, because waiting would not make it safer.
             Ok(ChunkControlReply::WithoutSender { availability: None, .. }) => {
                 output::line(format!("{name} is the only chunk server, so reads and writes wait until it is back."));
                 Vec::new()

@@ -9,8 +9,8 @@ use clap::Parser;
 
 /// The largest number of arguments into which line breaks may have split a token.
 const MAX_PIECES: usize = 8;
-/// If the token prefix has appeared earlier on the command line, a word of at least this length can count as a piece of
-/// the token. For comparison, the secret in a token has 22 characters.
+/// The minimum length of a word that can count as a piece of a token. This minimum applies to the words that follow the
+/// token prefix on the command line. For comparison, the secret in a token has 22 characters.
 const MIN_PIECE: usize = 16;
 /// A word of at least this length counts as a token even if the token prefix is missing.
 const MIN_WITHOUT_PREFIX: usize = 64;

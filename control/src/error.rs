@@ -1,5 +1,5 @@
 //! The errors of `cairnctl`. Every message names the server or file, the operation that failed, and what to do next.
-//! Every variant includes this context, not only a message text.
+//! Each variant stores these details in its fields.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -214,7 +214,7 @@ pub(crate) enum ControlError {
         /// The leader's reason for the rejection.
         error: ServiceError,
     },
-    /// A command would restrict a certificate that the cluster does not know.
+    /// The command was asked to restrict a certificate, but the cluster does not know that certificate.
     #[error(
         "the cluster knows no certificate with the role {role} and the name {name:?}, so nothing was changed.{hint} \
          `cairnctl certificate list` shows all names. For a certificate that has not been used yet, add --unused"
@@ -434,7 +434,7 @@ pub(crate) enum ControlError {
         /// The cause and the remedy.
         reason: String,
     },
-    /// A file or directory cannot serve its purpose.
+    /// A file or directory is unsuitable for the intended use.
     #[error("{} cannot be used: {reason}", ShellPath(path))]
     Unusable {
         /// The file or directory.
@@ -460,7 +460,7 @@ pub(crate) enum ControlError {
 }
 
 impl ControlError {
-    /// Returns the error for a file or directory that cannot serve its purpose.
+    /// Returns the error for a file or directory that is unsuitable for the intended use.
     pub(crate) fn unusable(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
         Self::Unusable { path: path.into(), reason: reason.into() }
     }

@@ -195,7 +195,8 @@ async fn check(client: &AdminClient, repair: bool) -> Result<Findings, ControlEr
         findings.files = paths(client, &files).await?;
     }
     progress.finish();
-    // The check of a disk skips the replicas in the repair queue, so only a complete count can rule out lost blocks.
+    // The disk checks skip replicas that are in the repair queue, so they can miss a lost block. The result is
+    // therefore sound only if the leader has also finished counting all blocks.
     findings.sound =
         findings.counted && findings.lost_blocks == 0 && findings.disks.iter().all(DiskFindings::is_intact);
     Ok(findings)

@@ -133,8 +133,8 @@ fn format(machine: &Machine, server: &OwnProgram, setup: &Setup, member: &Metada
     transfer_to_server_user(machine, server, data, true)
 }
 
-/// Changes the owner of a path to the user that the systemd units run as. If systemd units are not used, the owner of
-/// `--data-dir` becomes the owner.
+/// Changes the owner of a path to the user that the systemd units run as. Without systemd units, the path gets the same
+/// owner as `--data-dir`.
 fn transfer_to_server_user(
     machine: &Machine,
     server: &OwnProgram,

@@ -81,8 +81,8 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
         preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
     };
     let send = async |message: JoiningRequest| match guest.request(&message).await {
-        // The leader does not reveal the roles of a token that has no uses left. This machine may have used up the
-        // token itself, in an earlier `join`.
+        // The leader rejects a token that has no uses left, without revealing the token's roles. This machine may have
+        // used up the token in an earlier `join`, so the error lists any programs that have already joined.
         Err(error @ ControlError::Refused { error: ServiceError::Forbidden { .. }, .. }) => {
             Err(match join_plan::joined_names(machine, token, address) {
                 Some(names) => ControlError::RefusedMember { cause: Box::new(error), names },
@@ -152,9 +152,9 @@ async fn obtain_certificates(
         if !matches!(error, ControlError::Refused { error: ServiceError::Unavailable { .. }, .. }) {
             return Err(error);
         }
-        // Another machine may have joined as a metadata server in the meantime, so that the token no longer offers that
-        // role. In that case, the request is repeated with the remaining roles. After any other error, the request may
-        // have consumed a use of the token, so it is not repeated.
+        // The token may have stopped offering the metadata role, because another machine has joined as a metadata
+        // server in the meantime. In that case, the request is repeated with the remaining roles. After any other
+        // error, the request may have consumed a use of the token, so it is not repeated.
         match token_roles().await {
             Ok(fewer) if fewer.len() < roles.len() => roles = fewer,
             _ => return Err(error),

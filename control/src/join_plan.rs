@@ -35,7 +35,7 @@ pub(crate) fn programs(
     Err(ControlError::AlreadyJoined { names: names(&joined), advice })
 }
 
-/// Returns the names of the programs that this machine has in the token's cluster, if there are any.
+/// Returns the names of this machine's programs that have already joined the token's cluster, or `None` if none has.
 pub(crate) fn joined_names(machine: &Machine, token: &JoinToken, address: IpAddr) -> Option<String> {
     let all =
         [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin].map(|role| program(machine, token, role, address));

@@ -62,8 +62,8 @@ pub(crate) struct Machine {
 /// A server, client or administrator that is configured on this machine.
 pub(crate) struct OwnProgram {
     pub(crate) role: Role,
-    /// The base name of the program's files, and the instance name of its systemd unit. This name differs from the
-    /// program's name in the cluster only if files with the program's name already exist on this machine for another
+    /// The base name of the program's files, and the instance name of its systemd unit. It normally equals the
+    /// program's name in the cluster. It differs only if this machine already has files with that name for another
     /// cluster.
     pub(crate) instance: String,
     /// The configuration. Its relative paths are resolved against the configuration directory.
@@ -163,7 +163,7 @@ impl Machine {
         programs.iter().filter(|program| program.is_kept).try_for_each(|program| self.check_kept(program))
     }
 
-    /// If none of these programs is a server, returns the given options that apply only to servers. Such options are
+    /// Returns the server-only options that the user gave although none of these programs is a server. Such options are
     /// accepted, because provisioning scripts pass the same options for every role.
     pub(crate) fn unused_options(&self, programs: &[OwnProgram]) -> Vec<&'static str> {
         let options = [

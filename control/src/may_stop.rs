@@ -1,4 +1,4 @@
-//! `cairnctl node may-stop`: checks whether servers can be stopped without causing applications more than a brief
+//! `cairnctl node may-stop`: checks whether servers can be stopped safely, so that applications see at most a brief
 //! stall. The reason identifiers and JSON field names are a stable interface: new ones may be added, but existing ones
 //! are never renamed.
 
@@ -92,8 +92,8 @@ fn check_names(status: &ClusterStatus, names: &[String]) -> Result<(), ControlEr
 /// Returns the reasons against stopping the named metadata servers. An up-to-date majority must remain.
 fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
     let is_named = |server: &&MetadataStatus| names.contains(&server.member.name);
-    // A server that has just stopped is still listed as up. However, the status no longer includes that server's clock
-    // time, so a server counts as up only if its clock time is present.
+    // A server that has just stopped is still listed as up. Its clock skew is already missing from the status, so the
+    // code also requires `clock_skew_ms` to be present.
     let is_up = |server: &&MetadataStatus| server.state == NodeState::Up && server.clock_skew_ms.is_some();
     let voters: Vec<&MetadataStatus> =
         status.metadata.iter().filter(|server| server.state != NodeState::Learner).collect();

@@ -211,8 +211,8 @@ fn restore(file: &Path, config: &Path, access_list: Option<&Path>) -> Result<(),
     }
     let status = command.arg("--").arg(file).status();
     let status = status.map_err(|source| ControlError::Spawn { name: "cairn-meta".to_owned(), program, source })?;
-    // The owner is changed whenever restored data exists. This also completes an earlier restore that was interrupted
-    // before it had changed the owner.
+    // Change the owner whenever restored data exists, even if `cairn-meta restore` has just failed. An earlier restore
+    // may have written the data and been interrupted before it changed the owner.
     if data.join("identity.toml").exists() {
         copy_owner(&data, owner, true)?;
     }

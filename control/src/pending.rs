@@ -77,7 +77,7 @@ impl<T: Serialize + DeserializeOwned> Pending<T> {
         Ok(Some(Self { directory: directory.to_owned(), record, content }))
     }
 
-    /// Stores the record. This is the first change that a command makes.
+    /// Stores the record. A command calls this function before it changes anything else.
     pub(crate) fn begin(
         directory: &Path,
         name: &str,

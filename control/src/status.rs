@@ -41,8 +41,8 @@ pub(crate) async fn run(arguments: &StatusArguments) -> Result<ExitCode, Control
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the report, and whether waiting would change little. That is the case if all chunk servers have reported or
-/// are down, and the leader has already found under-replicated blocks.
+/// Returns the report, and whether the report is conclusive, so that the caller need not ask again. That is the case if
+/// all chunk servers have reported or are down, and the leader has already found under-replicated blocks.
 async fn report(client: &AdminClient, target: &Target) -> Result<(Report, bool), ControlError> {
     let (status, details) = client.status_with_details(STATUS_TIMEOUT).await?;
     let is_settled = details.availability.as_ref().is_some_and(|availability| availability.is_complete)

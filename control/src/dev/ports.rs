@@ -1,8 +1,8 @@
 //! Chooses loopback addresses for a new cluster. Each cluster gets its own IP address in 127.0.0.0/8, a range that is
 //! entirely local on Linux. A stopped cluster needs its ports to be free when it restarts. If clusters shared an IP
 //! address, another cluster could take one of those ports in the meantime. Ports are chosen at random below the
-//! kernel's ephemeral range. Fixed ports are avoided because another program may listen on a port on all addresses,
-//! including the cluster's address.
+//! kernel's ephemeral range. A fixed port could already be taken even on the cluster's own IP address, by a program
+//! that listens on all addresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 

@@ -63,8 +63,8 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     })?;
     let pid_file = layout.pid_file(name);
     durable_file::write(&pid_file, format!("{}\n", child.id()).as_bytes())?;
-    // `spawn` returns before exec(2) has finished. Until then, the process has no command line and would appear to have
-    // exited.
+    // `spawn` returns before exec(2) has finished. During exec(2), the process has no command line and would appear to
+    // have exited.
     let started = Instant::now();
     while !is_ours(layout, name, child.id()) && matches!(child.try_wait(), Ok(None)) && started.elapsed() < EXEC_TIMEOUT
     {

@@ -1,5 +1,5 @@
-//! `dev status`: shows the leader's report, corrected according to which processes are actually running. Requests time
-//! out after about two seconds, so unresponsive servers do not block the command.
+//! `dev status`: shows the cluster status that the leader reports, and corrects it by checking which processes are
+//! actually running. Requests time out after about two seconds, so unresponsive servers do not block the command.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;

@@ -48,7 +48,7 @@ impl TokenSource {
     }
 }
 
-/// Parses a token. The parser skips the extra bytes that UTF-16 and other encodings leave in the text.
+/// Parses a token. The text need not be UTF-8, because the parser skips extra bytes such as the zero bytes of UTF-16.
 fn parse(text: &[u8]) -> Result<JoinToken, TokenError> {
     String::from_utf8_lossy(text).parse()
 }

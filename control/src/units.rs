@@ -76,8 +76,8 @@ pub(crate) fn check_usable(directory: &Path) -> Result<(), ControlError> {
     let (Some(above), Ok(home)) = (above, Path::new(DATA_DIRECTORY).metadata()) else { return Ok(()) };
     let mut command = Command::new("setpriv");
     command.args([format!("--reuid={}", home.uid()), format!("--regid={}", home.gid())]);
-    // If the directory is inaccessible, `test` fails without printing anything. A failure with an error message means
-    // that a program or the user account is missing, which says nothing about the directory.
+    // If the directory is inaccessible, `test` fails without printing anything. If the command prints an error instead,
+    // a program or the user account is missing. The directory was then not tested, so it is accepted.
     let tested = command.args(["--init-groups", "test", "-x"]).arg(above).output();
     if tested.is_ok_and(|output| !output.status.success() && output.stderr.is_empty()) {
         let reason = format!(

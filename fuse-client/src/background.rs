@@ -19,7 +19,8 @@ pub const FLAG: &str = "--in-background";
 /// reason why mounting failed.
 pub fn start(mut command: Command, log: OwnedFd, shown_log: &str) -> Result<u32, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).current_dir("/");
-    // If a service manager is waiting for this process, it must not receive notifications from the client process.
+    // A service manager may be waiting for this process. Remove its socket from the environment, so that the client
+    // process cannot notify it.
     command.env_remove("NOTIFY_SOCKET");
     let mut child = command.spawn().map_err(|error| format!("cannot start cairn-mount: {error}"))?;
     let mut said = String::new();

@@ -48,8 +48,9 @@ pub(super) struct Abilities {
     pub(super) reports_privileges: bool,
     /// The kernel supports O_TMPFILE (Linux 6.1).
     pub(super) makes_unnamed: bool,
-    /// A notification can make the kernel look up a directory entry again without detaching a file system that is
-    /// mounted on that entry (Linux 6.2). Without this feature, the kernel must not cache directory entries.
+    /// The client can expire a cached directory entry, which makes the kernel look the entry up again (Linux 6.2). A
+    /// file system that is mounted on the entry stays mounted. Without this feature, the kernel must not cache
+    /// directory entries.
     pub(super) expires_names: bool,
     /// Applications can create shared memory mappings of a file even if its reads and writes bypass the page cache
     /// (Linux 6.6). Without this feature, files that may be mapped must use the page cache.
@@ -92,9 +93,9 @@ impl Abilities {
 
     /// Returns whether reads and writes through this handle bypass the page cache.
     pub(super) fn goes_past_pages(self, handle: &FileHandle) -> bool {
-        // On a kernel older than Linux 6.6, a file that bypasses the page cache cannot have shared mappings. A handle
-        // that appends bypasses the page cache anyway. Writing at the correct end of the file is more important than
-        // supporting shared mappings.
+        // On a kernel older than Linux 6.6, a file that bypasses the page cache cannot have shared mappings. On such a
+        // kernel, only handles that were opened for appending bypass the page cache. For them, writing at the true end
+        // of the file matters more than shared mappings.
         handle.pages == KernelPages::Bypass && (self.maps_past_pages || handle.opened_to_append())
     }
 

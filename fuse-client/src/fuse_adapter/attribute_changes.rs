@@ -91,9 +91,9 @@ impl ChangeTracker {
         ChangeInProgress(shared.clone())
     }
 
-    /// Records that a notification sent after `begun` has invalidated the attributes, so that the next change needs no
-    /// notification. An unnecessary notification is harmful, because a notification can make the kernel discard a
-    /// response that contains another client's changes.
+    /// Records that the kernel's cached attributes were invalidated by a notification that was sent after `begun`. The
+    /// next change then needs no notification. Avoiding one matters, because any notification can make the kernel
+    /// discard a response that contains another client's changes.
     pub(super) fn invalidated(&self, inode: InodeId, begun: Instant) {
         self.slot(inode).lock().newest.take_if(|grant| grant.inode == inode && grant.granted < begun);
     }

@@ -1,6 +1,7 @@
 //! Decides how long the kernel may cache a response (its TTL). The kernel may cache only what a lease covers, and never
-//! for longer than the lease. In addition, a response gets a TTL only if the kernel cannot keep stale data when the
-//! lease is recalled while the response is in flight. Under these two rules, the kernel may cache the following:
+//! for longer than the lease. In addition, the lease may be recalled while a response is in flight. The response gets a
+//! TTL only if that race cannot leave stale data in the kernel. Under these two rules, the kernel may cache the
+//! following:
 //!
 //! - Attributes in responses to GETATTR, LOOKUP and READDIRPLUS. The kernel caches the response to a mutation (SETATTR,
 //!   CREATE, LINK…) even if the inode was invalidated in the meantime, so those attributes have a TTL of zero.

@@ -25,8 +25,8 @@ const SLEEP_TIMEOUT: Duration = Duration::from_secs(5);
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 const LATER_SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_CHECKS: u32 = 100;
-/// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. These numbers are
-/// unambiguous, because no native system call with the same number acquires a lock.
+/// The system call numbers of flock, fcntl and fcntl64 for 32-bit applications on x86 and ARM. Native system calls with
+/// the same numbers do not acquire locks, so a lock request cannot be attributed to the wrong call.
 const FLOCK_32: i64 = 143;
 const FCNTL_32: [i64; 2] = [55, 221];
 /// F_OFD_GETLK, F_OFD_SETLK and F_OFD_SETLKW, from <linux/fcntl.h>.
@@ -42,8 +42,8 @@ pub(super) enum LockCall {
     Unseen,
 }
 
-/// Whether /proc belongs to the PID namespace in which the thread IDs of the kernel's requests are valid. If /proc
-/// belongs to another namespace, it shows different threads under the same IDs.
+/// Whether /proc belongs to the client's own PID namespace. The thread IDs in the kernel's requests refer to that
+/// namespace. If /proc belongs to another namespace, it shows different threads under the same IDs.
 static PROC_IS_OURS: LazyLock<bool> = LazyLock::new(|| {
     let own = std::fs::read_link("/proc/self");
     let is_ours = own.is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str());
@@ -134,9 +134,9 @@ impl CallerTask {
 
     /// Returns whether a pending signal interrupts the thread's call. A signal that is directed at the thread
     /// interrupts the call, and fatal signals are directed at every thread. A signal for the whole process goes to the
-    /// main thread unless the main thread blocks that signal. Any other thread counts as interrupted by such a signal
-    /// only if all remaining threads block the signal. The reason is that the kernel delivers the signal to one thread
-    /// only, and the remaining threads must continue to wait.
+    /// main thread unless the main thread blocks that signal. A thread other than the main thread counts as interrupted
+    /// by that signal only if it is the sole thread that does not block the signal. The kernel delivers the signal to
+    /// only one thread, and the calls of the other threads must keep waiting.
     fn has_signal(self) -> bool {
         let Some(signals) = self.signals() else { return false };
         let taken = !signals.blocked;

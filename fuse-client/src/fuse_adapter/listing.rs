@@ -26,7 +26,8 @@ pub(super) struct Listing {
     handle: u64,
 }
 
-/// When the client checked the leases to compute the TTLs, as a clock time and as the number of lease recalls so far.
+/// The point at which the client checked the leases to compute the TTLs. It consists of the clock time and the number
+/// of lease recalls up to that time.
 type LeasesRead = (Instant, Moment);
 
 impl FuseAdapter {

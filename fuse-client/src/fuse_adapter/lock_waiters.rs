@@ -1,11 +1,12 @@
-//! The threads that send notifications that can block on kernel locks. No signal can interrupt such a wait.
+//! Threads for sending notifications to the kernel. A notification can block while it waits for a kernel lock. No
+//! signal can interrupt such a wait.
 //!
 //! Applications hold those kernel locks until the client responds to their requests. If the client is killed, the
 //! kernel does not abort a request until the descriptor that delivered the request is closed. Those descriptors are
 //! closed when the last thread that shares them has exited. A notification thread cannot exit while it waits for a
 //! kernel lock. If it shared those descriptors, the thread and the applications would wait for each other forever. Each
-//! notification thread therefore has its own descriptor table. That table contains only one FUSE device, and no request
-//! is read from that device.
+//! notification thread therefore has its own descriptor table. The only FUSE descriptor in that table is one from which
+//! no request is ever read.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -30,8 +30,8 @@ pub(super) struct KernelLockRequest {
 
 impl KernelLockRequest {
     /// Returns the owner of the lock. An open file is identified by its handle number, which is never reused. The
-    /// kernel's owner ID is unsuitable for open files, because the kernel may give the ID of a closed file to another
-    /// file before it has reported the close to the client.
+    /// kernel's owner ID is unsuitable for open files. After a file is closed, the kernel may reuse its ID for another
+    /// file before the client learns of the close.
     fn owner(&self, call: LockCall) -> LockOwner {
         let of_handle = |kind| LockOwner { kind, id: self.handle };
         match call {

@@ -68,7 +68,7 @@ impl Mounted {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// Returns the reason why the mount ended without the client unmounting it. `Ok` means that another process
+    /// Returns why the mount ended, for a mount that the client did not unmount itself. `Ok` means that another process
     /// unmounted the file system. After an error, the mount stays in place and every call on it fails. If the mount
     /// were removed, applications would write into the underlying directory.
     pub fn exit_reason(mut self) -> Result<(), String> {

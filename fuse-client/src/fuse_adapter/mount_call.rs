@@ -53,8 +53,8 @@ pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> 
     Session::new(adapter, path, &config)
 }
 
-/// Calls mount(2) directly. The flags must be set in this call. Other mount namespaces may have copies of the mount,
-/// and a later remount would not affect those copies.
+/// Calls mount(2) directly. The mount flags must be passed in this call instead of a later remount. Other mount
+/// namespaces may have copies of the mount, and a remount would not affect those copies.
 fn mount_directly(
     adapter: Guarded,
     path: &Path,

@@ -168,8 +168,8 @@ impl NameTtls {
         let now = Instant::now();
         let mut directories = self.directories.lock();
         let readers = directories.entry(from).or_default();
-        // Further renames from this directory may also move entries to names without a lease, so the directory's
-        // entries get no TTL for a while.
+        // Further renames may also move entries from this directory to names that no lease covers. The directory's
+        // entries therefore get no TTL for a while.
         readers.distrusted_until = Some(now + DISTRUST);
         let readers = readers.fresh_readers(now);
         self.begin(directories.entry(to).or_default(), cached.until);
@@ -267,7 +267,7 @@ fn is_seen(reader: Reader) -> bool {
     reader != Reader::Thread(0) && sees_callers()
 }
 
-/// Removes the items that are no longer needed whenever the map is full.
+/// If the map is full, removes the items that are no longer needed.
 fn prune<K: Eq + Hash, V>(map: &mut HashMap<K, V>, is_needed: impl Fn(&K, &mut V) -> bool) {
     if map.len() >= PRUNE_AT && map.len() == map.capacity() {
         map.retain(is_needed);

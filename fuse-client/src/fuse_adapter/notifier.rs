@@ -2,16 +2,16 @@
 //! use fuser for this, because fuser does not report whether the inode was in the kernel's cache.
 //!
 //! Attributes are invalidated on the calling thread. This is safe because requests to this mount never hold a kernel
-//! lock that this invalidation needs. The invalidation of pages and directory entries can block, for example on a page
-//! that is being read or written back, or on a listing or a create. Dedicated threads therefore write those
-//! notifications, and the caller awaits the result.
+//! lock that this invalidation needs. The invalidation of pages and directory entries can block. For example, it waits
+//! for a page that is being read or written back, or for a listing or a create to finish. Dedicated threads therefore
+//! write those notifications, and the caller awaits the result.
 //!
 //! Linux 6.18 treats a response that is in flight during a notification as follows:
 //!
-//! - The kernel holds the directory's lock while it processes the entries in listings, in responses to creates, and in
-//!   lookups of uncached names. The notification waits for that lock. The revalidation of a cached entry is an
-//!   exception. The response to a revalidation takes effect when the requesting thread runs, so the client waits for
-//!   that thread ([`Notifier::expire_names`]).
+//! - The kernel holds the directory's lock while it processes the response to a listing, a create, or a lookup of an
+//!   uncached name. The notification waits for that lock. The revalidation of a cached entry is an exception. The
+//!   response to a revalidation takes effect when the requesting thread runs, so the client waits for that thread
+//!   ([`Notifier::expire_names`]).
 //! - The kernel caches the attributes in responses to GETATTR, lookups and listings only if the inode was not
 //!   invalidated since the request (`attr_version`). The kernel cannot make this check for an inode that is not in its
 //!   cache yet, and the notification then returns [`InvalidateResult::Unknown`]. The kernel always caches the
@@ -49,9 +49,9 @@ const STORE: i32 = 4;
 const EXPIRE_ONLY: u32 = 1;
 /// The offset value that tells the kernel to invalidate no pages.
 const NO_PAGES: i64 = -1;
-/// The number of threads that invalidate pages. This many busy files can be invalidated without delaying each other.
+/// The number of threads that invalidate pages. The pages of this many busy files can be invalidated in parallel.
 const PAGE_THREADS: usize = 4;
-/// The number of threads that start to invalidate a file's pages before the client responds to a WRITE request. These
+/// The number of threads for page invalidations that must begin before the client responds to a WRITE request. These
 /// threads form a separate pool, because the responses to WRITE requests wait for them.
 const WRITE_THREADS: usize = 4;
 /// The number of threads that invalidate directory entries. These threads form a separate pool, because they can block
@@ -136,9 +136,9 @@ impl Notifier {
         send(&self.device, INVAL_INODE, &inval_inode(inode, NO_PAGES, 0))
     }
 
-    /// Invalidates the attributes and the pages of a file. Pages that an application has modified through a mapping
-    /// arrive as WRITE requests before this call returns. The caller must therefore continue to serve reads and writes
-    /// until then.
+    /// Invalidates the attributes and the pages of a file. If an application has modified pages through a mapping, the
+    /// kernel sends them to the client in WRITE requests before this call returns. The caller must therefore continue
+    /// to serve reads and writes until then.
     ///
     /// # Errors
     /// Fails if the notification cannot be written, or with EBUSY if applications modified mapped pages in the
@@ -147,8 +147,8 @@ impl Notifier {
         self.invalidate_pages_of(inode, 0, 0).await
     }
 
-    /// Starts to invalidate a file's attributes and pages before the response to a completed WRITE. The kernel keeps
-    /// the pages of the WRITE locked until that response.
+    /// Starts to invalidate a file's attributes and pages. Call this after performing a WRITE request and before
+    /// responding to it. The kernel keeps the written pages locked until it receives the response.
     ///
     /// Returns as soon as the notification is waiting only for locked pages. From that point on, the notification can
     /// no longer make the kernel discard the response to a new request. `gone` is called when the pages have been

@@ -3,8 +3,8 @@
 //! response, so sharing the application's CPU costs nothing. A response from another CPU requires two cross-CPU
 //! wake-ups, which take longer than most requests.
 //!
-//! The scheduler prefers to wake a thread on an idle CPU, and the kernel's FUSE driver gives the scheduler no other
-//! hint. The scheduler would therefore move the application away from a CPU on which a FUSE thread is running. To
+//! The scheduler prefers to wake a thread on an idle CPU, and the kernel's FUSE driver does not override that
+//! preference. The scheduler would therefore move the application away from a CPU on which a FUSE thread is running. To
 //! prevent that, the pinned FUSE threads yield to all other threads ([`Yielding`]). When a FUSE thread then wakes the
 //! application, the scheduler treats the shared CPU as idle.
 //!
@@ -37,15 +37,15 @@ const IDLE: Duration = Duration::from_secs(1);
 const STARVED: Duration = Duration::from_millis(1);
 /// How long the FUSE threads stay unpinned after requests have arrived from more than one application thread.
 const REST: Duration = Duration::from_millis(32);
-/// The FUSE threads are pinned to an application thread's CPU once that thread has sent more than this many consecutive
-/// requests, not counting the first request.
+/// A streak counts the requests that come from the same application thread as the previous request. Once the streak
+/// exceeds this number, the FUSE threads are pinned to that thread's CPU.
 const STREAK: u32 = 4;
 /// The pinning ends if there are fewer requests than this in one interval.
 const FEW: u32 = 8;
 /// If at least this many requests are served in one interval, the FUSE threads are evidently getting CPU time.
 const MANY: u32 = 32;
-/// The pinning continues only while few requests come from another application thread or have to wait. At most one in
-/// every `OTHERS` requests may be of these two kinds.
+/// Two kinds of requests count against pinning: those from another application thread, and those that have to wait. The
+/// pinning continues while at most one in every `OTHERS` requests is of either kind.
 const OTHERS: u32 = 8;
 /// A fixed allowance per interval for requests that come from another thread or have to wait. It is added to the share
 /// that `OTHERS` allows. Such requests occur when one process exits and the next process needs data that is not cached

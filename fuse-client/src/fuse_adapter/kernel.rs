@@ -23,11 +23,11 @@ use cairn_client::kernel_caches::KernelCaches;
 
 /// The maximum TTL of any response. After this time, the kernel's cached entry expires even without a notification.
 pub(super) const LONGEST_TTL: Duration = Duration::from_secs(1);
-/// The delays after which a notification is repeated if the inode is not in the kernel's cache. The repetition is
-/// needed because a response that is still in flight may add the inode to the cache. The kernel has normally processed
-/// such a response after these delays. If the client sent a response about the inode very recently, it keeps repeating
-/// the notification after the last delay. It stops once that response is assumed to have taken effect
-/// ([`RecentReplies`]).
+/// If a notification finds that the inode is not in the kernel's cache, the client repeats the notification after each
+/// of these delays. The repetition is needed because a response that is still in flight may add the inode to the cache.
+/// The kernel has normally processed such a response after these delays. If the client sent a response about the inode
+/// very recently, it keeps repeating the notification after the last delay. It stops once that response is assumed to
+/// have taken effect ([`RecentReplies`]).
 const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_millis(4), Duration::from_millis(15)];
 /// The maximum time between reading the state of the leases and recording a response in `recent_replies`. This time
 /// must be less than the sum of `RETRY_DELAYS`.

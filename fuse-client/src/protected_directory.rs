@@ -47,8 +47,8 @@ pub(crate) fn protect_if_in_fstab(path: &Path) -> io::Result<()> {
     if is_listed && is_unused(&path)? { make_immutable(&path) } else { Ok(()) }
 }
 
-/// Returns the mount points on which Cairn is mounted at boot. Entries for ordinary users are skipped, because a user
-/// can only mount on a writable directory.
+/// Returns the mount points on which Cairn is mounted at boot. Entries for ordinary users are skipped. A user can only
+/// mount on a writable directory, so these mount points must not be protected against writes.
 fn boot_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
     fstab.lines().filter_map(|line| {
         let mut fields = line.split_ascii_whitespace();
@@ -70,9 +70,9 @@ fn has_dead_mount(path: &Path) -> io::Result<bool> {
     let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
         return Ok(false);
     };
-    // A mount also counts as dead if its client is stuck while exiting. Such a process has an empty command line. One
-    // of a client's threads may be waiting for a response from the client itself. If the client is killed, that thread
-    // prevents the process from exiting. The mount then hangs until a forced unmount.
+    // A mount also counts as dead if its client is stuck while exiting. Such a process has an empty command line. This
+    // happens if the client is killed while one of its threads is waiting for a response from the client's own mount.
+    // The response never arrives, so the process cannot exit. The mount then hangs until a forced unmount.
     let command_line = Server::find(mount.user, &mount.device).and_then(|client| client.command_line());
     let is_exiting = command_line.is_some_and(|line| line.is_empty());
     Ok(is_exiting || matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED)))

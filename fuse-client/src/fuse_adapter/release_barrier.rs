@@ -1,7 +1,7 @@
 //! Waits for RELEASE requests that are in flight. `close` does not wait for its RELEASE. When `close` returns, the
-//! request has been read by a thread, is in the kernel's queue, or is delayed by read-ahead. Read-ahead can delay a
-//! RELEASE in two ways. The kernel keeps a file open during read-ahead. It also holds back background requests,
-//! including RELEASE, while too many of them are in flight.
+//! RELEASE is in one of three states: a thread has already read it, it is in the kernel's queue, or read-ahead is
+//! delaying it. Read-ahead can delay a RELEASE in two ways. The kernel keeps a file open during read-ahead. It also
+//! holds back background requests, including RELEASE, while too many of them are in flight.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -58,7 +58,7 @@ impl ReleaseBarrier {
         self.queue.get_or_init(|| (device, readers));
     }
 
-    /// Records a READ request whose reply is not sent by the thread that received the request.
+    /// Records a READ request that another thread will reply to.
     pub(super) fn begin_read(self: &Arc<Self>, handle: u64) -> PendingRead {
         let mut reads = self.reads.lock();
         let number = reads.next;
@@ -67,8 +67,8 @@ impl ReleaseBarrier {
         PendingRead { barrier: self.clone(), number }
     }
 
-    /// Waits until the client has handled the RELEASE requests for those of the given handles that applications have
-    /// already closed.
+    /// Applications may already have closed some of the given handles. Waits until the client has handled the RELEASE
+    /// request for each closed handle.
     pub(super) async fn pass(&self, handles: &[u64]) {
         let Some((device, readers)) = self.queue.get() else { return };
         let passing = async {

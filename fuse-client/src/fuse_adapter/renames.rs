@@ -69,9 +69,10 @@ fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<U
 }
 
 impl Uncovered {
-    /// Delays the reply to a rename until the moved entry is known to be correct, or has expired. The invalidation of
-    /// the entry protects only the calls that start after the rename. A call that is already resolving a path in the
-    /// directory finds the entry as soon as the rename returns, before any notification can take effect.
+    /// Delays the reply to a rename until the moved entry is known to be correct, or has expired. Invalidating the
+    /// entry is not enough, because that protects only the calls that start after the rename. A call that is already
+    /// resolving a path in the directory finds the entry as soon as the rename returns, before any notification can
+    /// take effect.
     async fn wait_until_safe(self, core: Arc<Filesystem>, caller: Caller) {
         let Self { place: (directory, name), cached } = self;
         let until = cached.until.into();

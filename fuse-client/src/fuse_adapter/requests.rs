@@ -764,10 +764,10 @@ impl FuseAdapter {
         self.run(operation, caller.request, work, |result| reply_empty(reply, result));
     }
 
-    /// Returns the caller of a write. The kernel flags writes by callers that lack CAP_FSETID. Before Linux 5.11, the
-    /// kernel flags only direct writes. For other writes, such a kernel clears the setuid and setgid bits itself. It
-    /// does so only if the bits are set in its cached attributes. On those kernels, the client therefore preserves the
-    /// bits only for writes by root.
+    /// Returns the caller of a write. A write must clear the setuid and setgid bits if the caller lacks CAP_FSETID, and
+    /// the kernel sets a flag on such writes. Before Linux 5.11, the kernel sets the flag only on direct writes. For
+    /// other writes, those kernels clear the bits themselves, but only if their cached attributes show the bits. On
+    /// those kernels, the client therefore clears the bits on every write by a user other than root.
     fn writer(&self, request: &Request, flags: WriteFlags) -> Caller {
         let caller = caller(request);
         let may_keep = self.abilities.reports_privileges || caller.keeps_suid_sgid;

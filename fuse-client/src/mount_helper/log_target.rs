@@ -57,9 +57,9 @@ fn append(path: &Path) -> io::Result<OwnedFd> {
 
 fn journal() -> io::Result<OwnedFd> {
     let mut journal = UnixStream::connect(JOURNAL)?;
-    // The header has these fields: the identifier, the unit (empty, because the journal knows the unit), the default
-    // priority (error), whether lines have a priority prefix, and whether lines are also forwarded to syslog, to the
-    // kernel log and to the console.
+    // The header has one field per line. It starts with the identifier, the unit (empty, because the journal knows the
+    // unit) and the default priority (error). Four flags follow: whether log lines have a priority prefix, and whether
+    // to forward them to syslog, to the kernel log and to the console.
     journal.write_all(b"cairn-mount\n\n3\n1\n0\n0\n0\n")?;
     Ok(journal.into())
 }

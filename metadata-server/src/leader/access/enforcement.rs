@@ -77,8 +77,8 @@ fn overdue(context: &Context, enforced: &Changes) -> Result<Option<(Changes, Vec
     Ok(Some((changes, sessions)))
 }
 
-/// The worker that indexes the file names that were created before the cluster's feature level supported the name
-/// index.
+/// The worker that adds old file names to the name index. A name is old if it was created before the cluster's feature
+/// level supported the index.
 pub(crate) struct NameIndex;
 
 impl Worker for NameIndex {

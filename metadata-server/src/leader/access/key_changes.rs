@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a metadata server that is about to join counts as a member before it has entered the group. `cairnctl join`
-/// waits equally long for the server to start.
+/// The maximum time for which a joining metadata server is treated as a member before it actually enters the group.
+/// `cairnctl join` waits equally long for the server to start.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The leader's state for changes of the access list.

@@ -43,8 +43,8 @@ pub(crate) async fn record(
     }
 }
 
-/// Returns the keys that are not recorded yet although this server has accepted connections with them. Keys that `list`
-/// no longer admits are left out. The result can include this server's own key.
+/// Returns the keys with which peers have connected to this server, but which the cluster has not recorded yet. Keys
+/// that `list` no longer admits are left out. The result can include this server's own key.
 pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> {
     let Some(certificates) = context.certificates.get() else { return Vec::new() };
     // After a restore, the leader's own key may be missing from the list. The key is trusted because the administrator
@@ -54,7 +54,8 @@ pub(crate) fn unrecorded(context: &Context, list: &AccessList) -> Vec<NamedKey> 
     peers.chain(own).map(|shown| shown.key).filter(|key| !list.has_record(key)).collect()
 }
 
-/// Records the unrecorded keys of one name, or of all names. The caller holds `KeyChanges::lock`.
+/// Adds the keys that this server has seen to the cluster's records. If `only` is given, adds only the keys with that
+/// role and name. The caller holds `KeyChanges::lock`.
 pub(crate) async fn record_seen(context: &Context, only: Option<(Role, &str)>) -> Result<(), ServiceError> {
     loop {
         let list = access_lists::current(context).await?.whole;

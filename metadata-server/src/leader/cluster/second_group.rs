@@ -6,8 +6,9 @@
 //!   blocks although the group has never had a partition table.
 //! - The cluster was restored or recovered, and the former metadata servers have returned. Each restore or recovery
 //!   increases a number called the [lineage](crate::raft::lineage). The leader of the former servers sees that the
-//!   chunk servers' access lists have a newer lineage than its own. A majority of the chunk servers must report the
-//!   newer lineage, so that one stolen key cannot stop the cluster.
+//!   chunk servers' access lists have a newer lineage than its own. The leader reacts only if a majority of the chunk
+//!   servers report the newer lineage. An attacker who steals the key of one chunk server therefore cannot stop the
+//!   cluster with a false report.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

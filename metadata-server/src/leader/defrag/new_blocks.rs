@@ -1,5 +1,5 @@
-//! Has the chunk servers build and store the block of a recipe. No file data passes through the leader, except for
-//! inline extents.
+//! Asks the chunk servers to build and store a new block from a recipe (a list of the data that the block will
+//! contain). No file data passes through the leader, except for inline extents.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,7 +51,8 @@ impl NewBlocks<'_> {
         copied.into_iter().collect::<Result<(), String>>().map(|()| block)
     }
 
-    /// Chooses the disk whose server builds the block. An owner of the first piece can read at least that piece locally.
+    /// Chooses the disk whose server builds the block. A disk that already stores the first piece of the new block is
+    /// preferred, because its server can read that piece locally.
     fn builder(&self, recipe: &Recipe) -> Result<DiskId, String> {
         let near = match recipe.pieces.first().map(|piece| &piece.content) {
             Some(ExtentContent::Block(reference)) => self.owners(&reference.block),

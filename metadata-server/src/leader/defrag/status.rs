@@ -13,8 +13,9 @@ use crate::namespace::cluster;
 use crate::namespace::defrag::queue;
 use crate::namespace::feature_level::{Feature, Features};
 
-/// Checks that every client can follow data that moves to another block. An older client would report an I/O error
-/// instead. Returns the newest session that the check covers, or else what defragmentation has to wait for.
+/// Checks that every client is new enough to find data that has moved to another block. An older client would report an
+/// I/O error for such data. If the check passes, returns the ID of the newest session. Otherwise returns a message that
+/// names the client to upgrade.
 pub(super) fn check_clients(context: &Context, leader: &Leader) -> Result<Result<SessionId, String>, ServiceError> {
     let view = context.group.view();
     let newest = queue::newest_session(&*view).map_err(broken)?;

@@ -1,4 +1,4 @@
-//! Works through the defragmentation queue. Each step has the chunk servers store new blocks, and then proposes one
+//! Works through the defragmentation queue. Each step asks the chunk servers to store new blocks, and then proposes one
 //! command that makes the files use them. Garbage collection deletes the old blocks. The queue is replicated, and an
 //! interrupted step leaves only unreferenced blocks behind, so a new leader simply starts at the front of the queue.
 
@@ -24,7 +24,7 @@ use crate::namespace::{cluster, condemned};
 const BYTES_PER_SECOND: f64 = (32 << 20) as f64;
 /// The minimum pause between two steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
-/// The pace of steps that find only items that have to wait.
+/// The pace of the worker while none of the queued items that it examines can be rewritten yet.
 const SEARCH_PACE: Next = Next::Throttled { factor: 20, min: STEP_INTERVAL };
 /// The pause after a block could not be stored.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -85,7 +85,7 @@ impl Worker for Defragmenter {
         // Any new block that no file references after this step is deleted.
         leader.collection.discard(created);
         if let Some((item, reason)) = performed? {
-            // The next step starts behind the item, so that one unreadable block cannot stop all other work.
+            // The next step skips the failed item, so that one unreadable block cannot stop all other work.
             (self.after, self.has_failed) = (Some(item), true);
             *leader.defrag.failure.lock() = Some(reason);
             return Ok(Next::After(RETRY_DELAY));
@@ -100,7 +100,7 @@ fn pause(bytes: u64, took: Duration) -> Duration {
     Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND).saturating_sub(took).max(took).max(STEP_INTERVAL)
 }
 
-/// Performs a step up to the first block that cannot be stored. Returns the item of that block and the reason.
+/// Performs a step. If a block cannot be stored, stops there and returns the block's queue item and the reason.
 async fn perform(
     context: &Context,
     leader: &Leader,

@@ -1,6 +1,6 @@
-//! Compares the blocks on the chunk servers with the blocks that files reference. Each run compares one page of each of
-//! a few disks ([`super::inventory_schedule`]), so the leader's load does not grow with the cluster. A larger cluster
-//! has a longer round instead.
+//! Compares the blocks on the chunk servers with the blocks that files reference. Each run checks only a few disks
+//! ([`super::inventory_schedule`]), and only one page of each disk's block list. The leader's load therefore does not
+//! grow with the cluster. Instead, a round over all disks takes longer in a larger cluster.
 //!
 //! Unreferenced blocks are left behind when a chunk server is disconnected during a deletion, or when a client crashes.
 //! Such a block is marked for deletion once it is so old that no upload can still need it. A block that is missing from
@@ -32,7 +32,8 @@ use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned, inventory_position, partition_blocks};
 use crate::storage::{ReadView, StorageError};
 
-/// The position is stored after this many consecutive runs that compared pages. A shorter round writes nothing.
+/// The inventory saves its position after this many consecutive runs have compared pages. If a round over all disks
+/// takes fewer runs, the position is not saved.
 const RUNS_PER_POSITION: u32 = 5;
 /// The timeout of a request for a page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,8 +42,8 @@ const ORPHANS_MAX: usize = 262_144;
 /// The inventory adds nothing to the repair queue once the queue has this many entries. A later comparison finds the
 /// missing blocks again.
 const QUEUE_MAX: u64 = 16_384;
-/// The delay before a disk is compared again if the repair queue was too long, or if another leader compared
-/// the first part of the disk.
+/// The delay before an incomplete comparison of a disk is repeated. A comparison is incomplete if the repair queue was
+/// too long to take all missing blocks, or if a previous leader compared the first part of the disk.
 const INCOMPLETE_DELAY: Duration = Duration::from_secs(60);
 /// The delay before a disk is compared again if its server did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -52,7 +53,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub(crate) struct Inventory {
     /// None until the chunk servers have reported to this leader.
     schedule: Option<Schedule>,
-    /// The number of runs that have compared pages since the position was stored or the worker was idle.
+    /// The number of consecutive runs that have compared pages. The count is reset when the position is saved.
     busy_runs: u32,
     /// The unreferenced blocks, each with the time at which it was first found and the disks that have it.
     orphans: BTreeMap<BlockId, (Duration, Vec<DiskId>)>,
@@ -88,7 +89,7 @@ impl Worker for Inventory {
 }
 
 impl Inventory {
-    /// Stores the position of the round if that is due.
+    /// Saves the inventory's position after every `RUNS_PER_POSITION` consecutive runs that compared pages.
     async fn store_position(&mut self, context: &Context, schedule: &Schedule) -> Result<(), ServiceError> {
         self.busy_runs = if schedule.running.is_empty() { 0 } else { self.busy_runs + 1 };
         if self.busy_runs < RUNS_PER_POSITION || !context.features()?.has(Feature::InventoryPosition) {

@@ -26,7 +26,7 @@ pub(super) struct Comparison {
     pub(super) missed: usize,
     /// Whether this leader has seen all earlier pages, and has queued all their missing blocks.
     pub(super) is_complete: bool,
-    /// Whether the disk is compared before its turn, because its server has returned.
+    /// Whether the disk is compared ahead of its turn, because its server is back after an outage.
     is_early: bool,
 }
 
@@ -53,8 +53,9 @@ impl Schedule {
         oldest.map_or(self.next, |oldest| InventoryPosition { disk: oldest.disk, after: oldest.after })
     }
 
-    /// Starts comparing the disks that are due. The disks of servers that have returned come first. They take at most
-    /// half of the places, so that an unstable server cannot stop the round.
+    /// Starts comparing the disks that are due. If a server is back after an outage, its disks are compared ahead of
+    /// their turn. At most half of the `DISKS_AT_ONCE` comparisons may start early in this way, so that a server with
+    /// repeated outages cannot keep the other disks waiting.
     pub(super) fn start_due(&mut self, servers: &[Server], now: Duration) {
         let mut ready: BTreeMap<DiskId, SocketAddr> = BTreeMap::new();
         for server in servers {

@@ -67,7 +67,7 @@ pub(crate) struct Leader {
     pub(crate) collection: Collection,
     /// Backups of the metadata that are being read.
     pub(crate) backups: Backups,
-    /// The progress of moving the blocks of files to the pools that the files' directories require.
+    /// The progress of conversion, which moves each file's blocks to the pool that the file's directory requires.
     pub(crate) conversion: ConversionProgress,
     /// The progress of defragmentation.
     pub(crate) defrag: DefragProgress,

@@ -19,7 +19,8 @@ pub enum TestTimeoutsError {
     /// An entry has an unknown name.
     #[error("{0:?} is not a timeout name; the valid names are session_ms and exclusive_lease_ms")]
     UnknownName(String),
-    /// Exclusive leases would be no longer than shared leases, although an exclusive lease includes a shared lease.
+    /// The exclusive lease duration is too short. It must exceed the shared lease duration, because an exclusive lease
+    /// includes a shared lease.
     #[error("the exclusive lease ({exclusive:?}) must be longer than the shared lease ({shared:?})")]
     ExclusiveLeaseTooShort {
         /// The duration of exclusive leases.
@@ -27,7 +28,7 @@ pub enum TestTimeoutsError {
         /// The duration of shared leases.
         shared: Duration,
     },
-    /// A client could still use a lease after its session has ended.
+    /// The session timeout is too short, so a client could still use a lease after its session has ended.
     #[error("the session timeout ({session:?}) must be longer than the exclusive lease with its margin ({lease:?})")]
     SessionTooShort {
         /// The session timeout.

@@ -35,7 +35,8 @@ struct Heat {
 pub(super) enum Access {
     Query,
     Change,
-    /// A change by a streaming writer. Two such changes do not conflict, because their senders can take turns.
+    /// A change by a streaming writer (a client that writes continuously and is willing to wait for its turn). Two such
+    /// changes do not conflict, because their senders can take turns.
     ChangeInTurn,
 }
 

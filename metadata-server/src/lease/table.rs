@@ -213,8 +213,8 @@ impl LeaseTable {
         }
     }
 
-    /// Records a client's report that it is still sending the data that recalls are waiting for. Such a report counts
-    /// as progress only for the duration `LeaseRules::sending`, measured from the oldest recall of an exclusive lease.
+    /// Records a client's report that it is still sending the data that recalls are waiting for. These reports count as
+    /// progress only until `LeaseRules::sending` has passed since the oldest outstanding recall of an exclusive lease.
     /// Afterwards, only data that actually arrives counts as progress.
     pub fn is_sending(&mut self, session: SessionId, now: Duration) {
         let oldest = self.sessions.get(&session).and_then(|known| known.recalls.oldest(true));
@@ -257,8 +257,8 @@ impl LeaseTable {
         }
     }
 
-    /// Removes the session's leases on the inodes. This is for leases that the client has given back, and for granted
-    /// leases that the client will never be told about.
+    /// Removes the session's leases on the inodes. The caller uses this function when the client has returned the
+    /// leases, or when the leases were granted but the client will never be told.
     pub fn release(&mut self, session: SessionId, inodes: &[InodeId]) {
         for inode in inodes {
             self.holders.change(session, *inode, |holding| (holding.leased, holding.open) = (false, false));

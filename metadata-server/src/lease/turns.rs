@@ -2,9 +2,11 @@
 //! turn differs from other mutations in four ways:
 //!
 //! - The holder of the exclusive lease may finish its turn before it handles the recall.
-//! - The mutation may acquire the exclusive lease despite the fences of the holder and of other waiting writers.
-//! - Its conflicts with other waiting writers do not keep the inode contended.
-//! - Its sender receives no shared lease, which the next writer would only have to recall.
+//! - The mutation may acquire the exclusive lease even if the holder or other waiting writers have mutation fences on
+//!   the file.
+//! - A conflict with another waiting writer does not extend the time for which the inode counts as contended.
+//! - The client that sent the mutation receives no shared lease, because the next writer would have to recall that
+//!   lease.
 
 use std::time::Duration;
 
@@ -21,11 +23,13 @@ impl LeaseTable {
         }
     }
 
-    /// Returns whether a mutation waits for its turn and may acquire the exclusive lease, which `holder` has now.
+    /// Returns whether a mutation that is waiting for its turn may take over the exclusive lease from `holder`. Returns
+    /// false for any other mutation.
     ///
-    /// The fences of other sessions only decide who goes first: if this mutation is applied first, the state machine
-    /// rejects their mutations, which then recall the new lease. A fence of the sender always prevents the acquisition,
-    /// because the sender may not have suspended its cache entry for that other mutation.
+    /// Mutation fences of other sessions affect only the order, not correctness. If this mutation is applied first, the
+    /// state machine rejects the other sessions' mutations, and those mutations then recall the new lease. However, the
+    /// lease is never acquired while another mutation of the same client has a fence on the inode. The client may not
+    /// have suspended its cache entry for that other mutation.
     pub fn may_take_turn(&self, id: MutationId, inode: InodeId, holder: Option<SessionId>, now: Duration) -> bool {
         let Some(sender) = self.pending.get(&id).filter(|change| change.in_turn).map(|change| change.sender) else {
             return false;

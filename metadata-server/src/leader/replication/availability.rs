@@ -29,14 +29,16 @@ pub(crate) async fn report(
         leader.replica_counter.observe(context, &leader.chunk_servers, requested).await?;
     let stopped: BTreeSet<DiskId> = without.iter().flat_map(|node| leader.chunk_servers.disks_of(*node)).collect();
     let (shared, all) = (context.clone(), without.is_empty());
-    // The status must be fast, but the decision to stop a server needs the whole queue.
+    // A plain status request must be fast, so it reads only part of the repair queue. A check of whether servers can be
+    // stopped must read the whole queue.
     let limit = if all { tunables().counted_per_request } else { usize::MAX };
     let read = move || assess(&*shared.group.view(), disk_view, (!all).then_some(&stopped), limit);
     Ok(Availability { is_complete, ..read_state(read).await? })
 }
 
-/// Computes the availability. The disks in `stopped` are treated as missing, and only their partitions are counted. If
-/// `stopped` is None, all partitions are counted. The function reads about `limit` entries of the repair queue.
+/// Computes the availability. The disks in `stopped` are treated as missing, and only the partitions on these disks are
+/// counted. If `stopped` is None, all partitions are counted. The function reads about `limit` entries of the repair
+/// queue.
 fn assess(
     view: &dyn ReadView,
     disk_view: DiskView,

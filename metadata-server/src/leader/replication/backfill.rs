@@ -108,8 +108,8 @@ impl Backfill {
         candidates
     }
 
-    /// Looks at the moves that `is_selected` accepts. Returns those whose blocks are not in the repair queue yet, and
-    /// the number of entries that the others have added to the queue.
+    /// Returns two values for the moves that `is_selected` accepts: the moves whose blocks have not been added to the
+    /// repair queue yet, and the number of queue entries that the remaining moves have added.
     pub(crate) fn waiting(&self, is_selected: impl Fn(PartitionId) -> bool) -> (Vec<PartitionId>, usize) {
         let (mut waiting, mut open) = (Vec::new(), 0);
         for (partition, known) in self.moves.iter().filter(|(partition, _)| is_selected(**partition)) {
@@ -146,8 +146,8 @@ impl Backfill {
         }
     }
 
-    /// Adds the blocks of the selected moves to the repair queue, until these moves have their limit of entries. The
-    /// limit keeps the queue short.
+    /// Adds the blocks of the selected moves to the repair queue. To keep the queue short, stops once these moves
+    /// together have `queued_for_moves` entries.
     async fn enqueue(
         &mut self,
         context: &Arc<Context>,
@@ -247,8 +247,8 @@ pub(crate) fn entries_of(
 /// The state of the disks, which determines whether a move can finish.
 pub(crate) struct Owners {
     /// The disks on which partitions may be placed, which excludes failed disks and the disks of lost servers. A move
-    /// waits only for disks in this set. If a move also waited for an excluded disk that was a partition's last owner,
-    /// the partition would stay unwritable.
+    /// waits only for disks in this set. Otherwise, a partition whose only remaining owner has failed would wait for
+    /// that disk and stay unwritable.
     eligible: BTreeSet<DiskId>,
     /// The eligible disks that their servers have recently reported as working.
     living: BTreeSet<DiskId>,
@@ -270,8 +270,8 @@ impl Owners {
 
     /// Returns whether the move must wait because finishing it now would lose a replica. This is the case if the move
     /// drops a working owner while a destination disk is unresponsive. The move then waits until that disk returns, or
-    /// is considered lost and replaced. There is one exception: the move does not wait if too few current owners work
-    /// to form a write quorum. In that case, the partition is unwritable until the move finishes.
+    /// is considered lost and replaced. There is one exception. If the working owners are too few for a write quorum,
+    /// the partition is unwritable until the move finishes, so the move does not wait.
     pub(crate) fn would_lose_replicas(&self, row: &PartitionRow) -> bool {
         let is_living = |disk: &DiskId| self.living.contains(disk);
         let drops_live_owner = row.current.iter().any(|disk| is_living(disk) && !row.next.contains(disk));

@@ -97,7 +97,8 @@ pub(crate) async fn remove(
     };
     let table = context.partition_table()?;
     let disks = lives.iter().flat_map(|life| &life.disks).map(|(disk, _, _)| *disk).collect();
-    // A move may have finished since the count, which then included replicas on this server.
+    // Check the table that the replica count used, as well as the current table. If a move has finished since the
+    // count, the count still included replicas on this server.
     let partitions = partitions_of(&table, &disks).max(partitions_of(&counted, &disks));
     if partitions > 0 {
         let reason = format!(

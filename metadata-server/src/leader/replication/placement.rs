@@ -25,8 +25,9 @@ impl Worker for Placement {
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         let _changing = leader.table_changes.lock().await;
-        // A step that failed may still have cancelled a move. The backfill must see that before the move starts again,
-        // because the move's entries may have left the repair queue.
+        // The previous step may have cancelled a move even if the step failed. The backfill must learn of the
+        // cancellation before the same move is started again. Otherwise it would assume that the move's blocks are
+        // still in the repair queue.
         let table = context.partition_table()?;
         self.backfill.follow(&table, context.clock.monotonic());
         self.rebalance.step(context, leader, table).await?;

@@ -26,7 +26,7 @@ const ROWS_PER_PROPOSAL: usize = 8192;
 pub(crate) struct Rebalance {
     /// The disks for which the current table was computed.
     placed: Option<Vec<PlacementDisk>>,
-    /// The number of disks for which the table had no space at the last check.
+    /// The number of disks that were left out at the last check because the partition table was full.
     left_out: usize,
 }
 
@@ -107,7 +107,7 @@ impl Rebalance {
 }
 
 /// Removes new disks from `disks` so that the table lists at most `most` disks. Returns the number of removed disks. A
-/// drained disk would get no partitions anyway, so it takes no place.
+/// drained disk does not count against the limit, because it would get no partitions anyway.
 fn leave_out_excess(disks: &mut Vec<PlacementDisk>, table: &PartitionTable, most: usize) -> usize {
     let (before, mut listed) = (disks.len(), table.disks.len());
     disks.retain(|disk| {

@@ -1,9 +1,10 @@
 //! Answers requests for the replica counts of blocks ([`super::tally`]).
 //!
-//! Each request gets its own count. The count first waits for a new report from every server, so that the result
-//! reflects what an administrator has just done to a disk. It then reads a limited number of records from one view of
-//! the state. Only a count that finishes within this limit is reported as complete. A longer count continues in the
-//! background ([`super::replica_count`]), and later requests show its numbers as incomplete.
+//! The replicas are counted again for each request. The count first waits for a new report from every server, so that
+//! the result reflects what an administrator has just done to a disk. It then reads a limited number of records from
+//! one view of the state. Only a count that finishes within this limit is reported as complete. A longer count
+//! continues in the background ([`super::replica_count`]). Later requests include its numbers, but their results are
+//! still marked as incomplete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,7 +39,7 @@ pub(crate) struct ReplicaCounter {
     pub(super) unfinished: Notify,
 }
 
-/// A count after its first step.
+/// The state of a replica count after its first step has run.
 pub(crate) struct Count {
     /// Whether all servers had reported, apart from those that are considered down.
     pub(super) have_reported: bool,
@@ -57,7 +58,7 @@ impl ReplicaCounter {
         *self.queued.lock() = (epoch, partitions);
     }
 
-    /// Counts the replicas for a request. Waits briefly for servers that have not reported since the call.
+    /// Counts the replicas for a request. First waits up to `REPORTS_TIMEOUT` for a new report from each chunk server.
     pub(crate) async fn count_now(
         &self,
         context: &Context,
@@ -75,7 +76,8 @@ impl ReplicaCounter {
         *self.background.lock() = Some(tally);
     }
 
-    /// Starts a count that is based on the servers' reports after `since`, and takes its first step.
+    /// Waits briefly until the chunk servers have reported after the time `since`. Then starts a count and runs its
+    /// first step.
     pub(super) async fn count(
         &self,
         context: &Context,

@@ -40,7 +40,8 @@ impl Worker for ReplicaCount {
 
     async fn run(&mut self, term: &Term) -> Result<Next, Failure> {
         let Term { context, leader } = term;
-        // A long count must not delay the news of another failure, so the gauges are also refreshed between its steps.
+        // The gauges are also refreshed between the steps of a long count, so that a new failure shows up before the
+        // count ends.
         if self.unfinished.is_none() || context.clock.monotonic() >= self.refreshed + COUNT_INTERVAL {
             let new = self.refresh(term).await?;
             if new.is_finished() || self.unfinished.as_ref().is_none_or(|old| old.is_outdated_by(&new)) {

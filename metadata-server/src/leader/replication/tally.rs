@@ -1,8 +1,8 @@
 //! Counts the replicas of blocks, in steps of limited cost. The count assumes that every owner of a block has a replica
 //! if the owner is reported as working. It then subtracts the replicas that the repair queue lists as missing or
-//! damaged. If all owners of a partition are working, reading the repair queue is enough. If an owner is missing, every
-//! referenced block of the partition must be visited. The partitions with the fewest owners are visited first, so that
-//! the first step finds the blocks that are most at risk.
+//! damaged. If all owners of a partition are working, reading the repair queue is enough. If any owner is not working,
+//! every referenced block of the partition must be visited. The partitions with the fewest owners are visited first, so
+//! that the first step finds the blocks that are most at risk.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -18,7 +18,7 @@ use crate::storage::{ReadView, StorageError};
 
 const FIRST_BLOCK: BlockId = BlockId { pool: PoolId(0), hash: BlockHash([0; 32]) };
 const LAST_BLOCK: BlockId = BlockId { pool: PoolId(u16::MAX), hash: BlockHash([u8::MAX; 32]) };
-/// Looking up the files of one block is charged like reading this many consecutive records.
+/// The cost of looking up the files that use one block, expressed as a number of sequential record reads.
 const LOOKUP_COST: usize = 16;
 
 /// The inputs of a count.
@@ -42,7 +42,8 @@ impl DiskView {
         row.current.iter().filter(has).count() + filled
     }
 
-    /// Returns the runs whose blocks must be visited, starting with the fewest replicas.
+    /// Returns the ranges of partitions whose blocks must be visited. The partitions with the fewest replicas come
+    /// first.
     fn runs(&self) -> VecDeque<Run> {
         let mut runs = Vec::new();
         for pool in self.table.pools() {
@@ -69,7 +70,8 @@ impl DiskView {
     }
 }
 
-/// A range of partitions. A run counts the blocks of those partitions in the range that have `copies` working owners.
+/// A range of partitions to scan. The scan counts only the blocks of partitions that have exactly `copies` working
+/// owners.
 struct Run {
     partitions: Range<u32>,
     copies: usize,
@@ -93,8 +95,9 @@ impl Tally {
         Self { disk_view, next_queued: Some(FIRST_BLOCK), runs, blocks, lost: Vec::new() }
     }
 
-    /// Reads about `limit` entries of the repair queue, and at most `limit` blocks of partitions that lack an owner. A
-    /// count that takes several steps is approximate if the state changes between the steps.
+    /// Reads about `limit` entries of the repair queue, and at most `limit` blocks from partitions with fewer working
+    /// owners than the replication factor. A count that takes several steps is approximate if the state changes between
+    /// the steps.
     pub(crate) fn step(&mut self, view: &dyn ReadView, limit: usize) -> Result<(), StorageError> {
         self.count_queue(view, limit)?;
         self.count_runs(view, limit)
@@ -109,14 +112,15 @@ impl Tally {
         &self.disk_view.table
     }
 
-    /// Returns whether a disk that was missing for this count is present for a later count.
+    /// Returns whether a disk has come back: this count treats it as missing, but the `later` count treats it as
+    /// present.
     pub(crate) fn is_outdated_by(&self, later: &Self) -> bool {
         let mut appeared = later.disk_view.present.difference(&self.disk_view.present);
         appeared.any(|disk| self.table().disks.contains_key(disk))
     }
 
-    /// Returns what has been counted so far. If the count is unfinished, the numbers of blocks are raised to those of
-    /// an `earlier` count, and the result is still marked as incomplete.
+    /// Returns what has been counted so far. If this count is unfinished, each number of blocks is the larger of this
+    /// count's number and the `earlier` count's number. The result is still marked as incomplete.
     pub(crate) fn result(&self, earlier: Option<&Self>) -> Redundancy {
         let (table, mut blocks, mut lost) = (self.table(), self.blocks.clone(), &self.lost);
         if let Some(earlier) = earlier.filter(|earlier| !self.is_finished() && !earlier.is_outdated_by(self)) {
@@ -175,7 +179,8 @@ impl Tally {
         {
             let blocks = partition_blocks::blocks_of_partitions(view, run.partitions.clone(), count, run.after, limit)?;
             let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { continue };
-            // The blocks and the queue have the same order. Unreferenced blocks in the queue count against the limit.
+            // The repair queue is sorted like `blocks`, so one scan finds the blocks that are queued. The scan stops
+            // after `limit` queued blocks, including any that no file references.
             let (mut queued, mut end) = (BTreeSet::new(), *last);
             missing::between(view, first, last, &mut |block, _| {
                 queued.insert(block);

@@ -68,9 +68,9 @@ impl LockWaits {
         files.into_iter().for_each(|inode| self.check(context, inode));
     }
 
-    /// Returns the mutation to propose. The flag `behind` of a `SetLock` is set if an earlier, conflicting lock request
-    /// currently has priority. The flag makes the mutation fail. A non-blocking request (`ticket` is 0) has no place in
-    /// the queue, and may bypass the waiting requests.
+    /// Returns the mutation to propose. If an earlier, conflicting lock request currently has priority, this function
+    /// sets the `behind` flag of a `SetLock`, which makes the mutation fail. A non-blocking request (`ticket` is 0) has
+    /// no place in the queue, and may bypass the waiting requests.
     pub(crate) fn enqueue(&self, context: &Context, session: SessionId, mutation: Mutation) -> Mutation {
         match mutation {
             Mutation::SetLock { lock, ticket, behind: _ } => {

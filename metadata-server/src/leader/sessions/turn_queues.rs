@@ -15,7 +15,7 @@ pub(crate) struct TurnQueues(Mutex<BTreeMap<InodeId, Queue>>);
 
 #[derive(Default)]
 struct Queue {
-    /// The first writer holds this lock, which is fair.
+    /// The writer at the front of the queue holds this mutex. The other writers acquire it in order of arrival.
     first: Arc<tokio::sync::Mutex<()>>,
     writers: usize,
 }

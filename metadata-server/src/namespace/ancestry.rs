@@ -169,8 +169,8 @@ pub fn names_are_indexed(view: &dyn ReadView) -> Result<bool, StorageError> {
     Ok(read::plain::<Indexed>(view, &keys::indexed())?.is_none())
 }
 
-/// Returns a counter that increases whenever an inode may have been moved or unlinked from a directory without being
-/// deleted.
+/// Returns a counter that increases whenever an inode may have left a directory but still exists, as after a rename or
+/// the removal of a hard link.
 pub fn moves(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::Moves, 0)
 }

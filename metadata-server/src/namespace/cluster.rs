@@ -270,8 +270,9 @@ pub fn delegated_directory(
     Ok(None)
 }
 
-/// Returns the session that reserved an inode number. This applies only while the inode has not been sent to the
-/// leader. This function scans all sessions, which is acceptable because applications rarely ask for such an inode.
+/// Returns the session that reserved an inode number. The reservation lasts only until the client sends the new inode
+/// to the leader. This function scans all sessions, which is acceptable because applications rarely ask for such an
+/// inode.
 pub fn reserved_by(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
     let mut found = None;
     read::scan(view, keys::table_range(Table::ReservedInodes, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
@@ -320,7 +321,7 @@ pub fn inodes(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::Inodes, 0)
 }
 
-/// Returns the number of blocks that lack at least one replica.
+/// Returns the number of blocks that are missing one or more of their replicas.
 pub fn under_replicated_blocks(view: &dyn ReadView) -> Result<u64, StorageError> {
     read::counter(view, Counter::UnderReplicatedBlocks, 0)
 }

@@ -76,7 +76,8 @@ pub enum Action {
         /// session is registered as one reader. `None` means that the leader did not ask the sessions, and the mutation
         /// must then not remove any file's last link.
         keep_open: Option<Vec<SessionId>>,
-        /// The directories that the client expects certain names to refer to. A mismatch gives the result `Stale`.
+        /// A list of names, each with the directory that the client expects the name to refer to. If any name refers to
+        /// something else, the mutation fails with `Stale`.
         taken_for: Vec<TakenFor>,
     },
     /// Registers a chunk server, or updates its address, name, failure domain and disks. Outcome: `Registered`.
@@ -224,8 +225,8 @@ pub enum Action {
         /// The replication factor. `None` inherits it from the parent directory.
         replicas: Option<u8>,
     },
-    /// Continues the scan of the directories whose files must be moved to another pool, by adding the next directory
-    /// entries to the conversion queue. Outcome: `Done`.
+    /// Continues scanning the directories whose files must move to another pool. Adds the next directory entries to the
+    /// conversion queue. Outcome: `Done`.
     WalkFolders,
     /// Continues moving the blocks of these files to the pools that the files' directories require. Outcome: `Done`.
     ConvertFiles {
@@ -266,7 +267,8 @@ pub enum Action {
         /// Whether defragmentation may rewrite data.
         enabled: bool,
     },
-    /// Continues the scan that queues the extents from before feature level 6 for defragmentation. Outcome: `Done`.
+    /// Continues scanning the extents that were written before feature level 6, and queues them for defragmentation.
+    /// Outcome: `Done`.
     ScanForDefrag,
     /// Completes one step of defragmentation. A rewrite that is no longer valid is skipped. Outcome: `Done`.
     Defragment(Defragmented),
@@ -313,14 +315,14 @@ pub struct Rewrite {
 pub struct Defragmented {
     /// The new blocks.
     pub rewrites: Vec<Rewrite>,
-    /// The items that need no work, each with the value that it had in the queue.
+    /// The items that need no work, each with the time at which it was last queued.
     pub finished: Vec<(DefragItem, u64)>,
     /// The epoch of the partition table from which the owners of the new blocks were taken.
     pub table: TableEpoch,
     /// The lower bound on the generations of the new replicas.
     pub generation: Generation,
-    /// The newest session whose client the leader has checked. A later session may belong to an older client, so it
-    /// makes all rewrites invalid.
+    /// The newest session at the time when the leader checked the clients' versions. If a session has been opened since
+    /// then, all rewrites are skipped, because that session's client may be too old to find moved data.
     pub newest_session: SessionId,
 }
 

@@ -96,8 +96,8 @@ pub(super) struct Target {
 
 impl Target {
     /// Returns the target pool of a file, or `None` if the cluster is not initialized. An open, unlinked file has no
-    /// directory from which to take a pool. The blocks of such a file stay in their current pool as long as any
-    /// directory requires that pool. Afterwards, they move to the pool of the root directory.
+    /// directory from which to take a pool. The blocks of such a file stay in their current pool. They move to the root
+    /// directory's pool only when no directory uses their current pool any more.
     pub(super) fn of(view: &dyn ReadView, id: InodeId) -> Result<Option<Self>, StorageError> {
         if let Some(pool) = pool_of(view, id)? {
             return Ok(Some(Self { pool, tolerated: BTreeSet::new() }));
@@ -125,8 +125,8 @@ pub struct Misplaced {
     pub rest: Option<u64>,
 }
 
-/// Examines up to `left` extents of a queued file and subtracts their number from `left`. Returns `None` if there is
-/// nothing to do for the file.
+/// Finds the extents of a queued file whose blocks are in the wrong pool. Examines at most `left` extents, and reduces
+/// `left` by the number examined. Returns `None` if there is nothing to do for the file.
 pub fn misplaced(view: &dyn ReadView, id: InodeId, left: &mut usize) -> Result<Option<Misplaced>, StorageError> {
     let from = read::plain::<Number>(view, &keys::conversion(false, id))?;
     let (Some(Number(from)), Some(inode), Some(target)) = (from, read::inode(view, id)?, Target::of(view, id)?) else {

@@ -20,7 +20,8 @@ pub struct InventoryPosition {
 }
 
 /// Stores a position in one number: the disk (32 bits), the block's pool (16 bits) and the first 16 bits of the block's
-/// hash. The block is thereby rounded down, so the next leader repeats a few blocks and skips none.
+/// hash. Dropping the rest of the hash moves the position back slightly, so the next leader compares a few blocks again
+/// but skips none.
 pub(super) fn record(state: &mut State<'_, '_>, disk: DiskId, after: Option<BlockId>) -> Result<(), StorageError> {
     if state.features()?.has(Feature::InventoryPosition) {
         let lead = |block: BlockId| u16::from_be_bytes([block.hash.0[0], block.hash.0[1]]);

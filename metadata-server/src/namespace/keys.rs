@@ -200,8 +200,8 @@ pub(crate) enum Counter {
     Generation = 10,
     /// A replica from a generation below this value may have been deleted even if its block has no deletion record.
     GenerationFloor = 11,
-    /// A counter that increases whenever an inode of the volume may have been moved or unlinked from a directory
-    /// without being deleted.
+    /// A counter that increases whenever an inode of the volume may have left a directory but still exists, as after a
+    /// rename or the removal of a hard link.
     Moves = 12,
     /// A counter that increases with every revocation and, from feature level 6, with every change of a key or a grant.
     Revocations = 13,

@@ -78,7 +78,8 @@ pub(crate) fn add(state: &mut State<'_, '_>, items: impl IntoIterator<Item = Def
     Ok(())
 }
 
-/// Queues what new extents may have fragmented. `allocated` is the file's new number of allocated bytes.
+/// Queues the file ranges and blocks that may need defragmentation after these extents were written. `allocated` is the
+/// file's new number of allocated bytes.
 pub(crate) fn written(
     state: &mut State<'_, '_>,
     file: InodeId,
@@ -88,8 +89,9 @@ pub(crate) fn written(
     add(state, extents.iter().flat_map(|extent| suspects(file, extent, extent.length == allocated)))
 }
 
-/// Returns the items that an extent gives reason to examine: its block if the extent uses only a part of it, and its
-/// ranges if the extent is short. `is_alone` means that the file has no other extent to merge with.
+/// Returns the items to queue for an extent. If the extent uses only part of its block, the block is included. If the
+/// extent is short, the file ranges that it overlaps are included. `is_alone` means that the file has no other extent
+/// to merge with.
 pub(crate) fn suspects(file: InodeId, extent: &Extent, is_alone: bool) -> impl Iterator<Item = DefragItem> + use<> {
     let block = match &extent.content {
         ExtentContent::Block(used) if extent.length < u64::from(used.block_length) => {

@@ -1,7 +1,7 @@
-//! A recipe lists the bytes of a new block and the extents that will reference it. The leader reads a recipe and has the
-//! block stored. The state machine later reads the recipe again, and uses the block only if the recipe still lists the
-//! same bytes. A concurrent write can therefore never be undone. Recipes affect the replicated state, so changing how
-//! they are read needs a new feature level.
+//! A recipe lists the bytes of a new block and the extents that will reference it. The leader derives a recipe from the
+//! current extents, and asks the chunk servers to store the block. The state machine later derives the recipe again,
+//! and uses the block only if the recipe still lists the same bytes. Defragmentation therefore never undoes a
+//! concurrent write. Recipes affect the replicated state, so changing how they are derived needs a new feature level.
 
 use std::ops::{ControlFlow, Range};
 
@@ -66,9 +66,9 @@ impl Recipe {
         Ok(BlockHash::of(&encoded))
     }
 
-    /// Gathers a file's data from an offset to the end of that offset's range, or as much of it as one command may
-    /// change. Holes stay holes. Also returns the offset at which the recipe ends. Returns `None` if the file is gone, or
-    /// if a truncation or a conversion has to finish first.
+    /// Builds the recipe for a file's data from the offset `from` to the end of the range that contains `from`. The
+    /// recipe ends earlier if one command may not change that much. Holes stay holes. Also returns the offset at which
+    /// the recipe ends. Returns `None` if the file is gone, or if a truncation or a conversion has to finish first.
     pub(super) fn merge(view: &dyn ReadView, file: InodeId, from: u64) -> Result<Option<(Self, u64)>, StorageError> {
         let Some(inode) = read::inode(view, file)?.filter(|inode| inode.trim.is_none()) else { return Ok(None) };
         let (mut extents, mut inline, mut end) = (Vec::new(), 0, end_of_range(from));
@@ -142,13 +142,15 @@ pub(super) fn end_of_range(offset: u64) -> u64 {
     (offset - offset % size).saturating_add(size)
 }
 
-/// Returns as many of the extents that reference a block as one command may change, starting after `after`.
+/// Returns the extents that reference a block, starting after `after`. The result is limited to the number of extents
+/// that one command may change.
 pub(super) fn references(
     view: &dyn ReadView,
     block: &BlockId,
     after: Option<Position>,
 ) -> Result<Vec<Position>, StorageError> {
-    // The reference of the backups sorts first. It cannot be relocated, because the backups are outside the cluster.
+    // The scan skips the reference that retains the block for backups, which is the first key. That reference cannot
+    // point to a new block, because the backup files are stored outside the cluster and cannot be updated.
     let (file, offset) = after.unwrap_or((keys::NO_INODE, 0));
     let range = (keys::end_of(&keys::backref(block, file, offset)), keys::backrefs_of(block).1);
     let mut found = Vec::new();

@@ -17,13 +17,14 @@ use crate::namespace::records::Inode;
 use crate::namespace::{condemned, partition_blocks, read};
 use crate::storage::{ReadView, StorageError};
 
-/// A merge must remove one separate read for each such fraction of a range that it copies. In production, the limit is
-/// 512 KiB per read, so a full range is merged once it has 10 pieces.
+/// Decides whether a merge is worth the copying. Merging a full range must save more than this many reads, and a
+/// shorter merge must save proportionally fewer. In production, that is one saved read per 512 KiB, so a full range is
+/// merged once it has 10 pieces.
 const READS_PER_RANGE: u64 = 8;
-/// A block is relocated if files use less than this percentage of it. The remaining blocks then take at most 1.25 times
-/// the space of their data.
+/// A block is relocated if files use less than this percentage of it. A block that is not relocated therefore takes at
+/// most 1.25 times the space of its used data.
 const MIN_USED_PERCENT: u64 = 80;
-/// A step ends once its new blocks are as large as this many ranges.
+/// A step ends once the total size of its new blocks reaches this multiple of the range size.
 const RANGES_PER_STEP: u64 = 4;
 /// The maximum number of items that one step examines.
 const ITEMS_PER_STEP: usize = 256;
@@ -35,7 +36,8 @@ pub struct Conditions {
     pub now: Timestamp,
     /// A file is left alone for this long after each change.
     pub delay: Duration,
-    /// If false, the step only finds the items whose file or block is gone, so that the queue cannot grow without limit.
+    /// If false, the step rewrites nothing. It still finds the items whose file or block no longer exists, so that they
+    /// can be removed and the queue cannot grow without limit.
     pub may_rewrite: bool,
 }
 
@@ -44,7 +46,7 @@ pub struct Conditions {
 pub struct Step {
     /// The items to rewrite. They stay in the queue until a later step finds nothing more to do.
     pub rewrites: Vec<(DefragItem, Recipe)>,
-    /// The items that need no work, each with its mark.
+    /// The items that need no work, each with the time at which it was last queued.
     pub finished: Vec<(DefragItem, u64)>,
     /// The item after which the next step starts, or `None` if the step reached the end of the queue.
     pub last: Option<DefragItem>,
@@ -85,7 +87,8 @@ impl Step {
 }
 
 impl Conditions {
-    /// A time far in the future is not recent, so a wrong clock cannot block a file for years.
+    /// Returns whether the time `mark` is within `delay` of the current time. A time far in the future does not count
+    /// as recent, so that a wrong clock cannot postpone a file's defragmentation for years.
     fn is_recent(&self, mark: u64) -> bool {
         u128::from(queue::mark(self.now).abs_diff(mark)) < self.delay.as_nanos()
     }
@@ -120,8 +123,8 @@ impl Examiner<'_> {
         Ok(Finding::Finished)
     }
 
-    /// Returns whether most of the data is a large part of a block that another file also uses. Merging such ranges
-    /// would give every clone of a disk image its own copy of the image.
+    /// Returns whether most of the recipe's data comes from one block that another file also uses. Small amounts of
+    /// shared data are ignored. Merging such ranges would give every clone of a disk image its own copy of the image.
     fn is_mostly_shared(&self, recipe: &Recipe) -> Result<bool, StorageError> {
         let mut bytes: BTreeMap<Option<BlockId>, u64> = BTreeMap::new();
         for piece in &recipe.pieces {
@@ -134,8 +137,9 @@ impl Examiner<'_> {
         }
     }
 
-    /// If a block has more references than one command may change, each page of references gets its own new block. The
-    /// sizes of all these blocks count as used, so that relocation always saves space.
+    /// Decides whether to relocate a block. If the block has more references than one command may change, the
+    /// references are split into groups, and each group gets its own new block. The block is relocated only if all the
+    /// new blocks together are sufficiently smaller than the old block.
     fn block(&mut self, block: BlockId) -> Result<Finding, StorageError> {
         if !self.conditions.may_rewrite {
             return Ok(if condemned::is_referenced(self.view, &block)? { Finding::Later } else { Finding::Finished });
@@ -163,8 +167,8 @@ impl Examiner<'_> {
     }
 }
 
-/// Returns whether a merge saves enough reads. Extents of one block that only holes separate cannot be improved, and
-/// neither can data that is small enough to stay inline.
+/// Returns whether a merge saves enough reads. Merging two extents saves no read if they are in the same block and have
+/// a hole between them. A merge also saves nothing if the data is small enough to stay inline.
 fn is_fragmented(recipe: &Recipe) -> bool {
     let is_saved = |pair: &&[Move]| {
         let (one, next) = (&pair[0].extent, &pair[1].extent);

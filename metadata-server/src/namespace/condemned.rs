@@ -1,5 +1,5 @@
-//! Read-only queries about condemned blocks (blocks marked for deletion) and the generation that a replica needs in
-//! order to be safe from deletion.
+//! Reads which blocks are condemned (marked for deletion). Also reads the generation that a replica needs in order to
+//! be safe from deletion.
 
 use std::ops::ControlFlow;
 

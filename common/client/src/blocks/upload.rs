@@ -95,7 +95,8 @@ impl Upload {
     ///
     /// # Errors
     /// For bytes that are not charged to the space reservation, `NoSpace` means that nothing was changed. For charged
-    /// bytes, the error means that the write reserve is exhausted. Clients alone cannot exhaust the write reserve.
+    /// bytes, the error means that the write reserve is exhausted. Clients that keep to their space reservations cannot
+    /// exhaust it.
     pub async fn store(
         &self,
         backend: &dyn Backend,

@@ -250,7 +250,7 @@ pub(crate) struct Owners {
     /// waits only for disks in this set. Otherwise, a partition whose only remaining owner has failed would wait for
     /// that disk and stay unwritable.
     eligible: BTreeSet<DiskId>,
-    /// The eligible disks that their servers have recently reported as working.
+    /// The eligible disks that were working according to a recent heartbeat.
     living: BTreeSet<DiskId>,
 }
 

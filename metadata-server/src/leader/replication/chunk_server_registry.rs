@@ -251,7 +251,7 @@ impl ChunkServerRegistry {
         state.servers.get(&node).map(|s| s.record.disks.iter().map(|(disk, _, _)| *disk).collect()).unwrap_or_default()
     }
 
-    /// Returns the disks that their servers have reported as working within `timeout`.
+    /// Returns the disks that were working according to a heartbeat within the last `timeout`.
     pub(crate) fn live_disks(&self, timeout: Duration, now: Duration) -> BTreeSet<DiskId> {
         let state = self.state.lock();
         let live = |server: &Server| {

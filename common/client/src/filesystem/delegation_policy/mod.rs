@@ -85,7 +85,8 @@ impl DelegationPolicy {
         self.directory_answered(in_flight, is_given.then_some(directory)).await;
     }
 
-    /// Applies the response to a request for a delegation. `held` is the directory, if the cluster has delegated it.
+    /// Applies the response to a request for a delegation. If the request was granted, `held` names the delegated
+    /// directory.
     pub(super) async fn directory_answered(&self, in_flight: InFlightRequest, held: Option<InodeId>) {
         if let Some(recalled) = self.delegations.record_directory(in_flight, held) {
             self.router.release_exclusive(RequestId::random(), recalled).await;

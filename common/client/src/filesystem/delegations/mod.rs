@@ -76,8 +76,8 @@ impl Delegations {
         self.log.lock().add_numbers(first, count);
     }
 
-    /// Records the response to a request for a delegation. `held` is the directory, if the cluster has delegated it.
-    /// Returns the delegation if it was recalled in the meantime, in which case the caller must release it.
+    /// Records the response to a request for a delegation. If the request was granted, `held` names the delegated
+    /// directory. Returns the delegation if it was recalled in the meantime, in which case the caller must release it.
     pub(super) fn record_directory(
         &self,
         in_flight: InFlightRequest,

@@ -65,9 +65,11 @@ impl InstalledMachine {
     /// Checks that a script fails for this cause, and leaves configurations, units and directories as they were.
     #[track_caller]
     pub(crate) fn refuses(&self, script: &str, cause: &str) {
-        // Programs that run may store the addresses of the metadata servers at any time.
+        // Programs that run may store the addresses of the metadata servers at any time. The mount points are only
+        // listed, because the client of a mount loses access at some time after its certificate is revoked.
         let state = "find /etc/cairn /etc/systemd/system ! -name '*.servers*' -type f -exec cksum {} + 2>&1 | sort
-                     find /etc/cairn /srv /home /mnt /var/lib/cairn -maxdepth 1 -type d 2>&1 | sort";
+                     find /etc/cairn /srv /home /var/lib/cairn -maxdepth 1 -type d 2>&1 | sort
+                     ls -A /mnt";
         let before = self.must(state);
         let said = wait_for("an answer from the leader", BOUND, || {
             let (code, said) = self.run(script);

@@ -1,5 +1,6 @@
 //! File contents under small limits: two clients change sparse, fragmented files at random and compare them with a model.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -165,6 +166,32 @@ async fn a_read_beside_a_truncation_returns_no_zeros() {
     writer.set_attributes(caller(), inode, changes).await.expect("truncate");
     drop(answers);
     assert_eq!(reading.await.expect("the read ends"), [2; 10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_returns_no_zeros_if_a_truncated_file_has_grown_again() {
+    let cluster = MemoryCluster::start().await;
+    cluster.no_leases.store(true, Ordering::SeqCst);
+    let (writer, reader) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (inode, written) = create(&writer, "file").await;
+    write(&writer, written, 0, &[1; 3000]).await;
+    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    write(&writer, written, 0, &[2; 3000]).await;
+    // The slow read gets the length from before the truncation, and the extents from after it.
+    let mut slow = pin!(read(&reader, handle));
+    for what in ["the reader asks for the length", "the reader asks for the extents"] {
+        let (_answers, queries) = (cluster.answers.lock().await, cluster.queries());
+        tokio::select! {
+            _ = &mut slow => panic!("the read ended without a response"),
+            () = until(what, || cluster.queries() > queries) => {}
+        }
+        let changes = AttributeChanges { size: Some(10), ..AttributeChanges::default() };
+        writer.set_attributes(caller(), inode, changes).await.expect("truncate");
+    }
+    // Another read sees the new length before the slow read continues.
+    write(&writer, written, 0, &[3; 3000]).await;
+    assert_eq!(read(&reader, handle).await, [3; 3000]);
+    assert_eq!(slow.await, [3; 3000]);
 }
 
 #[tokio::test(start_paused = true)]

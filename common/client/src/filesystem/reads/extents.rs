@@ -23,14 +23,14 @@ pub(super) struct ExtentFinder {
 
 impl ExtentFinder {
     /// Returns the extents within `[from, to)`, clipped to that range. The extents belong to `version` or to a newer
-    /// data version.
+    /// data version. Returns `None` if a response shows that the file was truncated to less than `to` bytes.
     pub(super) async fn extents(
         &self,
         request: RequestId,
         file: &FileState,
         version: Option<DataVersion>,
         (from, to): (u64, u64),
-    ) -> Result<Vec<Extent>, ClientError> {
+    ) -> Result<Option<Vec<Extent>>, ClientError> {
         let (mut found, mut at) = (Vec::new(), from);
         while at < to {
             // If only a part of the range is cached, the whole range is queried. Otherwise the read could see one half
@@ -41,10 +41,14 @@ impl ExtentFinder {
             }
             let window_end = (at / tunables().extent_window_bytes + 1) * tunables().extent_window_bytes;
             let page = self.fetch_extents(request, file, (at, to), to.max(window_end)).await?;
+            // The size must come from the page, because the client may already know that the file has grown again.
+            if Some(page.version()) > version && page.file_size() < to {
+                return Ok(None);
+            }
             found.extend(page.extents().iter().filter_map(|extent| extent.slice(at, to)));
             at = page.covered().end;
         }
-        Ok(found)
+        Ok(Some(found))
     }
 
     /// Queries one page of extents and caches it. The page begins with as many of the extents in `[from, needed_to)` as

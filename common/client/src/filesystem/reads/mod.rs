@@ -92,11 +92,11 @@ impl Reader {
             if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
                 let target = &mut buffer[..(remote_end - offset) as usize];
                 let extents = self.finder.extents(request, file, view.version, (offset, remote_end)).await?;
-                if file.lock().remote_size() < remote_end {
+                let Some(extents) = extents else {
                     // The file was truncated after its length was read. The read starts again, because otherwise the
                     // truncated range would be returned as zeros.
                     continue;
-                }
+                };
                 let reading = self.read_extents(request, &extents, offset, target, sequential);
                 let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
                 match read {

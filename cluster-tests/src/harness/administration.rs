@@ -19,6 +19,12 @@ impl DevCluster {
         said
     }
 
+    /// Switches defragmentation off, for a test that counts blocks or measures space. On a busy machine, even a
+    /// sequentially written file can consist of several extents, which the leader would merge 10 s later.
+    pub fn switch_defragmentation_off(&self) {
+        self.administer(&["defrag", "--off"]);
+    }
+
     /// Calls it; it must fail and say this.
     pub fn assert_refused(&self, arguments: &[&str], reason: &str) {
         let (is_done, said) = self.outcome(arguments);

@@ -11,6 +11,8 @@ pub struct Status {
     pub nodes: Vec<Node>,
     /// Blocks with a missing or damaged replica.
     pub under_replicated: Option<u64>,
+    /// Partitions that are moving to other disks.
+    pub moving_partitions: Option<u64>,
     /// The write reserve.
     pub write_reserve: Option<WriteReserve>,
     /// Mounts.

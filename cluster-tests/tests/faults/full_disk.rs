@@ -140,6 +140,8 @@ fn space_is_told(mount: &Path, mut rng: StdRng) {
 fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     let seed = Seed::new("full_disk");
     let cluster = DevCluster::with_shape(Shape { meta: 1, disk_mib: Some(DISK_MIB), ..Shape::STANDARD });
+    // Defragmentation would free the space of overwritten data after the disks have become full.
+    cluster.switch_defragmentation_off();
     let mounts = [cluster.mount(1), cluster.add_mount()];
     space_is_told(&mounts[0], seed.rng(u64::MAX));
     let written: Vec<(usize, Written)> = std::thread::scope(|scope| {

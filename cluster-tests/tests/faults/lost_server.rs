@@ -4,34 +4,42 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Status, size, wait_for};
+use cairn_cluster_tests::oracle::tree::assert_same;
 
 #[test]
 fn wiped_chunk_server_is_filled_again() {
     let seed = Seed::new("wiped_chunk_server");
     let cluster = DevCluster::start();
+    cluster.switch_defragmentation_off();
     let tree = cluster.store_new_tree(size("CAIRN_REFILL_FILES", (150, 2_000)), &mut seed.rng(0));
-    let blocks = |name: &str| -> u64 {
-        let status = cluster.status();
-        let node = status.nodes.iter().find(|node| node.name == name && !node.disks.is_empty());
-        node.map_or(0, |node| node.disks.iter().map(|disk| disk.blocks).sum())
+    // Each server has a replica of every block, and reports its count once in a while.
+    let blocks_on_each = |status: &Status| {
+        let [first, second, third] = ["chunk1", "chunk2", "chunk3"].map(|name| {
+            let node = status.nodes.iter().find(|node| node.name == name && !node.disks.is_empty());
+            node.map_or(0, |node| node.disks.iter().map(|disk| disk.blocks).sum::<u64>())
+        });
+        (first == second && second == third).then_some(first)
     };
-    // They tell once in a while, and each has a replica of every block.
-    let before = wait_for("the chunk servers to tell of their blocks", Duration::from_secs(60), || {
-        let [first, second, third] = ["chunk1", "chunk2", "chunk3"].map(blocks);
-        (first > 20 && first == second && second == third).then_some(first)
+    let before = wait_for("the chunk servers to report their blocks", Duration::from_secs(60), || {
+        blocks_on_each(&cluster.try_status()?).filter(|blocks| *blocks > 20)
     });
     cluster.kill9("chunk1");
     fs::remove_dir_all(cluster.data().join("chunk1")).expect("wipe");
     tree.assert_same("with chunk1 lost");
     cluster.up();
-    wait_for("chunk1 to be filled again", Duration::from_secs(120), || (blocks("chunk1") >= before).then_some(()));
-    // Its replicas are as good as the others': they alone can be read.
-    wait_for("all replicas", Duration::from_secs(60), || {
-        cluster.try_status().is_some_and(|status| status.under_replicated == Some(0)).then_some(())
+    wait_for("the end of the repair", Duration::from_secs(120), || {
+        cluster.try_status().filter(|status| status.under_replicated == Some(0) && status.moving_partitions == Some(0))
     });
+    wait_for("chunk1 to have as many blocks as the others", Duration::from_secs(60), || {
+        blocks_on_each(&cluster.try_status()?).filter(|blocks| *blocks >= before)
+    });
+    // The new mount has cached nothing, so it gets every block from chunk1.
+    let other = cluster.add_mount();
     cluster.kill9("chunk2");
     tree.assert_same("with chunk1 filled again and chunk2 dead");
+    cluster.kill9("chunk3");
+    assert_same(&tree.source, &other.join("copy"), "with only chunk1 alive");
     cluster.up();
 }
 

@@ -194,6 +194,8 @@ fn removed_files_leave_nothing_on_the_disks() {
 #[test]
 fn removed_files_leave_nothing_when_servers_die_meanwhile() {
     let (cluster, seed) = (start_for_removals(), Seed::new("space_returns_killed"));
+    // If the leader died while it relocated the half-overwritten blocks, the new blocks would stay until the inventory.
+    cluster.switch_defragmentation_off();
     gives_back(&cluster, &seed, || {
         cluster.kill9_all(&[cluster.leader(), "chunk2".to_owned()]);
         // Half of the files are gone, and this server has not heard of it.

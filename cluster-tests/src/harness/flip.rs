@@ -14,7 +14,9 @@ pub struct Flipper {
 }
 
 impl Flipper {
-    /// Flips one byte in about every `step` bytes of data of every segment file under `folder`.
+    /// Flips one byte in about every `step` bytes of data of every segment file under `folder`. Runs of zeros
+    /// are left alone. The server writes new records over the zeros at the end of a segment, so [`Self::undo`] would
+    /// damage the repaired replicas there.
     pub fn flip(folder: &Path, step: u64, rng: &mut StdRng) -> io::Result<Self> {
         let mut flipped = Vec::new();
         for path in segments(folder)? {
@@ -23,8 +25,10 @@ impl Flipper {
             while let Some((start, end)) = next_data(&file, offset)? {
                 offset = start.max(offset);
                 while offset < end {
-                    flip_byte(&file, offset)?;
-                    flipped.push((path.clone(), offset));
+                    if !begins_with_zeros(&file, offset)? {
+                        flip_byte(&file, offset)?;
+                        flipped.push((path.clone(), offset));
+                    }
                     offset += rng.random_range(1..2 * step);
                 }
             }
@@ -49,6 +53,13 @@ impl Flipper {
         }
         Ok(())
     }
+}
+
+/// Returns whether the file has only zeros in the 16 bytes at `offset`, as far as these bytes exist.
+fn begins_with_zeros(file: &File, offset: u64) -> io::Result<bool> {
+    let mut bytes = [0; 16];
+    let length = file.read_at(&mut bytes, offset)?;
+    Ok(bytes[..length].iter().all(|byte| *byte == 0))
 }
 
 fn flip_byte(file: &File, offset: u64) -> io::Result<()> {

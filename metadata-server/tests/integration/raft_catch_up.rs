@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use cairn_meta::raft::wire::RaftRequest;
 use cairn_meta::raft::{GroupTimings, MetadataGroup};
@@ -35,6 +36,21 @@ fn little_retained() -> GroupTimings {
 
 async fn wait_for_purge(group: &MetadataGroup, beyond: u64) {
     within("the log to be purged", || (group.status().purged_index > beyond).then_some(())).await;
+}
+
+/// Proposes entries slowly until the log is purged almost to its end. No further snapshot is due then.
+async fn wait_for_last_snapshot(group: &MetadataGroup) {
+    let settled = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let status = group.status();
+            if status.last_log_index < status.purged_index + 15 {
+                break;
+            }
+            propose(group, &format!("after-{}", status.last_log_index)).await.unwrap();
+        }
+    };
+    tokio::time::timeout(crate::slow_machine::LIMIT, settled).await.expect("the log is purged");
 }
 
 /// Starts a group of one server whose log no longer has its first entries.
@@ -141,6 +157,8 @@ async fn a_transfer_does_not_hold_the_log_beyond_the_limit() {
     let begun = cluster.group(0).status().last_log_index;
     outlast_snapshots(cluster.group(0)).await;
     wait_for_purge(cluster.group(0), begun).await;
+    // If the leader took another snapshot during the second transfer, a third transfer could follow.
+    wait_for_last_snapshot(cluster.group(0)).await;
     throttle.open();
     joined.await.unwrap();
     cluster.assert_equal(0).await;

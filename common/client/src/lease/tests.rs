@@ -527,3 +527,16 @@ fn a_rename_takes_along_what_its_old_name_stood_for_unless_others_may_have_chang
     };
     assert_eq!(moved(contested), None, "or another program on this mount");
 }
+
+#[test]
+fn equal_inherited_acls_share_memory_among_the_last_four() {
+    let acl = |number: u8| Bytes::from(vec![number; 28]);
+    for (different, is_shared) in [(4, true), (5, false)] {
+        let mut cache = cache();
+        let inherited: Vec<Bytes> = (0..different).map(|number| cache.shared_acl(acl(number))).collect();
+        assert!(inherited.iter().cloned().eq((0..different).map(acl)));
+        let again = cache.shared_acl(acl(0));
+        assert_eq!(again, acl(0));
+        assert_eq!(again.as_ptr() == inherited[0].as_ptr(), is_shared, "after {different} different ACLs");
+    }
+}

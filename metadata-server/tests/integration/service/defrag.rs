@@ -1,4 +1,4 @@
-//! Defragmentation waits for older clients, and an administrator can switch it off.
+//! Defragmentation waits for older clients, and an administrator can see its state and switch it off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,11 @@ use cairn_meta::service::ServiceTimings;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::TableEpoch;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use cairn_proto::protocol::defrag::DefragStatus;
+use cairn_proto::protocol::defrag::{DefragStatus, MAX_COUNTED};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation};
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::{Role, WireVersion};
+use cairn_proto::tunables::tunables;
 
 use super::support::{Client, Cluster};
 
@@ -60,5 +61,37 @@ async fn nothing_is_rewritten_while_an_older_client_is_mounted() {
     }
     let off = later(&admin, Some(false)).await;
     assert!(!off.enabled && off.queued == 1 && off.waits_for.is_none(), "{off:?}");
+    cluster.stop().await;
+}
+
+/// The client does not report its version, so no item leaves the queue.
+#[tokio::test(start_paused = true)]
+async fn the_queue_is_counted_exactly_up_to_the_limit() {
+    let mut cluster = Cluster::start_paused(1, ServiceTimings::default()).await;
+    let (admin, mount) = (cluster.client(Role::Admin, "admin"), Arc::new(cluster.mount("m1").await));
+    let _alive = mount.beat();
+    cluster.raise_to(Feature::Defragmentation.level()).await;
+    let inode = mount.create("a", None).await;
+    let commit = |offsets: &[u64]| {
+        let inline = |offset: &u64| NewExtent {
+            extent: Extent { offset: *offset, length: 2, content: ExtentContent::Inline(vec![1; 2].into()) },
+            missed: Vec::new(),
+            table: TableEpoch(0),
+        };
+        let (extents, (append, minimum_size, mtime, clear_suid_sgid)) =
+            (offsets.iter().map(inline).collect(), Default::default());
+        mount.mutate(Mutation::Commit { inode, extents, append, minimum_size, mtime, clear_suid_sgid })
+    };
+    // Each of these extents crosses a boundary, and therefore queues two ranges.
+    let range = tunables().defrag_range_bytes;
+    let offsets: Vec<u64> = (1..MAX_COUNTED - 2).step_by(2).map(|boundary| boundary * range - 1).collect();
+    for offsets in offsets.chunks(tunables().extents_per_message) {
+        commit(offsets).await.unwrap();
+    }
+    for queued in MAX_COUNTED - 1..=MAX_COUNTED + 1 {
+        commit(&[queued * range]).await.unwrap();
+        let Ok(AdminReply::Defrag(status)) = admin.admin(AdminRequest::Defrag { enable: None }).await else { panic!() };
+        assert_eq!(status.queued, queued.min(MAX_COUNTED));
+    }
     cluster.stop().await;
 }

@@ -86,7 +86,10 @@ impl Backend for MemoryBackend {
         terms: PutTerms,
         room: SpaceAllowance,
     ) -> Result<Placed, ClientError> {
-        tokio::task::yield_now().await;
+        match self.cluster.put_ms.load(Ordering::SeqCst) {
+            0 => tokio::task::yield_now().await,
+            millis => tokio::time::sleep(Duration::from_millis(millis.into())).await,
+        }
         if self.cluster.disks_are_full.load(Ordering::SeqCst) && room == SpaceAllowance::Free {
             return Err(ClientError::NoSpace { reason: "told to be full".into() });
         }

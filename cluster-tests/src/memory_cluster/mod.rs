@@ -59,6 +59,8 @@ pub struct MemoryCluster {
     pub defects_when_asking: AtomicU32,
     /// While locked, commits wait.
     pub commits: tokio::sync::Mutex<()>,
+    /// While locked, batches of the operation log wait.
+    pub batches: tokio::sync::Mutex<()>,
     /// While locked, answers about removed names wait.
     pub removals: tokio::sync::Mutex<()>,
     /// While locked, removals wait that are not made yet.
@@ -69,6 +71,8 @@ pub struct MemoryCluster {
     pub answers: tokio::sync::Mutex<()>,
     /// Messages take up to so many milliseconds, and overtake each other.
     pub jitter_ms: AtomicU32,
+    /// Each put takes this many milliseconds.
+    pub put_ms: AtomicU32,
     /// Mounts ask for no leases and get none.
     pub no_leases: AtomicBool,
     /// Requests that `cairn/2` does not have fail, as they do with a leader of release 0.2.0.
@@ -97,11 +101,13 @@ impl MemoryCluster {
             defects_when_writing: AtomicU32::new(0),
             defects_when_asking: AtomicU32::new(0),
             commits: tokio::sync::Mutex::default(),
+            batches: tokio::sync::Mutex::default(),
             removals: tokio::sync::Mutex::default(),
             removals_to_come: tokio::sync::Mutex::default(),
             giving_up: tokio::sync::Mutex::default(),
             answers: tokio::sync::Mutex::default(),
             jitter_ms: AtomicU32::new(0),
+            put_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
             speaks_only_v2: AtomicBool::new(false),
             puts: AtomicU32::new(0),

@@ -134,6 +134,7 @@ impl MemoryCluster {
             MetadataRequest::Mutate { mutation: Mutation::Commit { .. } | Mutation::CommitStored { .. }, .. } => {
                 drop(self.commits.lock().await);
             }
+            MetadataRequest::Mutate { mutation: Mutation::Batch { .. }, .. } => drop(self.batches.lock().await),
             MetadataRequest::Mutate { mutation: Mutation::Unlink { .. }, .. } => {
                 drop(self.removals_to_come.lock().await);
             }

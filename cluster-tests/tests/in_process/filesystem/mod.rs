@@ -16,6 +16,7 @@ mod opens;
 mod removed_directories;
 mod streaming_writers;
 mod succession;
+mod sync_after_burst;
 mod two_mounts;
 mod unleased_pages;
 mod write_reserve;

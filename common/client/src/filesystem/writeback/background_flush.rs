@@ -10,6 +10,7 @@ use cairn_runtime::persistent;
 use tokio::time::Instant;
 
 use super::Writeback;
+use super::flush_queue::FlushPermits;
 use crate::blocks::upload::Upload;
 use crate::cluster::ClientError;
 use crate::open_files::FileState;
@@ -81,7 +82,7 @@ impl Drop for Flushing {
 }
 
 impl Writeback {
-    /// Starts a background flush of a file, unless one is already running.
+    /// Starts a background flush of a file, unless one is already waiting or running.
     pub(crate) fn flush_in_background(self: &Arc<Self>, file: Arc<FileState>, scope: Scope) {
         if std::mem::replace(&mut file.lock().flushing, true) {
             return;
@@ -91,12 +92,24 @@ impl Writeback {
         self.shared.runtime.spawn(async move {
             let (file, request) = (&flushing.0, RequestId::random());
             let result = {
-                let _ordering = file.ordering.lock().await;
+                let permits = match scope {
+                    Scope::All | Scope::Old => writeback.flush_queue.admit(file).await,
+                    // The blocks are already stored, and a writer may be waiting for the space that they occupy.
+                    Scope::Stored => FlushPermits::default(),
+                };
+                let (_ordering, permits) = match file.ordering.try_lock() {
+                    Ok(ordering) => (ordering, permits),
+                    // The holder of the lock may be waiting for another client. That must not delay other files.
+                    Err(_) => {
+                        drop(permits);
+                        (file.ordering.lock().await, FlushPermits::default())
+                    }
+                };
                 let _changing = file.changing.lock().await;
                 match scope {
-                    Scope::All => writeback.flush_locked(request, file).await,
+                    Scope::All => writeback.flush_sparing(request, file, Duration::ZERO, permits).await,
                     Scope::Old => {
-                        writeback.flush_sparing(request, file, writeback.shared.settings.flush_interval).await
+                        writeback.flush_sparing(request, file, writeback.shared.settings.flush_interval, permits).await
                     }
                     Scope::Stored => writeback.commit_stored(request, file).await,
                 }

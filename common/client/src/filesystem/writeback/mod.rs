@@ -4,6 +4,7 @@
 
 pub(super) mod background_flush;
 pub(super) mod discard;
+mod flush_queue;
 pub(super) mod lost;
 mod synced_writes;
 
@@ -18,6 +19,7 @@ use cairn_proto::tunables::tunables;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
+use self::flush_queue::{FlushPermits, FlushQueue};
 use self::lost::Lost;
 use super::access_times::AccessTimes;
 use super::delegations::Delegations;
@@ -58,6 +60,7 @@ pub struct Writeback {
     blocks: Arc<BlockReader>,
     reservation: Arc<SpaceReservation>,
     uploads: UploadSlots,
+    flush_queue: FlushQueue,
     discards: Arc<Discards>,
 }
 
@@ -80,6 +83,7 @@ impl Writeback {
             blocks: blocks.clone(),
             reservation,
             uploads,
+            flush_queue: FlushQueue::new(shared.settings.uploads_at_once),
             discards: Arc::default(),
         })
     }
@@ -105,7 +109,7 @@ impl Writeback {
 
     /// Flushes a file. The caller holds the file's `changing` lock.
     pub(super) async fn flush_locked(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
-        self.flush_sparing(request, file, Duration::ZERO).await
+        self.flush_sparing(request, file, Duration::ZERO, FlushPermits::default()).await
     }
 
     /// Works like [`Self::flush_locked`], but does not flush a partly filled last block that is younger than `spared`.
@@ -116,6 +120,7 @@ impl Writeback {
         request: RequestId,
         file: &Arc<FileState>,
         spared: Duration,
+        mut permits: FlushPermits<'_>,
     ) -> Result<(), ClientError> {
         if file.lock().is_clean() {
             return Ok(());
@@ -133,6 +138,7 @@ impl Writeback {
             (inner.dirty.uploads(), inner.dirty.frozen())
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
+        drop(permits.uploading.take());
         let result = match stored {
             // Commit all data that this flush has handed to uploads, even if applications have overwritten some of that
             // data in the meantime. The flush must make the older bytes durable, because the newer bytes are only in

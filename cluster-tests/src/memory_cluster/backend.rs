@@ -125,6 +125,7 @@ impl Backend for MemoryBackend {
         if took(&self.cluster.failing_reads) {
             return Err(timed_out());
         }
+        drop(self.cluster.block_reads.lock().await);
         let bytes = self.cluster.block(&block);
         assert_eq!(bytes.len(), block_bytes as usize);
         let range = covering_groups(block_bytes, offset, length).expect("a range within the block");

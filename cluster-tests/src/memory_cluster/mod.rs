@@ -69,6 +69,8 @@ pub struct MemoryCluster {
     pub giving_up: tokio::sync::Mutex<()>,
     /// While locked, answers to queries wait.
     pub answers: tokio::sync::Mutex<()>,
+    /// While locked, reads of blocks wait.
+    pub block_reads: tokio::sync::Mutex<()>,
     /// Messages take up to so many milliseconds, and overtake each other.
     pub jitter_ms: AtomicU32,
     /// Each put takes this many milliseconds.
@@ -106,6 +108,7 @@ impl MemoryCluster {
             removals_to_come: tokio::sync::Mutex::default(),
             giving_up: tokio::sync::Mutex::default(),
             answers: tokio::sync::Mutex::default(),
+            block_reads: tokio::sync::Mutex::default(),
             jitter_ms: AtomicU32::new(0),
             put_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),

@@ -14,6 +14,7 @@ mod logged_mutations;
 mod neighbours;
 mod opens;
 mod removed_directories;
+mod slow_reads;
 mod streaming_writers;
 mod succession;
 mod sync_after_burst;

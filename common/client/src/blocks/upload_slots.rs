@@ -7,6 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::cluster::put_queue::SMALL_BLOCK_BYTES;
+
 /// The time within which all buffered data should be stored.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// The limit on buffered data, in bytes, that applies until the throughput has been measured.
@@ -16,18 +18,18 @@ const LEAST_BYTES: u64 = 5 << 20;
 /// The minimum size of a block that is used to measure throughput. The upload time of a smaller block depends on disk
 /// syncs, so it says little about the bandwidth.
 const MIN_SAMPLE_BYTES: usize = 1 << 20;
-/// The maximum size of a small block. Several small blocks share one upload slot, because latency rather than bandwidth
-/// limits their uploads. With a round-trip time of 20 ms, eight concurrent uploads store only 400 blocks per second.
-/// That rate is too low for a source tree, which has thousands of small blocks.
-const SMALL_BYTES: usize = 128 << 10;
-/// The number of small blocks that can share one upload slot.
-const SMALL_IN_PLACE: u32 = 4;
+/// The number of concurrent uploads of small blocks for each upload slot. With a round-trip time of 20 ms, eight
+/// concurrent uploads store only 400 blocks per second. That rate is too low for a source tree, which has thousands of
+/// small blocks.
+const SMALL_PER_SLOT: usize = 4;
 
-/// Limits the number of concurrent block uploads. Each running upload occupies a slot or a part of a slot.
+/// Limits the number of concurrent block uploads. Small blocks have a limit of their own, so that a small synced write
+/// does not wait behind a large write.
 #[derive(Debug)]
 pub struct UploadSlots {
-    /// The free upload capacity. Both this field and `count` are measured in uploads of small blocks.
-    free: Semaphore,
+    small: Semaphore,
+    large: Semaphore,
+    /// The maximum number of concurrent uploads of large blocks.
     count: usize,
     most_bytes: u64,
     /// The combined throughput of all uploads, in bytes per second.
@@ -37,8 +39,8 @@ pub struct UploadSlots {
 impl UploadSlots {
     /// Creates `count` slots, and limits buffered data to at most `most_bytes`.
     pub fn new(count: usize, most_bytes: u64) -> Self {
-        let count = count * SMALL_IN_PLACE as usize;
-        Self { free: Semaphore::new(count), count, most_bytes, rate: Mutex::default() }
+        let (small, large) = (Semaphore::new(count * SMALL_PER_SLOT), Semaphore::new(count));
+        Self { small, large, count, most_bytes, rate: Mutex::default() }
     }
 
     /// Returns the number of bytes that may be buffered.
@@ -50,7 +52,8 @@ impl UploadSlots {
     /// Waits until the limit on concurrent uploads allows a block of this size to be uploaded. In practice the result
     /// is never `None`. If it were, the only effect would be that the upload bypasses the limit.
     pub(super) async fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        self.free.acquire_many(if bytes <= SMALL_BYTES { 1 } else { SMALL_IN_PLACE }).await.ok()
+        let slots = if bytes <= SMALL_BLOCK_BYTES { &self.small } else { &self.large };
+        slots.acquire().await.ok()
     }
 
     /// Updates the measured throughput after a block has been stored. The caller must still hold the permit that `take`
@@ -59,7 +62,7 @@ impl UploadSlots {
         if bytes < MIN_SAMPLE_BYTES {
             return;
         }
-        let at_once = (self.count.saturating_sub(self.free.available_permits()) / SMALL_IN_PLACE as usize).max(1);
+        let at_once = self.count.saturating_sub(self.large.available_permits()).max(1);
         let now = bytes as f64 * at_once as f64 / took.as_secs_f64().max(1e-3);
         let mut rate = self.rate.lock();
         *rate = Some(rate.map_or(now, |before| (3.0 * before + now) / 4.0));
@@ -76,7 +79,15 @@ mod tests {
     async fn more_small_blocks_than_large_ones_are_on_their_way() {
         let slots = UploadSlots::new(8, 64 << 20);
         let at_once = |bytes| std::iter::from_fn(|| slots.take(bytes).now_or_never()).collect::<Vec<_>>().len();
-        assert_eq!([SMALL_BYTES, SMALL_BYTES + 1, 4 << 20].map(at_once), [32, 8, 8]);
+        assert_eq!([SMALL_BLOCK_BYTES, SMALL_BLOCK_BYTES + 1, 4 << 20].map(at_once), [32, 8, 8]);
+    }
+
+    #[tokio::test]
+    async fn only_a_small_block_is_uploaded_while_large_blocks_fill_the_slots() {
+        let slots = UploadSlots::new(1, 64 << 20);
+        let _running = slots.take(4 << 20).await;
+        let starts = |bytes| slots.take(bytes).now_or_never().is_some();
+        assert_eq!([SMALL_BLOCK_BYTES, SMALL_BLOCK_BYTES + 1].map(starts), [true, false]);
     }
 
     #[tokio::test]

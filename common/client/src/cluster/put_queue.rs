@@ -1,5 +1,6 @@
-//! Keeps one queue of puts per chunk server. Queued blocks are batched into one request, so that many small blocks
-//! share one round trip and one fdatasync. A block whose caller has stopped waiting is dropped without being sent.
+//! Queues the puts for each chunk server. Queued blocks are batched into one request, so that many small blocks share
+//! one round trip and one fdatasync. Small and large blocks have separate queues, so that a small synced write does not
+//! wait behind a large write. A block whose caller has stopped waiting is dropped without being sent.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -25,8 +26,10 @@ use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, PutBlock,
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_PUT_BYTES;
 
-/// The maximum number of concurrent requests to one server.
-const REQUESTS_PER_SERVER: usize = 6;
+/// The maximum size of a small block, in bytes. Latency rather than bandwidth limits the uploads of such blocks.
+pub(crate) const SMALL_BLOCK_BYTES: usize = 128 << 10;
+/// The maximum number of concurrent requests from one queue.
+const REQUESTS_PER_QUEUE: usize = 6;
 /// The maximum total size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
 const BATCH_BYTES: usize = 4 << 20;
 
@@ -73,10 +76,16 @@ pub struct PutQueues {
     transport: Arc<dyn Transport>,
     health: Arc<ServerHealth>,
     attempt_timeout: Duration,
-    queues: Mutex<HashMap<SocketAddr, Queue>>,
+    queues: Mutex<HashMap<QueueKey, Queue>>,
     /// The newest garbage collection generation that any response has reported.
     newest: AtomicU64,
     link: LinkRate,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct QueueKey {
+    address: SocketAddr,
+    has_small_blocks: bool,
 }
 
 #[derive(Default)]
@@ -98,18 +107,19 @@ impl PutQueues {
         })
     }
 
-    /// Queues a block for a server. The block is sent immediately unless the maximum number of requests to that server
-    /// is already in flight.
+    /// Queues a block for a server. The block is sent immediately unless its queue already has the maximum number of
+    /// requests in flight.
     pub fn push(self: &Arc<Self>, address: SocketAddr, job: PutJob) {
+        let key = QueueKey { address, has_small_blocks: job.bytes.len() <= SMALL_BLOCK_BYTES };
         let mut queues = self.queues.lock();
-        let queue = queues.entry(address).or_default();
+        let queue = queues.entry(key).or_default();
         queue.waiting.retain(|waiting| !waiting.outcome.is_closed());
         queue.waiting.push_back(job);
-        if queue.under_way < REQUESTS_PER_SERVER {
+        if queue.under_way < REQUESTS_PER_QUEUE {
             queue.under_way += 1;
             let queues = self.clone();
             // When the task finds the queue empty, it decrements `under_way` and exits.
-            tokio::spawn(persistent::run("block uploads", move || queues.clone().drain(address)));
+            tokio::spawn(persistent::run("block uploads", move || queues.clone().drain(key)));
         }
     }
 
@@ -135,13 +145,13 @@ impl PutQueues {
     }
 
     /// Sends batches until the queue is empty.
-    async fn drain(self: Arc<Self>, address: SocketAddr) {
+    async fn drain(self: Arc<Self>, key: QueueKey) {
         // Yielding lets blocks that other tasks are pushing right now join the batch.
         tokio::task::yield_now().await;
         loop {
             let batch = {
                 let mut queues = self.queues.lock();
-                let queue = queues.entry(address).or_default();
+                let queue = queues.entry(key).or_default();
                 let batch = next_batch(&mut queue.waiting);
                 if batch.is_empty() {
                     queue.under_way -= 1;
@@ -149,7 +159,7 @@ impl PutQueues {
                 }
                 batch
             };
-            self.send(address, batch).await;
+            self.send(key.address, batch).await;
         }
     }
 
@@ -232,4 +242,51 @@ fn next_batch(waiting: &mut VecDeque<PutJob>) -> Vec<PutJob> {
         }
     }
     batch
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use cairn_net::transport::{Answer, Call};
+    use cairn_proto::block::BlockHash;
+    use cairn_proto::ids::PoolId;
+
+    use super::*;
+
+    /// A server that records the payload size of each request and never responds.
+    #[derive(Default)]
+    struct Silent(Mutex<Vec<usize>>);
+
+    #[async_trait]
+    impl Transport for Silent {
+        async fn call(&self, _: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+            self.0.lock().push(call.payload.iter().map(Bytes::len).sum());
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_small_block_overtakes_a_full_queue_of_large_blocks() {
+        let server = Arc::new(Silent::default());
+        let queues = PutQueues::new(server.clone(), Arc::default(), Duration::from_secs(60));
+        let mut outcomes = Vec::new();
+        let large = [BATCH_BYTES; REQUESTS_PER_QUEUE];
+        for length in large.into_iter().chain([SMALL_BLOCK_BYTES + 1, SMALL_BLOCK_BYTES]) {
+            let (outcome, receiver) = oneshot::channel();
+            outcomes.push(receiver);
+            let job = PutJob {
+                request: RequestId(1),
+                table: TableEpoch(1),
+                block: BlockId { pool: PoolId::DEFAULT, hash: BlockHash([0; 32]) },
+                disk: DiskId(1),
+                bytes: vec![0; length].into(),
+                reserve: false,
+                at_least: FIRST_GENERATION,
+                outcome,
+            };
+            queues.push(([127, 0, 0, 1], 1).into(), job);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(*server.0.lock(), [&large[..], &[SMALL_BLOCK_BYTES]].concat());
+    }
 }

@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::open_files::FileState;
 
-/// The number of files that may upload blocks in the background, for each upload slot. Four small blocks share a slot,
+/// The number of files that may upload blocks in the background, for each upload slot. A slot allows four small blocks,
 /// so this number keeps the slots busy and lets as many blocks wait for them.
 const FILES_PER_UPLOAD_SLOT: usize = 8;
 

@@ -23,7 +23,7 @@ const SLOW_READ: Duration = Duration::from_millis(500);
 /// The client checks repeatedly whether the blocks of a slow read have been replaced. If the file was overwritten, the
 /// read is not restarted until this many checks have been made, which takes 5 s. If the read were restarted at once, a
 /// reader on a slow link could never finish while another client keeps writing.
-const PATIENT_ROUNDS: u32 = 4;
+const CHECKS_BEFORE_RESTART: u32 = 4;
 
 impl Reader {
     /// Waits for a read of these extents. If the data has moved to other blocks, drops the cached extents and returns
@@ -39,7 +39,7 @@ impl Reader {
         let converted = pin!(async {
             for round in 1.. {
                 tokio::time::sleep(SLOW_READ * round).await;
-                let only_in = version.filter(|_| round < PATIENT_ROUNDS);
+                let only_in = version.filter(|_| round < CHECKS_BEFORE_RESTART);
                 if let Ok(true) = self.are_converted(request, file, extents, only_in).await {
                     break;
                 }

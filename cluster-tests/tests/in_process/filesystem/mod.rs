@@ -9,6 +9,7 @@ mod extent_limits;
 mod kept_locks;
 mod leases;
 mod lock_limits;
+mod locked_pages;
 mod locks;
 mod logged_mutations;
 mod neighbours;

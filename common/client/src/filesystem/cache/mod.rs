@@ -349,7 +349,7 @@ impl MetadataCache {
         }
         let has_pages = self.shared.files.get(inode).is_some_and(|file| file.is_open());
         if has_pages || exclusive {
-            self.pages.recall_pages(inode).await;
+            self.pages.recall_pages(inode, exclusive).await;
         } else if cached.attributes {
             kernel.invalidate_attributes(inode).await;
         } else if cached.acls {

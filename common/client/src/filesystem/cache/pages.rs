@@ -20,6 +20,8 @@ const FILES_READ: usize = 1024;
 /// A write that bypasses the page cache makes the cached pages stale. This is the maximum time that the client waits
 /// for the kernel to drop those pages.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which a recall that waits for the kernel checks whether a WRITE is in its way.
+const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The client's record of the kernel's cached pages, per file.
 pub(crate) struct PageCache {
@@ -239,25 +241,42 @@ impl PageCache {
         });
     }
 
-    /// Invalidates a file's pages because the lease that covers them is ending.
-    pub(crate) async fn recall_pages(&self, inode: InodeId) {
+    /// Invalidates a file's pages because the lease that covers them is ending. `exclusive` means that the leader is
+    /// recalling the exclusive lease.
+    pub(crate) async fn recall_pages(&self, inode: InodeId, exclusive: bool) {
         let running = PageRecall::Running(self.fills.fetch_add(1, Ordering::Relaxed));
         // Only open files are recorded, because the kernel is certain to have their inodes. The kernel therefore sends
         // a FORGET later, and the FORGET removes this entry.
         if self.shared.files.get(inode).is_some_and(|file| file.is_open()) {
             self.recalled.lock().insert(inode, running);
         }
-        if self.writes.lock().contains_key(&inode) {
+        let kernel = self.shared.kernel();
+        let are_dropped = !self.writes.lock().contains_key(&inode)
+            && tokio::select! {
+                biased;
+                () = kernel.invalidate_pages(inode) => true,
+                () = self.until_write_waits_without_lease(inode), if exclusive => false,
+            };
+        if !are_dropped {
             // The kernel keeps the pages of a WRITE locked until the reply, so invalidating the pages now would wait
             // for the WRITE. The WRITE may be waiting for another client, which is in turn waiting for this recall. To
             // avoid that deadlock, the pages are dropped later, before the kernel serves them to an application.
             self.fills_unleased(inode);
-            self.shared.kernel().invalidate_attributes(inode).await;
-        } else {
-            self.shared.kernel().invalidate_pages(inode).await;
+            kernel.invalidate_attributes(inode).await;
         }
         if let Some(recall) = self.recalled.lock().get_mut(&inode).filter(|recall| **recall == running) {
             *recall = PageRecall::Done;
+        }
+    }
+
+    /// Returns when a WRITE is waiting for the cluster and the client does not hold the file's exclusive lease. This
+    /// can happen during the recall of that lease, if an earlier recall has already released it. The WRITE may then be
+    /// waiting for the new holder, whose commits wait for the recall. A recall of a shared lease needs no such check,
+    /// because the leader stops waiting for it when the lease expires.
+    async fn until_write_waits_without_lease(&self, inode: InodeId) {
+        let is_held = || self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held());
+        while is_held() || !self.writes.lock().contains_key(&inode) {
+            tokio::time::sleep(BLOCKED_CHECK_INTERVAL).await;
         }
     }
 

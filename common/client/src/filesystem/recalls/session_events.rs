@@ -102,7 +102,7 @@ impl Recalls {
             // waiting for the file's size during the leader election. An invalidation would make the kernel discard the
             // reply with that size, and end the read at the old size.
             if !is_unchanged && self.cache.pages().may_have_leased_pages(file.inode) {
-                self.cache.pages().recall_pages(file.inode).await;
+                self.cache.pages().recall_pages(file.inode, false).await;
             }
         }
         self.shared.backend.check_in(generation);

@@ -149,6 +149,40 @@ async fn a_full_block_is_not_committed_ahead_of_an_earlier_write() {
     assert!(cluster.contents(inode).ends_with(b"earlier"));
 }
 
+/// If the client crashed after such a commit, the file would end in the middle of a write (P3).
+#[tokio::test(start_paused = true)]
+async fn a_full_block_is_committed_only_up_to_the_end_of_a_write() {
+    const BLOCK: usize = 8192;
+    Tunables { block_bytes: BLOCK as u64, pack_below_bytes: 16, ..Tunables::PRODUCTION }.install();
+    let cluster = MemoryCluster::start().await;
+    let flush_interval = Duration::from_secs(600);
+    let settings = MountSettings { commit_batch_bytes: 1, flush_interval, ..impatient(true) };
+    let filesystem = mount_as(&cluster, settings).await.filesystem;
+    let (inode, handle) = create(&filesystem, "file").await;
+    until("writes may be buffered", || filesystem.granted_bytes() > 8 * BLOCK as u64).await;
+    let bytes: Vec<u8> = (0..6 * BLOCK).map(|at| (at % 251) as u8).collect();
+    let mut written = 0;
+    // Each pair has the end of a write, and the number of bytes that are committed after that write.
+    let steps = [
+        (100, 0),
+        (BLOCK + 1, 100),
+        (2 * BLOCK, 2 * BLOCK),
+        (4 * BLOCK + 7, 2 * BLOCK),
+        (5 * BLOCK - 1, 2 * BLOCK),
+        (5 * BLOCK + 1, 5 * BLOCK - 1),
+    ];
+    for (end, committed) in steps {
+        write(&filesystem, handle, written as u64, &bytes[written..end]).await;
+        written = end;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(cluster.contents(inode) == bytes[..committed], "{} of {end} bytes", cluster.attributes(inode).size);
+        assert!(read(&filesystem, handle).await == bytes[..end]);
+    }
+    sync(&filesystem, handle).await.expect("fsync");
+    assert!(cluster.contents(inode) == bytes[..written]);
+    assert_eq!(cluster.puts.load(Ordering::SeqCst), 6, "no block is cut or uploaded twice");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_read_beside_a_truncation_returns_no_zeros() {
     let cluster = MemoryCluster::start().await;

@@ -8,7 +8,7 @@
 //! The map orders bytes by offset, but a crash must preserve a prefix of the writes in time order (guarantee P3 in
 //! `docs/guarantees.md`). The map therefore never holds more data than fits into a single commit
 //! ([`DirtyMap::has_room`]), and a file is committed in parts only if it was written in ascending order
-//! ([`DirtyMap::is_ascending`]).
+//! ([`DirtyMap::is_ascending`]). Each part ends where a write ends ([`DirtyMap::whole_writes`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,6 +43,8 @@ pub struct DirtyMap {
     charge: Charge,
     /// Whether the order of the offsets may differ from the order of the writes.
     is_reordered: bool,
+    /// Maps each multiple of the block size that lies inside a write to the offset at which that write begins.
+    split_writes: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -193,12 +195,18 @@ impl DirtyMap {
     pub fn write(&mut self, mut offset: u64, mut data: &[u8], charge: Charge) {
         self.charge.absorb(charge);
         self.is_reordered |= self.end().is_some_and(|end| offset < end);
+        let begin = offset;
         while !data.is_empty() {
             let room = (tunables().block_bytes - offset % tunables().block_bytes) as usize;
             let (piece, rest) = data.split_at(room.min(data.len()));
             self.write_in_window(offset, piece);
             offset += piece.len() as u64;
             data = rest;
+            if data.is_empty() {
+                self.split_writes.remove(&offset);
+            } else {
+                self.split_writes.insert(offset, begin);
+            }
         }
         self.give_back();
     }
@@ -433,7 +441,26 @@ impl DirtyMap {
 
     /// Returns the number of bytes that could be committed now, starting at the first dirty byte.
     pub fn stored_prefix_bytes(&self) -> u64 {
-        self.stored_prefix().map(|(_, bytes, ..)| bytes.len() as u64).sum()
+        let last = self.stored_prefix().last();
+        let end = last.map_or(0, |(offset, bytes, ..)| self.end_of_whole_writes(offset + bytes.len() as u64));
+        self.stored_prefix().map(|(offset, bytes, ..)| end.saturating_sub(offset).min(bytes.len() as u64)).sum()
+    }
+
+    /// Returns `end`, or the beginning of the write that continues past the block boundary at `end`.
+    fn end_of_whole_writes(&self, end: u64) -> u64 {
+        self.split_writes.get(&end).copied().unwrap_or(end)
+    }
+
+    /// Prepares ranges in ascending order for a commit that leaves later data buffered. If the last range ends inside
+    /// a write, that write is omitted, so that a crash cannot preserve only a part of it. The write's bytes stay in
+    /// their uploads, and the next commit references the same blocks again.
+    pub fn whole_writes(&self, mut parts: Vec<Committing>) -> Vec<Committing> {
+        let end = parts.last().map_or(0, |last| self.end_of_whole_writes(last.offset + last.length));
+        parts.retain_mut(|part| {
+            part.length = part.length.min(end.saturating_sub(part.offset));
+            part.length > 0
+        });
+        parts
     }
 
     fn stored_prefix(&self) -> impl Iterator<Item = (u64, &Bytes, u32, &Arc<Upload>)> {
@@ -449,13 +476,13 @@ impl DirtyMap {
     /// Returns up to `limit` extents that can be committed now. The extents are the stored runs that begin at the first
     /// dirty byte. A new file size therefore never becomes visible before the data that it covers (guarantee P3).
     pub fn committable(&self, limit: usize) -> (Vec<NewExtent>, Vec<Committing>) {
-        self.stored_prefix()
-            .take(limit)
-            .filter_map(|(offset, bytes, block_offset, upload)| {
-                let part = Committing { offset, length: bytes.len() as u64, block_offset, upload: upload.clone() };
-                Some((part.extent()?.0, part))
-            })
-            .unzip()
+        let parts = self.stored_prefix().take(limit).map(|(offset, bytes, block_offset, upload)| Committing {
+            offset,
+            length: bytes.len() as u64,
+            block_offset,
+            upload: upload.clone(),
+        });
+        self.whole_writes(parts.collect()).into_iter().filter_map(|part| Some((part.extent()?.0, part))).unzip()
     }
 
     /// Returns all ranges that belong to uploads, whether or not the uploads are complete. A flush must commit all of
@@ -487,9 +514,14 @@ impl DirtyMap {
                 .map(|(start, _)| *start)
                 .collect();
             for start in starts {
-                self.remove(start);
+                if let Some(mut segment) = self.remove(start).filter(|segment| start + segment.len() > end) {
+                    segment.split_front(end - start);
+                    self.insert(end, segment);
+                }
             }
         }
+        let first = self.segments.first_key_value().map_or(u64::MAX, |(start, _)| start + 1);
+        self.split_writes = self.split_writes.split_off(&first);
     }
 }
 

@@ -132,10 +132,13 @@ impl Writeback {
             let inline = inner.size() <= tunables().inline_bytes as u64;
             let is_filled = inner.pending.is_none() && inner.dirty.is_frozen_but_for_last_window();
             inner.dirty_since = inner.last_block_since.filter(|since| is_filled && since.elapsed() < spared);
-            if inner.dirty_since.is_none() {
+            let owed = if inner.dirty_since.is_none() {
                 inner.dirty.freeze_all(inline);
-            }
-            (inner.dirty.uploads(), inner.dirty.frozen())
+                inner.dirty.frozen()
+            } else {
+                inner.dirty.whole_writes(inner.dirty.frozen())
+            };
+            (inner.dirty.uploads(), owed)
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         drop(permits.uploading.take());

@@ -138,6 +138,8 @@ impl LinkMaker {
         });
         let (tuning, from, observed) = (self.tuning.clone(), address_towards(address).ok(), self.observed.clone());
         let path = Path { endpoint, tuning, closed_port, from, observed };
+        // The connection is counted before any request can use it. `watch` subtracts it again.
+        metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
         tokio::spawn(link.clone().watch(path, lane, self.admission.clone(), server));
         Ok(link)
     }
@@ -216,7 +218,6 @@ impl Link {
         admission: Admission,
         server: ShownCertificate,
     ) {
-        metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "client", "lane" => lane).increment(1.0);
         let (unused, closed_port) = (path.tuning.unused_timeout, path.closed_port.clone());
         let mut check = tokio::time::interval(unused / 4);
         let mut look = tokio::time::interval(path.tuning.keep_alive);

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Seed, Slowed, wait_for};
+use cairn_proto::tunables::Tunables;
 use rand::RngCore;
 use rand::rngs::StdRng;
 
@@ -19,6 +20,8 @@ const FILES_PER_WRITER: usize = 15;
 const FILE_BYTES: usize = 100_000;
 /// Several times as many as the repair tasks of one heartbeat.
 const SMALL_FILES: usize = 1500;
+/// An fsync would store a smaller file inline, and the file might be deleted before it ever has a block.
+const SMALL_FILE_BYTES: usize = Tunables::PRODUCTION.synced_inline_bytes as usize + 1;
 /// The leader repeats a repair task after 5 s. Waiting less only makes the test less sensitive.
 const AFTERMATH: Duration = Duration::from_secs(6);
 
@@ -62,7 +65,7 @@ fn work(directory: &Path, other: &Path, mut rng: StdRng) {
 /// Writes many small files and deletes them at once, while a slower server still lacks some of their blocks.
 fn unpack_and_delete(directory: &Path, mut rng: StdRng) {
     fs::create_dir(directory).expect("mkdir");
-    let mut bytes = vec![0; 8000];
+    let mut bytes = vec![0; SMALL_FILE_BYTES];
     for number in 0..SMALL_FILES {
         rng.fill_bytes(&mut bytes);
         fs::write(directory.join(number.to_string()), &bytes).expect("write");

@@ -1,5 +1,5 @@
-//! Linux keeps the pages of a WRITE locked until the client responds, and an invalidation waits for locked pages. A
-//! WRITE that waits for another client must therefore not delay a recall that the other client is waiting for.
+//! Linux keeps the pages of a READ or WRITE locked until the client responds, and an invalidation waits for locked
+//! pages. A request that waits for another client must not block a recall that the other client is waiting for.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,14 +11,14 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_cluster_tests::memory_cluster::{MemoryCluster, caller, create, mount, read_write, sync};
+use cairn_cluster_tests::memory_cluster::{MemoryCluster, caller, create, mount, name, read_write, sync, write};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const PIECE_BYTES: usize = 256;
 const PIECES: usize = 120;
@@ -28,9 +28,17 @@ const CLIENTS: usize = 3;
 struct LockingKernel {
     page: tokio::sync::Mutex<()>,
     dice: Mutex<StdRng>,
+    /// The durations of the next invalidations, last first. Further invalidations have random durations.
+    durations: Mutex<Vec<Duration>>,
 }
 
 impl LockingKernel {
+    fn of(filesystem: &Filesystem, dice: StdRng) -> Arc<Self> {
+        let kernel = Arc::new(Self { page: Default::default(), dice: Mutex::new(dice), durations: Mutex::default() });
+        filesystem.set_kernel(kernel.clone());
+        kernel
+    }
+
     async fn delay(&self, most_ms: u64) {
         let delay = Duration::from_millis(self.dice.lock().random_range(0..=most_ms));
         sleep(delay).await;
@@ -65,7 +73,11 @@ impl KernelCaches for LockingKernel {
     fn invalidate_acls(&self, _inode: InodeId) {}
     async fn invalidate_names(&self, _directory: InodeId) {}
     async fn invalidate_pages(&self, _inode: InodeId) {
-        self.delay(100).await;
+        let planned = self.durations.lock().pop();
+        match planned {
+            Some(duration) => sleep(duration).await,
+            None => self.delay(100).await,
+        }
         drop(self.page.lock().await);
     }
     async fn invalidate_range(&self, inode: InodeId, _offset: u64, _length: u64) -> bool {
@@ -94,8 +106,7 @@ async fn writers_with_locked_pages_do_not_deadlock() {
     let mut clients = Vec::new();
     for number in 0..CLIENTS {
         let filesystem = mount(&cluster).await.filesystem;
-        let kernel = Arc::new(LockingKernel { page: Default::default(), dice: Mutex::new(seed.rng(number as u64)) });
-        filesystem.set_kernel(kernel.clone());
+        let kernel = LockingKernel::of(&filesystem, seed.rng(number as u64));
         clients.push((filesystem, kernel));
     }
     let (reader, mut dice) = (mount(&cluster).await.filesystem, seed.rng(CLIENTS as u64));
@@ -128,4 +139,42 @@ async fn writers_with_locked_pages_do_not_deadlock() {
         }
         assert!(cluster.contents(inode) == expected, "file {round} differs from what was written");
     }
+}
+
+/// Makes two recalls of an exclusive lease overlap, and lets their invalidations take these numbers of milliseconds.
+/// Returns how long the second recall takes.
+async fn second_of_two_recalls(first_ms: u64, second_ms: u64) -> Duration {
+    let cluster = MemoryCluster::start().await;
+    let (holder, other) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (inode, handle) = create(&holder, "file").await;
+    other.lookup(caller(), InodeId::ROOT, name("file")).await.expect("lookup");
+    holder.release(handle);
+    sleep(Duration::from_secs(5)).await;
+    let handle = holder.open(caller(), inode, read_write()).await.expect("open");
+    write(&holder, handle, 0, b"buffered").await;
+    let kernel = LockingKernel::of(&holder, Seed(0).rng(0));
+    *kernel.durations.lock() = [second_ms, first_ms].map(Duration::from_millis).into();
+    // The removal of the last name needs a recall of its own, which also asks whether the file is open.
+    let removal = async {
+        sleep(Duration::from_millis(10)).await;
+        let begun = Instant::now();
+        other.unlink(caller(), InodeId::ROOT, name("file")).await.expect("unlink");
+        begun.elapsed()
+    };
+    let (attributes, took) = tokio::join!(other.attributes(RequestId::random(), inode), removal);
+    assert_eq!(attributes.expect("stat").size, 8);
+    assert!(kernel.durations.lock().is_empty(), "both recalls have invalidated the pages");
+    sync(&holder, handle).await.expect("the session has survived");
+    took
+}
+
+/// A READ that waits for the new holder of the lease would block the invalidation for as long as the recall lasts.
+#[tokio::test(start_paused = true)]
+async fn a_recall_waits_at_most_a_second_for_pages_after_the_lease_is_released() {
+    let took = second_of_two_recalls(50, 60_000).await;
+    assert!((1000..1200).contains(&took.as_millis()), "{took:?}");
+    let took = second_of_two_recalls(50, 900).await;
+    assert!((900..1000).contains(&took.as_millis()), "{took:?}");
+    let took = second_of_two_recalls(3000, 3000).await;
+    assert!((3000..3200).contains(&took.as_millis()), "the holder of the lease waits for longer: {took:?}");
 }

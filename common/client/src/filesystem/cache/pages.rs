@@ -17,10 +17,9 @@ use crate::filesystem::shared::Shared;
 const RECENT_READ: Duration = Duration::from_secs(60);
 /// When `read_at` has this many files, its expired entries are removed.
 const FILES_READ: usize = 1024;
-/// A write that bypasses the page cache makes the cached pages stale. This is the maximum time that the client waits
-/// for the kernel to drop those pages.
+/// The maximum time that the client waits for the kernel to drop pages, in cases where the wait could be a deadlock.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval at which a recall that waits for the kernel checks whether a WRITE is in its way.
+/// The interval at which a recall that waits for the kernel checks whether it must stop waiting.
 const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The client's record of the kernel's cached pages, per file.
@@ -255,7 +254,7 @@ impl PageCache {
             && tokio::select! {
                 biased;
                 () = kernel.invalidate_pages(inode) => true,
-                () = self.until_write_waits_without_lease(inode), if exclusive => false,
+                () = self.until_invalidation_may_deadlock(inode), if exclusive => false,
             };
         if !are_dropped {
             // The kernel keeps the pages of a WRITE locked until the reply, so invalidating the pages now would wait
@@ -269,13 +268,19 @@ impl PageCache {
         }
     }
 
-    /// Returns when a WRITE is waiting for the cluster and the client does not hold the file's exclusive lease. This
-    /// can happen during the recall of that lease, if an earlier recall has already released it. The WRITE may then be
-    /// waiting for the new holder, whose commits wait for the recall. A recall of a shared lease needs no such check,
-    /// because the leader stops waiting for it when the lease expires.
-    async fn until_write_waits_without_lease(&self, inode: InodeId) {
-        let is_held = || self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held());
-        while is_held() || !self.writes.lock().contains_key(&inode) {
+    /// Returns when the recall of an exclusive lease must stop waiting for the invalidation of pages. An earlier recall
+    /// may have released the lease already. A READ or WRITE may then keep a page locked while it waits for the new
+    /// holder, whose commits wait for this recall. The wait therefore ends when a WRITE waits for the cluster without
+    /// the lease, and at the latest `INVALIDATION_TIMEOUT` after the release. The recall of a shared lease needs no such
+    /// limit, because the leader stops waiting for it when the lease expires.
+    async fn until_invalidation_may_deadlock(&self, inode: InodeId) {
+        let mut last_held = Instant::now();
+        loop {
+            if self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held()) {
+                last_held = Instant::now();
+            } else if self.writes.lock().contains_key(&inode) || last_held.elapsed() >= INVALIDATION_TIMEOUT {
+                return;
+            }
             tokio::time::sleep(BLOCKED_CHECK_INTERVAL).await;
         }
     }

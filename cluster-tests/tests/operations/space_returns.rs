@@ -162,14 +162,16 @@ fn a_full_cluster_is_filled_again_and_again() {
     };
     let (mut paths, mut made) = (Vec::new(), 0);
     for round in 1..=size("CAIRN_FILL_ROUNDS", (2, 10)) {
-        wait_for("room after the removal", BOUND, || (used() < 0.75).then_some(()));
+        wait_for("the space of the removed files", BOUND, || (used() < 0.65).then_some(()));
         while used() < 0.95 {
             let (path, bytes) = (mount.join(format!("f{made}")), [random(&mut rng), random(&mut rng)].concat());
             made += 1;
             let file = File::create(&path).expect("create");
             if let Err(error) = file.write_all_at(&bytes, 0) {
-                // The reserve of such small disks is more than what is left.
-                assert!(error.kind() == ErrorKind::StorageFull && used() > 0.85, "{error} at {:.2}", used());
+                assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
+                // `df` lags behind the disks, which a fast writer can fill between two reports. The limit is below 0.95
+                // because such small disks have a large write reserve.
+                wait_for("df to show that the disks are full", BOUND, || (used() > 0.85).then_some(()));
                 fs::remove_file(&path).expect("unlink");
                 break;
             }

@@ -36,6 +36,17 @@ fn may_stop(cluster: &DevCluster, names: &[&str]) -> (i32, Vec<String>) {
     (output.status.code().expect("an exit code"), ids.unwrap_or_default())
 }
 
+/// Waits until `may-stop` gives exactly this verdict. On a busy machine it refuses for a further reason while a server
+/// answers late, but it must never agree wrongly.
+fn until_verdict(cluster: &DevCluster, names: &[&str], code: i32, reasons: &[&str]) {
+    wait_for(&format!("code {code} with {reasons:?} for {names:?}"), Duration::from_secs(30), || {
+        let (found, ids) = may_stop(cluster, names);
+        eprintln!("may-stop {names:?}: code {found} with {ids:?}");
+        assert!(found == code || found == NO, "{names:?}: code {found} with {ids:?}");
+        (found == code && ids == reasons).then_some(())
+    });
+}
+
 fn ids(list: &Value) -> Vec<String> {
     let id = |entry: &Value| entry["id"].as_str().expect("an identifier").to_owned();
     list.as_array().expect("a list").iter().map(id).collect()
@@ -55,15 +66,14 @@ fn status_and_may_stop_say_what_servers_mean_to_the_cluster() {
     for number in 0..20 {
         std::fs::write(cluster.mount(1).join(format!("f{number}")), vec![number; 100_000]).expect("write");
     }
+    // Otherwise the client could store the files after the health check, or even after the first server is killed.
+    std::fs::File::open(cluster.mount(1)).and_then(|root| root.sync_all()).expect("fsync");
     until(&cluster, OK, "");
-    assert_eq!(may_stop(&cluster, &["chunk1"]), (OK, vec![]));
-    assert_eq!(
-        may_stop(&cluster, &["meta1", "chunk1"]),
-        (OK, vec![]),
-        "one of each kind, as when their machine restarts"
-    );
+    until_verdict(&cluster, &["chunk1"], OK, &[]);
+    // One server of each kind stops when their machine restarts.
+    until_verdict(&cluster, &["meta1", "chunk1"], OK, &[]);
     assert_eq!(may_stop(&cluster, &["meta1", "meta2"]), (NO, vec!["metadata-quorum".to_owned()]));
-    assert_eq!(may_stop(&cluster, &["chunk1", "chunk2"]), (NO, vec!["write-quorum".to_owned()]));
+    until_verdict(&cluster, &["chunk1", "chunk2"], NO, &["write-quorum"]);
     assert_eq!(may_stop(&cluster, &["nobody"]).0, FAILED);
 
     // Nobody is missed yet, and the next one must stay all the same.
@@ -71,7 +81,7 @@ fn status_and_may_stop_say_what_servers_mean_to_the_cluster() {
     assert_eq!(may_stop(&cluster, &["chunk2"]).0, NO);
     until(&cluster, DEGRADED, "chunk-server-down");
     assert_eq!(may_stop(&cluster, &["chunk1"]), (OK, vec![]), "it is down already");
-    assert_eq!(may_stop(&cluster, &["chunk2"]), (NO, vec!["write-quorum".to_owned()]));
+    until_verdict(&cluster, &["chunk2"], NO, &["write-quorum"]);
     let status = cairnctl(&cluster, &["status"]);
     assert!(status.status.success(), "plain status says it in words only");
     let text = String::from_utf8_lossy(&status.stdout);

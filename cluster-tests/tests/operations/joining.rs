@@ -134,9 +134,12 @@ fn machines_join_with_a_token_and_nothing_else() {
     assert!(!refused.status.success() && why.contains("used up"), "{why}");
     assert!(!machines.path("m4/etc/m4-chunk.key").exists(), "nothing is left of a refused machine");
 
-    let status = succeeded(&machines.administrator(&["status"]));
+    // `join` waits only for its metadata server, so a chunk server may register later.
     for server in ["m1-meta", "m2-meta", "m3-meta", "m1-chunk", "m2-chunk", "m3-chunk"] {
-        assert!(status.contains(server), "no {server} in\n{status}");
+        wait_for(&format!("{server} in the status"), BOUND, || {
+            let status = machines.administrator(&["status"]);
+            (status.status.success() && String::from_utf8_lossy(&status.stdout).contains(server)).then_some(())
+        });
     }
 
     machines.renews_its_certificate(3);

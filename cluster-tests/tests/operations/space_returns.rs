@@ -70,6 +70,8 @@ fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
     let count = (size("CAIRN_SPACE_MIB", (420, 600, 600)) << 20) / FILE_BYTES;
     let paths: Vec<_> = (0..count).map(|number| mount.join(format!("f{number}"))).collect();
     paths.iter().for_each(|path| write(path, &mut rng, 1));
+    // A write does not wait for a slow server, which gets its replicas through repair.
+    cluster.wait_healthy();
     let written = taken(cluster);
     paths.iter().for_each(|path| write(path, &mut rng, 2));
     let overwritten = taken(cluster);

@@ -169,7 +169,10 @@ fn a_machine_mounts_when_it_starts_and_has_stored_everything_when_it_is_off() {
     for word in ["network-online.target", "remote-fs-pre.target", "WantedBy=remote-fs.target"] {
         assert!(order.contains(word), "{order}");
     }
-    assert!(run(&["journalctl", "--no-pager", "-u", unit.trim_end()]).contains("session opened"));
+    // The journal reads the client's output asynchronously.
+    wait_for("the client's log in the unit's journal", BOUND, || {
+        run(&["journalctl", "--no-pager", "-u", unit.trim_end()]).contains("session opened").then_some(())
+    });
     run(&["sh", "-c", "head -c 20000000 /dev/zero > \"$0/file\"", shown]);
     booted.power_off();
     assert_eq!(fs::metadata(machine.cluster.mount(1).join("file")).expect("stat").len(), 20_000_000);

@@ -116,10 +116,13 @@ fn the_last_server_goes_on_alone_if_somebody_decides_it() {
     let (file, folder) = (mount.join("file"), File::open(&mount).expect("open"));
     fs::write(&file, vec![5; 700_000]).expect("write");
     folder.sync_all().expect("fsync");
-    // Then all three have it.
     cluster.wait_healthy();
     drop(folder);
     let left = cluster.follower();
+    // The fsync needed only two of the servers, and a server that is behind still counts as healthy.
+    wait_for("the follower to have the whole log", Duration::from_secs(60), || {
+        cluster.try_status()?.nodes.iter().any(|node| node.name == left && node.lag_entries == Some(0)).then_some(())
+    });
     let lost: Vec<_> =
         ["meta1", "meta2", "meta3"].map(str::to_owned).into_iter().filter(|name| *name != left).collect();
     let recover = |more: &[&str]| {

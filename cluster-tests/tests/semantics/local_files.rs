@@ -80,6 +80,8 @@ fn a_mount_gets_and_closes_files_of_its_machine_in_time() {
 fn read_local_files(attempts: usize, closed_within: Duration) {
     let cluster = DevCluster::start();
     let files = written(&cluster);
+    // An fsync needs only two replicas, and in the end this test reads every block from chunk3.
+    cluster.wait_healthy();
     let bytes: usize = files.iter().map(|(_, bytes)| bytes.len()).sum();
     let reader = (2..2 + attempts).find_map(|number| {
         let (name, mount) = (format!("mount{number}"), cluster.add_mount());

@@ -137,6 +137,8 @@ async fn scrub_finds_rot_that_nobody_reads() {
         let entry = entry_of(&store, &blocks[7]);
         disk.flip(FIRST, entry.offset as usize + place, 5);
         wait_until("the scrub finds the rot", || store.report().damaged_blocks == 1);
+        // The scrub's thread queues the report after it has marked the block in the index.
+        wait_until("the scrub reports the rot", || !reports(&store).is_empty());
         assert!(!store.has(&name_of(&blocks[7])), "{what}");
         assert_eq!(reports(&store), [(name_of(&blocks[7]), BlockHealth::Damaged)], "{what}");
     }

@@ -46,6 +46,8 @@ pub(crate) struct ChunkServer {
     tasks: Arc<Mutex<Vec<RepairTask>>>,
     /// What it last said of its disk.
     damaged_blocks: Arc<AtomicU64>,
+    /// Held during a heartbeat, so that one with an older state of the disk cannot arrive after a newer one.
+    turn: Arc<tokio::sync::Mutex<()>>,
     _beats: Background,
 }
 
@@ -184,8 +186,11 @@ impl ChunkServer {
         let (sender, taken, damaged_blocks) = (client.clone(), tasks.clone(), Arc::new(AtomicU64::new(0)));
         replicas.disk.set(disk).unwrap();
         let (damage, state) = (damaged_blocks.clone(), replicas.clone());
+        let turn = Arc::new(tokio::sync::Mutex::new(()));
+        let shared_turn = turn.clone();
         let beats = Background::spawn(async move {
             loop {
+                let own_turn = shared_turn.lock().await;
                 let failure = state.failure.lock().clone();
                 let heartbeat = Heartbeat {
                     node,
@@ -200,10 +205,11 @@ impl ChunkServer {
                 {
                     taken.lock().extend(tasks);
                 }
+                drop(own_turn);
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         });
-        Ok(Self { client, registration, node, disk, replicas, endpoint, tasks, damaged_blocks, _beats: beats })
+        Ok(Self { client, registration, node, disk, replicas, endpoint, tasks, damaged_blocks, turn, _beats: beats })
     }
 
     /// The process ends; what it was is left.
@@ -218,6 +224,7 @@ impl ChunkServer {
         repaired: Vec<BlockId>,
         damaged_blocks: u64,
     ) -> (Vec<RepairTask>, bool) {
+        let _turn = self.turn.lock().await;
         self.damaged_blocks.store(damaged_blocks, SeqCst);
         let heartbeat = Heartbeat {
             node: self.node,
@@ -322,21 +329,20 @@ async fn servers_register_get_a_table_and_repair_what_is_missing() {
     servers[2].report(vec![block(2)], vec![], 1).await;
     assert_eq!(status(&admin).await.under_replicated_blocks, 3);
     assert_eq!(status(&admin).await.chunk[2].state, NodeState::Degraded);
-    let mut wanted = BTreeSet::new();
+    // Each task is repeated on its own schedule, so tasks that different scans have found may never come together.
+    let seen = Mutex::new(BTreeSet::new());
     until("all three tasks", || async {
         let (tasks, _) = servers[2].report(vec![], vec![], 0).await;
         for task in &tasks {
             assert_eq!(task.disk, servers[2].disk);
             assert_eq!(task.sources.len(), 2);
             assert!(!task.sources.contains(&task.disk));
+            seen.lock().insert(task.block);
         }
-        (tasks.len() == 3).then_some(tasks)
+        (seen.lock().len() >= 3).then_some(())
     })
-    .await
-    .into_iter()
-    .for_each(|task| {
-        wanted.insert(task.block);
-    });
+    .await;
+    let wanted = seen.into_inner();
     assert_eq!(wanted, BTreeSet::from([block(0), block(1), block(2)]));
     servers[2].report(vec![], wanted.into_iter().collect(), 0).await;
     let healed = status(&admin).await;

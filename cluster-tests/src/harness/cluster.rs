@@ -126,12 +126,10 @@ impl DevCluster {
         }
         fill(&cluster.data, &cluster.mount(1));
         cluster.up();
-        // The leader creates the first partition table as soon as there are enough chunk servers for all replicas. Any
-        // server that registers later starts partition moves, which would add replicas that a test does not expect.
-        if shape.chunk > shape.replicas {
-            let has_settled = || (cluster.try_status()?.moving_partitions == Some(0)).then_some(());
-            wait_for("the end of the initial partition moves", HEALTHY, has_settled);
-        }
+        // The leader does not wait for all chunk servers before it creates the first partition table. Any server that
+        // registers later starts partition moves, which would add replicas that a test does not expect.
+        let has_settled = || (cluster.try_status()?.moving_partitions == Some(0)).then_some(());
+        wait_for("the end of the initial partition moves", HEALTHY, has_settled);
         cluster
     }
 

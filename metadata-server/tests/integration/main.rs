@@ -1,5 +1,6 @@
 //! Placement, the Raft group and the metadata service, tested through their public interfaces.
 
+mod addresses;
 mod placement;
 mod raft_catch_up;
 mod raft_group;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::support::addresses::own_address;
 use crate::support::{Cluster, Echo, LIMIT, call, eventually, local, tuning};
 use cairn_net::identity::Identity;
 use cairn_net::transport::quic::{QuicServer, QuicTransport, Tuning};
@@ -23,17 +24,17 @@ use cairn_runtime::config::IdentityFiles;
 use tokio::time::Instant;
 
 const FILES: &str = "CAIRN_TEST_SERVER_FILES";
-const PORT: &str = "CAIRN_TEST_SERVER_PORT";
+const ADDRESS: &str = "CAIRN_TEST_SERVER_ADDRESS";
 
 /// Not a test: the server process that the tests below start and kill.
 #[test]
 fn server_process() {
     let Ok(folder) = std::env::var(FILES) else { return };
     let files = files(Path::new(&folder));
-    let port = std::env::var(PORT).unwrap().parse().unwrap();
+    let address = std::env::var(ADDRESS).unwrap().parse().unwrap();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let identity = Identity::load(&files).unwrap();
-        let server = QuicServer::serve_with(local(port), &identity, Arc::new(Echo::default()), tuning()).unwrap();
+        let server = QuicServer::serve_with(address, &identity, Arc::new(Echo::default()), tuning()).unwrap();
         println!("\nserving {}", server.local_address());
         // Bounded, in case the test that started it dies.
         tokio::time::sleep(5 * LIMIT).await;
@@ -47,16 +48,16 @@ fn files(folder: &Path) -> IdentityFiles {
 struct ServerProcess(Child, SocketAddr);
 
 impl ServerProcess {
-    fn start(cluster: &Cluster, port: u16) -> Self {
+    fn start(cluster: &Cluster) -> Self {
         cluster.authority.issue_into(cluster.folder.path(), Role::Metadata, "server").unwrap();
-        Self::start_again(cluster, port)
+        Self::start_again(cluster, own_address())
     }
 
-    fn start_again(cluster: &Cluster, port: u16) -> Self {
+    fn start_again(cluster: &Cluster, address: SocketAddr) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "quic_failure::server_process", "--nocapture"])
             .env(FILES, cluster.folder.path())
-            .env(PORT, port.to_string())
+            .env(ADDRESS, address.to_string())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -107,7 +108,7 @@ fn the_default_timeouts_are_short() {
 async fn where_nobody_listens_calls_fail_at_once() {
     let cluster = Cluster::new();
     let transport = cluster.transport(Role::Mount);
-    let free = UdpSocket::bind(local(0)).unwrap().local_addr().unwrap();
+    let free = own_address();
     for _ in 0..20 {
         let error = transport.call(free, call(Service::Metadata, "", vec![])).await.unwrap_err();
         assert!(
@@ -148,7 +149,7 @@ async fn a_silent_address_fails_within_the_connect_timeout_and_then_at_once() {
 async fn a_killed_server_fails_fast_and_a_restarted_one_serves_at_once() {
     let cluster = Cluster::new();
     let transport = cluster.transport(Role::Mount);
-    let mut server = ServerProcess::start(&cluster, 0);
+    let mut server = ServerProcess::start(&cluster);
     let address = server.1;
     transport.call(address, call(Service::Metadata, "one", vec![])).await.unwrap();
 
@@ -174,7 +175,7 @@ async fn a_killed_server_fails_fast_and_a_restarted_one_serves_at_once() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
-    let _server = ServerProcess::start_again(&cluster, address.port());
+    let _server = ServerProcess::start_again(&cluster, address);
     tokio::time::sleep(tuning().back_off).await;
     transport.call(address, call(Service::Metadata, "two", vec![])).await.unwrap();
 }
@@ -183,7 +184,7 @@ async fn a_killed_server_fails_fast_and_a_restarted_one_serves_at_once() {
 async fn a_server_restarted_between_two_requests_costs_at_most_one_of_them() {
     let cluster = Cluster::new();
     let transport = cluster.transport(Role::Mount);
-    let mut server = ServerProcess::start(&cluster, 0);
+    let mut server = ServerProcess::start(&cluster);
     let address = server.1;
     transport.call(address, call(Service::Metadata, "one", vec![])).await.unwrap();
     // The next server takes the port so soon that nothing tells the client of the gap: it learns of
@@ -203,7 +204,7 @@ async fn a_server_restarted_between_two_requests_costs_at_most_one_of_them() {
 async fn a_stopped_server_is_noticed_by_its_silence() {
     let cluster = Cluster::new();
     let transport = cluster.transport(Role::Mount);
-    let server = ServerProcess::start(&cluster, 0);
+    let server = ServerProcess::start(&cluster);
     transport.call(server.1, call(Service::Metadata, "one", vec![])).await.unwrap();
     server.signal(rustix::process::Signal::STOP);
     tokio::time::pause();

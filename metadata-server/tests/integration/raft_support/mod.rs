@@ -2,7 +2,7 @@
 //! temporary folder, and a tiny state machine (a map from session names to their numbers).
 
 use std::collections::HashSet;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -25,6 +25,7 @@ use cairn_proto::protocol::{Role, Service, ServiceError};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
+use crate::addresses::own_address;
 use crate::slow_machine::{LIMIT, tuning};
 
 /// Counts sessions at key [1, 0]; a session's name is at [1, 1, name] with number and time.
@@ -178,7 +179,7 @@ impl Cluster {
     }
 
     pub(crate) fn new_member(&self, node: u64) -> MetadataMember {
-        let address = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = own_address();
         let name = format!("meta{node}");
         MetadataMember { node: MetadataNodeId(node), incarnation: Incarnation::random(), name, address }
     }

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::support::{Background, Client, Cluster, Mount, quick, until};
+use crate::addresses::own_address;
 use crate::slow_machine::tuning;
 use async_trait::async_trait;
 use cairn_meta::service::ServiceTimings;
@@ -131,7 +132,7 @@ pub(crate) fn report_of(disk: DiskId, damaged_blocks: u64) -> DiskReport {
 
 impl ChunkServer {
     pub(crate) async fn start(cluster: &Cluster, name: &str) -> Self {
-        Self::try_start(cluster, name, ([127, 0, 0, 1], 0).into(), Incarnation::random()).await.unwrap()
+        Self::try_start(cluster, name, own_address(), Incarnation::random()).await.unwrap()
     }
 
     async fn try_start(
@@ -483,8 +484,7 @@ async fn one_identity_is_one_server_that_can_be_reached() {
     // A copy of the machine; a second machine with a copy of the certificate only.
     refused(ChunkServer::try_start(&cluster, "c1", anywhere, was.incarnation).await, "same data directory");
     refused(ChunkServer::try_start(&cluster, "c1", anywhere, Incarnation::random()).await, "stop that one first");
-    let closed = std::net::UdpSocket::bind(anywhere).unwrap().local_addr().unwrap();
-    let nowhere = Registration { address: closed, name: "c2".into(), ..was.clone() };
+    let nowhere = Registration { address: own_address(), name: "c2".into(), ..was.clone() };
     let nowhere = Registration { incarnation: Incarnation::random(), ..nowhere };
     let answer = cluster.client(Role::Chunk, "c2").control(ChunkControlRequest::Register(nowhere)).await;
     let error = answer.expect_err("nobody answers there").to_string();

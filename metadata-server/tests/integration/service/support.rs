@@ -3,7 +3,7 @@
 //! Waits are bounded and on conditions.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -39,6 +39,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::paused::{self, World};
+use crate::addresses::own_address;
 use crate::slow_machine::{self, LIMIT, tuning};
 
 pub(crate) struct Node {
@@ -82,18 +83,14 @@ impl Cluster {
     async fn start_in(world: Option<Arc<World>>, members: u64, timings: ServiceTimings) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
-        // All ports are held until all are known, so that they differ.
-        let sockets: Vec<UdpSocket> = (0..members).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-        let members: Vec<MetadataMember> = (1..)
-            .zip(&sockets)
-            .map(|(node, socket)| MetadataMember {
+        let members: Vec<MetadataMember> = (1..=members)
+            .map(|node| MetadataMember {
                 node: MetadataNodeId(node),
                 incarnation: Incarnation::random(),
                 name: format!("meta{node}"),
-                address: socket.local_addr().unwrap(),
+                address: own_address(),
             })
             .collect();
-        drop(sockets);
         let mut cluster =
             Self { folder, authority, nodes: members.iter().map(|_| None).collect(), members, timings, world };
         for member in &cluster.members {

@@ -1,6 +1,8 @@
 //! What the transport tests share: a cluster's authority in a temporary folder, identities, and a
 //! handler that does what the request says.
 
+pub(crate) mod addresses;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

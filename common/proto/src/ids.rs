@@ -68,10 +68,18 @@ uuid_id!(
     Incarnation
 );
 uuid_id!(
+    /// The ID of a snapshot of a directory that is also unique among clusters.
+    SnapshotUuid
+);
+uuid_id!(
     /// The ID of a formatted disk directory of a chunk server.
     DiskUuid
 );
 
+numeric_id!(
+    /// A snapshot of a directory. The ID is the commit sequence of the command that created the snapshot.
+    SnapshotId(u64)
+);
 numeric_id!(
     /// A metadata server in the Raft group.
     MetadataNodeId(u64)

@@ -79,6 +79,21 @@ tunables! {
     /// The maximum number of extents that defragmentation scans at once or moves to one new block. This limit affects
     /// the replicated state.
     defrag_step: usize = 2048, small 2..=16;
+    /// The maximum number of snapshots of one directory. This limit affects the replicated state.
+    snapshots_per_directory: u64 = 1024, small 4..=8;
+    /// A search for the snapshots that contain an inode gives up after reading this many records. Old versions then go
+    /// to the history that all snapshots share. This limit affects the replicated state.
+    coverage_records: usize = 1024, small 4..=24;
+    /// Such a search also gives up if it finds more than this many directories with snapshots. This limit affects the
+    /// replicated state.
+    coverage_directories: usize = 8, small 1..=3;
+    /// Such a search also gives up once all searches of the command have read this many records. This limit affects the
+    /// replicated state.
+    coverage_records_per_command: usize = 16_384, small 16..=64;
+    /// The maximum number of old versions that one command examines after a snapshot was deleted.
+    history_release_batch: u32 = 1000, small 1..=8;
+    /// A scan in a snapshot reads the old versions of this many keys at once.
+    history_page_keys: usize = 128, small 1..=3;
     /// The maximum number of extents in the response to an open. This affects the replicated state.
     opened_extents: usize = 16, small 0..=3;
     /// The maximum number of inline bytes in one page of extents, so that the page fits into a message.

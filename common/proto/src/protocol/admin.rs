@@ -29,6 +29,7 @@ use crate::protocol::redundancy::Redundancy;
 use crate::protocol::repair::RepairOutlook;
 use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
+use crate::protocol::snapshots::{SnapshotReply, SnapshotRequest};
 use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::workers::WorkerStatus;
 use crate::protocol::write_reserve::ReserveStatus;
@@ -253,6 +254,8 @@ pub enum AdminRequest {
         /// If given, defragmentation is first switched on or off.
         enable: Option<bool>,
     },
+    /// Creates, deletes, schedules or lists snapshots of directories (leader only). Response: `Snapshot`.
+    Snapshot(SnapshotRequest),
 }
 
 impl Versioned for AdminRequest {
@@ -297,6 +300,7 @@ impl Versioned for AdminRequest {
             | Self::StartRepair { .. }
             | Self::Workers
             | Self::Defrag { .. }
+            | Self::Snapshot(_)
             | Self::AccessStatus => WireVersion::V3,
             _ => WireVersion::V1,
         }
@@ -639,4 +643,6 @@ pub enum AdminReply {
     Workers(Vec<WorkerStatus>),
     /// The state of defragmentation.
     Defrag(DefragStatus),
+    /// The response to a request about snapshots.
+    Snapshot(SnapshotReply),
 }

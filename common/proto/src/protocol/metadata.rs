@@ -17,13 +17,15 @@ use crate::block::BlockId;
 use crate::clock::Timestamp;
 use crate::extent::Extent;
 use crate::ids::{
-    CommitSequence, DataVersion, DiskId, InodeId, LeaseGeneration, PoolId, SessionEpoch, SessionId, SlotId, TableEpoch,
+    CommitSequence, DataVersion, DiskId, InodeId, LeaseGeneration, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId,
+    TableEpoch,
 };
 use crate::name::Name;
 use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
 use crate::protocol::programs::Program;
+use crate::protocol::snapshots::VisibleSnapshot;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Versioned, WireVersion};
 
@@ -244,6 +246,30 @@ pub enum MetadataRequest {
         session: SessionId,
         /// The `ticket` and the `open` flag of each recall, at most `MAX_LEASES_PER_MESSAGE`.
         recalls: Vec<(u64, bool)>,
+    },
+    /// Lists the snapshots that a client shows in the `.snapshots` directory of a directory. Response: `Snapshots`.
+    Snapshots {
+        /// The session.
+        session: SessionId,
+        /// The directory.
+        directory: InodeId,
+        /// Whether to add the snapshots of the directory's ancestors that contain the directory. A client sets this
+        /// flag for its root. If several snapshots have the same name, that of the nearest directory is returned.
+        of_ancestors: bool,
+        /// If given, only the snapshot with this name is returned.
+        name: Option<Name>,
+    },
+    /// Performs a read in a snapshot, without a lease. Every access time in the result equals the modification time.
+    /// The result is `Stale` if the snapshot has been deleted, or if the inode is not part of the snapshot within the
+    /// client's grant. The directory of the snapshot is its own parent. Queries that concern no inode, and lock queries,
+    /// are invalid. Response: `Answered`.
+    QueryAt {
+        /// The session.
+        session: SessionId,
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The read to perform.
+        query: Query,
     },
 }
 
@@ -575,6 +601,8 @@ pub enum MetadataReply {
     // The following variants were added in cairn/3.
     /// The grant of the certificate.
     Grant(KnownGrant),
+    /// Snapshots in the order of their IDs. The list is empty if the directory has none or does not exist.
+    Snapshots(Vec<VisibleSnapshot>),
 }
 
 impl MetadataRequest {
@@ -616,6 +644,8 @@ impl MetadataRequest {
             | Self::Distances { session, .. }
             | Self::Rights { session }
             | Self::Grant { session }
+            | Self::Snapshots { session, .. }
+            | Self::QueryAt { session, .. }
             | Self::PoolOf { session, .. }
             | Self::Describe { session, .. }
             | Self::StillSending { session } => Some(*session),
@@ -644,7 +674,9 @@ impl Versioned for MetadataRequest {
             | Self::WholeTable { .. }
             | Self::PoolOf { .. }
             | Self::Describe { .. } => WireVersion::V2,
-            Self::Grant { .. } | Self::MutateInTurn { .. } => WireVersion::V3,
+            Self::Grant { .. } | Self::MutateInTurn { .. } | Self::Snapshots { .. } | Self::QueryAt { .. } => {
+                WireVersion::V3
+            }
             _ => WireVersion::V1,
         }
     }

@@ -27,6 +27,7 @@ pub mod redundancy;
 pub mod repair;
 pub mod revocation;
 pub mod slow_disks;
+pub mod snapshots;
 mod unnested;
 mod version;
 pub mod weights;

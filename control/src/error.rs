@@ -235,6 +235,18 @@ pub(crate) enum ControlError {
         /// The cluster that the certificate belongs to.
         cluster: cairn_proto::ids::ClusterId,
     },
+    /// The snapshot that should be deleted does not exist.
+    #[error("there is no snapshot {wanted}, so nothing was deleted. `cairnctl snapshot list` shows all names and IDs")]
+    NoSnapshot {
+        /// The words that identify the snapshot.
+        wanted: String,
+    },
+    /// A snapshot schedule would keep no snapshot, or too many.
+    #[error("{reason}. The retention rules are --keep-last, --hourly, --daily, --weekly and --monthly")]
+    BadSchedule {
+        /// What is wrong with the schedule, and the remedy.
+        reason: String,
+    },
     /// The leader is too old to support the request.
     #[error("the leader {address} runs an older release, which cannot {what}: update the metadata servers first")]
     OldLeader {

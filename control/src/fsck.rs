@@ -21,6 +21,7 @@ use crate::admin_client::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::progress::Progress;
+use crate::snapshots;
 use crate::target::Target;
 
 /// The timeout for one page of a disk check or of the search for paths.
@@ -59,6 +60,8 @@ struct Findings {
     disks: Vec<DiskFindings>,
     /// The paths of files with missing, damaged or lost replicas. The list is truncated if there are very many.
     files: Vec<String>,
+    /// Whether the damage to a listed file may affect a version in a snapshot instead of the current contents.
+    may_affect_snapshots: bool,
     /// Whether missing and damaged replicas are being repaired.
     repairing: bool,
 }
@@ -135,6 +138,9 @@ impl fmt::Display for Findings {
             )?;
         }
         self.files.iter().try_for_each(|file| writeln!(f, "  {}", Printable(file)))?;
+        if self.may_affect_snapshots {
+            writeln!(f, "a file is also listed if only an older version of it in a snapshot is affected")?;
+        }
         match (self.sound, self.repairing) {
             (true, _) if self.under_replicated > 0 => {
                 writeln!(
@@ -193,6 +199,7 @@ async fn check(client: &AdminClient, repair: bool) -> Result<Findings, ControlEr
     if !files.is_empty() {
         progress.step("looking up the paths of the affected files");
         findings.files = paths(client, &files).await?;
+        findings.may_affect_snapshots = !matches!(snapshots::count(client).await, Ok(0));
     }
     progress.finish();
     // The disk checks skip replicas that are in the repair queue, so they can miss a lost block. The result is
@@ -279,14 +286,8 @@ async fn paths(client: &AdminClient, files: &BTreeSet<InodeId>) -> Result<Vec<St
         }
     }
     let unnamed = wanted.iter().filter(|inode| !found.contains_key(inode));
-    let unnamed: Vec<String> = unnamed
-        .map(|inode| {
-            format!(
-                "inode {inode}, which no longer has a directory \
-        entry"
-            )
-        })
-        .collect();
+    let remark = "which no longer has a directory entry; it may still be open, or exist only in snapshots";
+    let unnamed: Vec<String> = unnamed.map(|inode| format!("inode {inode}, {remark}")).collect();
     Ok(found.into_values().flatten().chain(unnamed).collect())
 }
 
@@ -320,6 +321,9 @@ mod tests {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     let next = after.is_none().then_some(BlockId { pool: PoolId::DEFAULT, hash: BlockHash([9; 32]) });
                     AdminReply::Checked(Box::new(CheckedPage { next, blocks: disk.0.into(), ..CheckedPage::default() }))
+                }
+                AdminRequest::Paths { .. } => {
+                    AdminReply::Paths { paths: vec![(InodeId(2), b"/a".to_vec())], next: None }
                 }
                 AdminRequest::Redundancy => {
                     let is_complete = Instant::now() >= self.0;
@@ -355,6 +359,15 @@ mod tests {
         assert!(check(&client(STATUS_TIMEOUT / 2), false).await.unwrap().sound);
         let findings = check(&client(STATUS_TIMEOUT * 2), false).await.unwrap();
         assert!(!findings.sound && findings.to_string().contains("could not count all blocks"), "{findings}");
+    }
+
+    #[tokio::test]
+    async fn a_listed_file_may_exist_only_in_snapshots() {
+        let files = paths(&client(Duration::ZERO), &BTreeSet::from([InodeId(2), InodeId(5)])).await.unwrap();
+        let text = Findings { files, may_affect_snapshots: true, ..Findings::default() }.to_string();
+        for part in ["  /a\n  inode 5, ", "exist only in snapshots\n", "an older version of it in a snapshot"] {
+            assert!(text.contains(part), "{part} is missing in: {text}");
+        }
     }
 
     #[test]

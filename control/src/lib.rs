@@ -45,6 +45,7 @@ mod progress;
 mod repair;
 mod replicas;
 mod server_address;
+mod snapshots;
 mod status;
 mod system;
 mod target;
@@ -129,6 +130,9 @@ enum Command {
     /// Show or set the replication factor of directories.
     #[command(subcommand)]
     Replicas(replicas::ReplicasCommand),
+    /// Create, list, delete and schedule snapshots of directories.
+    #[command(subcommand)]
+    Snapshot(snapshots::SnapshotCommand),
     /// Show the progress of defragmentation, or switch it on or off.
     ///
     /// The cluster merges small extents and rewrites partly unused blocks in the background.
@@ -240,6 +244,7 @@ async fn execute(command: Command) -> Result<ExitCode, ControlError> {
         Command::Disk(command) => drain::run(&command).await,
         Command::Repair(arguments) => repair::run(&arguments).await,
         Command::Replicas(command) => replicas::run(&command).await,
+        Command::Snapshot(command) => snapshots::run(&command).await,
         Command::Defrag(arguments) => defrag::run(&arguments).await,
         Command::Dev(command) => dev::run(command).await,
         Command::Cluster(command) => cluster::run(command).await,

@@ -30,7 +30,7 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 /// `cairnctl meta …`
 #[derive(Subcommand)]
 pub(crate) enum MetaCommand {
-    /// Write a consistent snapshot of the metadata (names, attributes and data locations) to a file while the cluster
+    /// Write a consistent copy of the metadata (names, attributes and data locations) to a file while the cluster
     /// is in use.
     ///
     /// The cluster retains the data that the backup references, even if files are deleted or overwritten.

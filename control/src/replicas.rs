@@ -18,6 +18,7 @@ use crate::admin_client::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::progress::Progress;
+use crate::snapshots;
 use crate::target::Target;
 
 const LIST: &str = "list the replication factors";
@@ -77,6 +78,8 @@ struct ReplicasView {
     pending: u64,
     converted_bytes: u64,
     waits_for: Option<String>,
+    /// The number of snapshots in the cluster. Data that only snapshots reference is not converted.
+    snapshots: u64,
 }
 
 #[derive(Serialize)]
@@ -92,12 +95,20 @@ impl fmt::Display for ReplicasView {
         }
         writeln!(f, "{}  (all other files)", self.default)?;
         match self.pending {
+            0 if self.snapshots > 0 => writeln!(f, "all live files have been converted to their replication factor")?,
             0 => writeln!(f, "all data has been converted to its replication factor")?,
             pending => writeln!(
                 f,
                 "conversion in progress: {}, plus the contents of any such directory",
                 output::quantity(pending, "file or directory remains", "files and directories remain")
             )?,
+        }
+        if self.snapshots > 0 {
+            writeln!(
+                f,
+                "snapshots keep the earlier replication factor for data that only they reference, and for all their \
+                 data if the factor was lowered; see `cairnctl snapshot list`"
+            )?;
         }
         self.waits_for.iter().try_for_each(|reason| writeln!(f, "part of the conversion is waiting: {reason}"))
     }
@@ -109,8 +120,9 @@ pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
         ReplicasCommand::Set { folder, replicas } => change(folder, Some(*replicas)).await,
         ReplicasCommand::Unset(folder) => change(folder, None).await,
         ReplicasCommand::List { target, json } => {
-            output::show(&view_of(target.client()?.request_from_leader(LIST, &AdminRequest::Replicas).await?)?, *json);
-            Ok(())
+            let client = target.client()?;
+            let view = view_of(client.request_from_leader(LIST, &AdminRequest::Replicas).await?)?;
+            show(&client, view, *json).await
         }
     }
 }
@@ -156,7 +168,12 @@ async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(),
         }
         progress.finish();
     }
-    output::show(&view, false);
+    show(&client, view, false).await
+}
+
+/// Adds the number of snapshots to the view, and prints it.
+async fn show(client: &AdminClient, view: ReplicasView, json: bool) -> Result<(), ControlError> {
+    output::show(&ReplicasView { snapshots: snapshots::count(client).await?, ..view }, json);
     Ok(())
 }
 
@@ -174,5 +191,20 @@ fn view_of(reply: AdminReply) -> Result<ReplicasView, ControlError> {
         pending: report.pending,
         converted_bytes: report.converted_bytes,
         waits_for: report.waits_for,
+        snapshots: 0,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finished_conversion_does_not_cover_snapshots() {
+        let view =
+            ReplicasView { default: 3, folders: vec![], pending: 0, converted_bytes: 0, waits_for: None, snapshots: 0 };
+        assert_eq!(view.to_string(), "3  (all other files)\nall data has been converted to its replication factor\n");
+        let text = ReplicasView { snapshots: 1, ..view }.to_string();
+        assert!(!text.contains("all data") && text.contains("snapshots keep the earlier replication factor"), "{text}");
+    }
 }

@@ -37,6 +37,7 @@ mod released;
 mod repair;
 mod rolling_upgrade;
 mod service_manager;
+mod snapshots;
 mod soak;
 mod space_returns;
 mod status_page;

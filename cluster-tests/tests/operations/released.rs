@@ -162,7 +162,10 @@ fn three_servers_of_0_1_0_keep_their_data_fields_and_metrics() {
 
 #[test]
 fn one_server_of_0_2_0_keeps_its_data_and_fields() {
-    let cluster = open_and_change(&RELEASE_0_2_0, "one", Shape::of(1), |_| ());
+    let cluster = open_and_change(&RELEASE_0_2_0, "one", Shape::of(1), |cluster| {
+        cluster.assert_refused(&["snapshot", "create", "/t"], "cairnctl feature-level --raise");
+    });
+    administration::check_snapshot(&cluster);
     administration::create_token(&cluster);
     cluster.kill9("chunk1");
     check_fields(&cluster, &RELEASE_0_2_0.file("answers-degraded.json"));

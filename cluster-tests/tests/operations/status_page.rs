@@ -33,12 +33,14 @@ fn every_metadata_server_shows_the_cluster() {
     let name = MARKUP.replace('/', "");
     let _mount = OwnMount::nearby(&cluster, &name, &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);
     cluster.wait_healthy();
+    cluster.administer(&["snapshot", "create", "/"]);
     let follower = cluster.follower();
     for server in [cluster.leader(), follower.clone()] {
         let page = seen(&cluster, &server);
         for part in ["chunk3", "meta2", ">leader", "Replication factor", "Metadata commits per second"] {
             assert!(page.contains(part), "{part} is not on the page of {server}: {page}");
         }
+        assert!(page.contains("<dt>Snapshots</dt><dd>1</dd>"), "{page}");
         assert!(page.contains("&lt;img src=x") && !page.contains("<img"), "a name is text: {page}");
         assert!(page.contains("<title>Cairn") || page.contains("<title>⚠ Cairn"), "{page}");
     }

@@ -123,6 +123,17 @@ pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
     assert_eq!(json_of(cluster, &["certificate", "revoked"])[0]["name"], "stolen");
 }
 
+/// A snapshot preserves a file that the release has stored.
+pub(super) fn check_snapshot(cluster: &DevCluster) {
+    let tree = cluster.mount(1).join("t");
+    cluster.administer(&["snapshot", "create", "/t", "upgraded"]);
+    fs::remove_file(tree.join("names/plain")).expect("unlink");
+    fs::File::open(&tree).and_then(|tree| tree.sync_all()).expect("fsync");
+    let old =
+        wait_for("the file in the snapshot", BOUND, || fs::read(tree.join(".snapshots/upgraded/names/plain")).ok());
+    assert_eq!(old, b"plain");
+}
+
 /// Enables joining in a cluster with one metadata server, and creates a token.
 pub(super) fn create_token(cluster: &DevCluster) {
     let pki = cluster.data().join("pki");

@@ -10,6 +10,7 @@ use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::redundancy::Redundancy;
 use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
+use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotSummary};
 use cairn_proto::protocol::weights::WeightStatus;
 
 /// The details beyond the basic status. A field is `None` if the leader is too old to provide it or does not respond in
@@ -34,6 +35,8 @@ pub struct Details {
     pub access: Option<AccessStatus>,
     /// What the repair of missing replicas is waiting for.
     pub repair: Option<RepairOutlook>,
+    /// The snapshots of directories, and what they retain.
+    pub snapshots: Option<SnapshotSummary>,
 }
 
 impl Details {
@@ -41,7 +44,7 @@ impl Details {
     /// response.
     pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
         let all = AdminRequest::Availability { without: Vec::new() };
-        let (redundancy, certificates, space, slow_disks, availability, members, weights, access, repair) = tokio::join!(
+        let (redundancy, certificates, space, slow_disks, availability, members, weights, access, repair, snapshots) = tokio::join!(
             ask(AdminRequest::Redundancy),
             ask(AdminRequest::Certificates),
             ask(AdminRequest::Space),
@@ -50,7 +53,8 @@ impl Details {
             ask(AdminRequest::Members),
             ask(AdminRequest::Weights),
             ask(AdminRequest::AccessStatus),
-            ask(AdminRequest::RepairOutlook)
+            ask(AdminRequest::RepairOutlook),
+            ask(AdminRequest::Snapshot(SnapshotRequest::Summary))
         );
         Self {
             redundancy: match redundancy {
@@ -87,6 +91,10 @@ impl Details {
             },
             repair: match repair {
                 Some(AdminReply::RepairOutlook(outlook)) => Some(outlook),
+                _ => None,
+            },
+            snapshots: match snapshots {
+                Some(AdminReply::Snapshot(SnapshotReply::Summary(summary))) => Some(summary),
                 _ => None,
             },
         }

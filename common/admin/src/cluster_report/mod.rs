@@ -11,6 +11,7 @@ mod programs;
 mod repair;
 pub mod report;
 mod slow_disks;
+mod snapshots;
 mod space;
 pub mod text;
 

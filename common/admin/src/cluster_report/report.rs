@@ -21,6 +21,7 @@ use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::repair::RepairView;
 use crate::cluster_report::slow_disks::SlowDiskView;
+use crate::cluster_report::snapshots::SnapshotsView;
 use crate::cluster_report::space::SpaceView;
 use crate::cluster_report::text::bytes;
 
@@ -61,6 +62,8 @@ pub struct Report {
     pub write_reserve: Option<ReserveView>,
     /// The disk space that blocks use, or null if the leader is too old to report it.
     pub space: Option<SpaceView>,
+    /// The snapshots of directories, or null if the leader is too old to report them.
+    pub snapshots: Option<SnapshotsView>,
     /// The disks that are much slower than the others, or null if the leader is too old to report them.
     pub slow_disks: Option<Vec<SlowDiskView>>,
     /// All servers.
@@ -242,6 +245,7 @@ impl Report {
             access: details.access.as_ref().map(AccessView::of),
             write_reserve: Some(ReserveView::of(status.write_reserve)),
             space: details.space.map(SpaceView::of),
+            snapshots: details.snapshots.map(SnapshotsView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
             nodes,
             mounts: None,
@@ -352,6 +356,9 @@ impl fmt::Display for Report {
         }
         if let Some(space) = &self.space {
             write!(f, "{space}")?;
+        }
+        if let Some(snapshots) = &self.snapshots {
+            write!(f, "{snapshots}")?;
         }
         if let Some(reserve) = &self.write_reserve {
             reserve.write(f)?;

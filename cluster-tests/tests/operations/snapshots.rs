@@ -1,0 +1,197 @@
+//! An administrator creates, lists, schedules and deletes snapshots, and a user recovers files from them.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, program, run, wait_for};
+use serde_json::{Value, json};
+
+/// Turns a hang into a failure.
+const BOUND: Duration = Duration::from_secs(120);
+/// A file of this size is too large to be stored in the metadata, and is written with one request as one block.
+const FILE_BYTES: usize = 20_000;
+
+fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
+    let output = cluster.command(arguments).arg("--json").output().expect("cairnctl starts");
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+fn assert_prints(cluster: &DevCluster, arguments: &[&str], part: &str) {
+    let printed = cluster.administer(arguments);
+    assert!(printed.contains(part), "{arguments:?} did not print {part:?}: {printed}");
+}
+
+/// Returns the names of a directory's scheduled or manual snapshots, oldest first.
+fn names(cluster: &DevCluster, directory: &str, scheduled: bool) -> Vec<String> {
+    let listed = json_of(cluster, &["snapshot", "list", directory]);
+    let all = listed[0]["snapshots"].as_array().expect("snapshots").iter();
+    all.filter(|one| one["scheduled"] == scheduled)
+        .map(|one| one["name"].as_str().expect("a name").to_owned())
+        .collect()
+}
+
+/// Stores everything that was written on the mount that contains the directory.
+fn sync(directory: &Path) {
+    File::open(directory).and_then(|directory| directory.sync_all()).expect("fsync");
+}
+
+/// Reads a file of a snapshot, which a client may notice up to a second late.
+fn read_when_visible(path: &Path) -> Vec<u8> {
+    wait_for(&path.display().to_string(), BOUND, || fs::read(path).ok())
+}
+
+fn check_bad_input(cluster: &DevCluster) {
+    for (arguments, reason) in [
+        ("create /home first", "already has a snapshot named"),
+        ("create /home a/b", "cannot be the name of a snapshot"),
+        ("create /home/thesis", "is not a directory"),
+        ("create /missing", "did not create a snapshot"),
+        ("list /missing", "did not list snapshots"),
+        ("delete /home other", "`cairnctl snapshot list`"),
+        ("delete --id 999999999", "there is no snapshot with the ID 999999999"),
+        ("schedule /home --every 10 --daily 1", "such as 10m"),
+        ("schedule /home --every 10m", "--keep-last"),
+        ("schedule /home --every 10m --daily 1001", "lower the total to 1000"),
+    ] {
+        cluster.assert_refused(&Vec::from_iter(["snapshot"].into_iter().chain(arguments.split(' '))), reason);
+    }
+}
+
+#[test]
+fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (home, contents) = (cluster.mount(1).join("home"), vec![7; FILE_BYTES]);
+    assert_prints(&cluster, &["snapshot", "list"], "there are no snapshots");
+    assert!(!cluster.administer(&["status"]).lines().any(|line| line.starts_with("snapshots")));
+
+    // A manual snapshot includes changes that the client has only buffered.
+    fs::create_dir(&home).expect("mkdir");
+    sync(&home);
+    fs::write(home.join("thesis"), &contents).expect("write");
+    assert_prints(&cluster, &["snapshot", "create", "/home", "first"], "created snapshot first (ID ");
+    check_bad_input(&cluster);
+    fs::remove_file(home.join("thesis")).expect("unlink");
+    let second = json_of(&cluster, &["snapshot", "create", "/home"]);
+    let name = second["name"].as_str().expect("a name");
+    assert_eq!(name.replace(|c: char| c.is_ascii_digit(), "0"), "0000-00-00_000000");
+    assert_eq!(names(&cluster, "/home", false), ["first", name]);
+    assert_prints(&cluster, &["snapshot", "list"], "/home: 2 snapshots, ");
+    assert_prints(&cluster, &["status"], "\nsnapshots 2 of 1 directory, ");
+
+    let old = home.join(".snapshots/first/thesis");
+    assert!(read_when_visible(&old) == contents);
+    run(Command::new("cp").arg("-a").arg(&old).arg(home.join("recovered")));
+    assert!(fs::read(home.join("recovered")).expect("read") == contents);
+    fs::remove_file(home.join("recovered")).expect("unlink");
+    sync(&home);
+
+    let backup = cluster.outside().join("metadata");
+    cluster.administer(&["snapshot", "schedule", "/home", "--every", "1w", "--monthly", "3"]);
+    cluster.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
+    assert_prints(&cluster, &["snapshot", "delete", "/home", "first"], "deleted snapshot first");
+    assert_eq!(json_of(&cluster, &["snapshot", "delete", "/home", name]), second);
+    assert!(names(&cluster, "/home", false).is_empty());
+
+    cluster.kill9("meta1");
+    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
+    let config = cluster.config("meta1");
+    run(Command::new(program("cairnctl")).args(["meta", "restore", "--config"]).arg(config).arg(&backup));
+    cluster.prepare_start("meta1").go();
+    wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
+    assert_eq!(names(&cluster, "/home", false), ["first", name]);
+    assert_prints(&cluster, &["snapshot", "list", "/home"], "schedule: every 1w, keeping 3 monthly");
+    // A new client has nothing cached.
+    let mount = OwnMount::nearby(&cluster, "restored", &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);
+    assert!(read_when_visible(&mount.point().join("home/.snapshots/first/thesis")) == contents);
+}
+
+#[test]
+fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_leader_dies() {
+    const FILES: u8 = 5;
+    let cluster = DevCluster::start();
+    cluster.switch_defragmentation_off();
+    let (mount, project) = (cluster.mount(1), cluster.mount(1).join("project"));
+    let wait_for_blocks = |blocks: u8| {
+        wait_for(&format!("three replicas of {blocks} blocks"), BOUND, || {
+            let status = cluster.try_status()?;
+            let replicas: u64 = status.nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum();
+            (replicas == 3 * u64::from(blocks)).then_some(())
+        })
+    };
+    fs::write(mount.join("kept"), [u8::MAX; FILE_BYTES]).expect("write");
+    fs::create_dir(&project).expect("mkdir");
+    (0..FILES).for_each(|file| fs::write(project.join(file.to_string()), [file + 1; FILE_BYTES]).expect("write"));
+    // The old versions of these files take several commands to release.
+    (0..500).for_each(|file| fs::write(project.join(format!("small{file}")), "text").expect("write"));
+    sync(&mount);
+    let id = json_of(&cluster, &["snapshot", "create", "/project", "last"])["id"].to_string();
+    assert_prints(&cluster, &["replicas", "list"], "snapshots keep");
+    fs::remove_dir_all(&project).expect("rm -r");
+    sync(&mount);
+
+    let listed = wait_for("the snapshot to retain the removed files", BOUND, || {
+        let listed = json_of(&cluster, &["snapshot", "list"])[0].clone();
+        let has_all = listed["retained_bytes"].as_u64()? >= u64::from(FILES) * FILE_BYTES as u64;
+        (has_all && listed["path"].is_null()).then_some(listed)
+    });
+    assert_eq!(listed["snapshots"][0]["name"], "last");
+    assert_prints(&cluster, &["snapshot", "list"], &format!("removed directory {}: 1 snapshot, ", listed["inode"]));
+    wait_for_blocks(FILES + 1);
+
+    let leader = cluster.leader();
+    cluster.administer(&["snapshot", "delete", "--id", &id]);
+    cluster.kill9(&leader);
+    let nothing = json!({
+        "count": 0, "directories": 0, "schedules": 0, "retained_records": 0, "retained_bytes": 0, "releasing": false,
+    });
+    wait_for("the new leader to release all old versions", BOUND, || {
+        let output = cluster.command(&["status", "--json"]).output().expect("cairnctl starts");
+        (serde_json::from_slice::<Value>(&output.stdout).ok()?["snapshots"] == nothing).then_some(())
+    });
+    cluster.prepare_start(&leader).go();
+    wait_for_blocks(1);
+    assert_eq!(json_of(&cluster, &["snapshot", "list"]), json!([]));
+    assert!(fs::read(cluster.add_mount().join("kept")).expect("read") == [u8::MAX; FILE_BYTES]);
+}
+
+#[test]
+fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let mount = cluster.mount(1);
+    ["home", "busy"].iter().for_each(|name| fs::create_dir(mount.join(name)).expect("mkdir"));
+    sync(&mount);
+    cluster.administer(&["snapshot", "create", "/home", "manual"]);
+    for directory in ["/home", "/busy"] {
+        let arguments = ["snapshot", "schedule", directory, "--every", "1s", "--keep-last", "2"];
+        assert_prints(&cluster, &arguments, "every 1s, keeping 2 newest");
+    }
+    // Changes a directory with a single operation, and returns the first scheduled snapshot that shows the change.
+    let change = |directory: &str, round: u32| {
+        let path = mount.join(directory);
+        fs::create_dir(path.join(round.to_string())).expect("mkdir");
+        sync(&path);
+        wait_for("a snapshot of the change", BOUND, || {
+            let newest = names(&cluster, &format!("/{directory}"), true).pop()?;
+            path.join(".snapshots").join(&newest).join(round.to_string()).exists().then_some(newest)
+        })
+    };
+    let created = [0, 1, 2].map(|round| change("home", round));
+    wait_for("the oldest snapshots to expire", BOUND, || {
+        (names(&cluster, "/home", true) == created[1..]).then_some(())
+    });
+
+    // Each snapshot of the other directory proves that another interval has begun.
+    let others = [0, 1, 2].map(|round| change("busy", round));
+    assert!(others[0] < others[1] && others[1] < others[2], "{others:?}");
+    assert_eq!(names(&cluster, "/home", true), created[1..]);
+    assert_eq!(names(&cluster, "/home", false), ["manual"]);
+
+    cluster.administer(&["snapshot", "schedule", "/home", "--off"]);
+    assert_eq!(json_of(&cluster, &["snapshot", "list", "/home"])[0]["schedule"], Value::Null);
+    assert_eq!(names(&cluster, "/home", true), created[1..]);
+    let totals = &json_of(&cluster, &["status"])["snapshots"];
+    assert!(totals["directories"] == 2 && totals["schedules"] == 1, "{totals}");
+}

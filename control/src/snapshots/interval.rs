@@ -1,0 +1,37 @@
+//! Parses and formats the interval of a schedule, such as `10m`.
+
+/// The units with their lengths in seconds, longest first.
+const UNITS: [(char, u64); 5] = [('w', 7 * 86_400), ('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
+
+/// Returns the number of seconds in an interval.
+pub(super) fn parse(text: &str) -> Result<u64, String> {
+    let seconds = |(unit, length): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(length);
+    let found = UNITS.into_iter().find_map(seconds).filter(|seconds| *seconds > 0);
+    found.ok_or_else(|| "expected a positive whole number followed by s, m, h, d or w, such as 10m".to_owned())
+}
+
+/// Formats an interval in the longest unit that divides it.
+pub(super) fn text(seconds: u64) -> String {
+    let (unit, length) = UNITS.into_iter().find(|(_, length)| seconds.is_multiple_of(*length)).unwrap_or(('s', 1));
+    format!("{}{unit}", seconds / length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interval_is_printed_as_it_is_parsed() {
+        for (written, seconds) in [("90s", 90), ("10m", 600), ("36h", 129_600), ("1d", 86_400), ("2w", 1_209_600)] {
+            assert_eq!(parse(written), Ok(seconds));
+            assert_eq!(text(seconds), written);
+        }
+    }
+
+    #[test]
+    fn an_interval_needs_a_positive_number_and_one_unit() {
+        for wrong in ["", "10", "m", "0s", "-1m", "1.5h", "1h30m", "10M", "1 d", "1é", "18446744073709551615w"] {
+            assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -44,7 +44,7 @@ impl Details {
     /// response.
     pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
         let all = AdminRequest::Availability { without: Vec::new() };
-        let (redundancy, certificates, space, slow_disks, availability, members, weights, access, repair, snapshots) = tokio::join!(
+        let replies = tokio::join!(
             ask(AdminRequest::Redundancy),
             ask(AdminRequest::Certificates),
             ask(AdminRequest::Space),
@@ -56,6 +56,8 @@ impl Details {
             ask(AdminRequest::RepairOutlook),
             ask(AdminRequest::Snapshot(SnapshotRequest::Summary))
         );
+        let (redundancy, certificates, space, slow_disks, availability, members, weights, access, repair, snapshots) =
+            replies;
         Self {
             redundancy: match redundancy {
                 Some(AdminReply::Redundancy(redundancy)) => Some(*redundancy),

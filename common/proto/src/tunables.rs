@@ -203,6 +203,11 @@ tunables! {
     /// The maximum number of locks on one file that the client grants locally. The number is limited because a recall
     /// must wait until the client has sent all of these locks to the server.
     local_locks_per_file: usize = 64, small 1..=4;
+    /// The maximum number of snapshots that a client shows at once. Each needs its own tag in the upper 16 bits of an
+    /// inode number, and two values of these bits have other meanings.
+    snapshot_tags: u16 = u16::MAX - 1, small 2..=4;
+    /// The maximum number of inodes in snapshots for which the client remembers the kinds of extended attributes.
+    snapshot_inodes: usize = 65_536, small 1..=8;
 }
 
 const _: () = Tunables::PRODUCTION.check();

@@ -13,12 +13,18 @@ use cairn_client::cluster::{
 };
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::covering_groups;
-use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, RequestId, SessionId, TableEpoch};
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, RequestId, SessionId, SnapshotId, TableEpoch};
+use cairn_proto::name::Name;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{Mutation, Query};
+use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
+use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use futures::future::BoxFuture;
 
 use super::MemoryCluster;
+
+/// The hash of a block that no disk has.
+const DELETED: BlockHash = BlockHash([0; 32]);
 
 fn took(counter: &AtomicU32) -> bool {
     counter.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
@@ -42,6 +48,34 @@ impl Backend for MemoryBackend {
             return Err(timed_out());
         }
         self.metadata.query(request, query, lease).await
+    }
+
+    async fn snapshots(
+        &self,
+        request: RequestId,
+        directory: InodeId,
+        name: Option<Name>,
+    ) -> Result<Vec<VisibleSnapshot>, ClientError> {
+        self.metadata.snapshots(request, directory, name).await
+    }
+
+    async fn query_at(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        query: Query,
+    ) -> Result<QueryResult, ClientError> {
+        let mut result = self.metadata.query_at(request, snapshot, query).await?;
+        if let QueryResult::Extents { extents, .. } = &mut result
+            && self.cluster.snapshots_name_deleted_blocks.load(Ordering::SeqCst)
+        {
+            for extent in extents {
+                if let ExtentContent::Block(reference) = &mut extent.content {
+                    reference.block.hash = DELETED;
+                }
+            }
+        }
+        Ok(result)
     }
 
     fn submit(
@@ -124,6 +158,10 @@ impl Backend for MemoryBackend {
         tokio::task::yield_now().await;
         if took(&self.cluster.failing_reads) {
             return Err(timed_out());
+        }
+        if block.hash == DELETED {
+            drop(self.cluster.deleted_block_reads.lock().await);
+            return Err(ClientError::NoReplica { block, tried: "it was deleted".into() });
         }
         drop(self.cluster.block_reads.lock().await);
         let bytes = self.cluster.block(&block);

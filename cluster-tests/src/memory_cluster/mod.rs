@@ -22,9 +22,10 @@ use cairn_meta::namespace::{self, access, cluster, locks};
 use cairn_meta::storage::ReadView;
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Query, QueryResult};
+use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest};
 use cairn_proto::protocol::{FsError, Service, ServiceError};
 use parking_lot::Mutex;
 
@@ -71,6 +72,10 @@ pub struct MemoryCluster {
     pub answers: tokio::sync::Mutex<()>,
     /// While locked, reads of blocks wait.
     pub block_reads: tokio::sync::Mutex<()>,
+    /// While set, the extents of snapshots name a deleted block, like extents that were read before a relocation.
+    pub snapshots_name_deleted_blocks: AtomicBool,
+    /// While locked, reads of that deleted block wait.
+    pub deleted_block_reads: tokio::sync::Mutex<()>,
     /// Messages take up to so many milliseconds, and overtake each other.
     pub jitter_ms: AtomicU32,
     /// Each put takes this many milliseconds.
@@ -109,6 +114,8 @@ impl MemoryCluster {
             giving_up: tokio::sync::Mutex::default(),
             answers: tokio::sync::Mutex::default(),
             block_reads: tokio::sync::Mutex::default(),
+            snapshots_name_deleted_blocks: AtomicBool::new(false),
+            deleted_block_reads: tokio::sync::Mutex::default(),
             jitter_ms: AtomicU32::new(0),
             put_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
@@ -148,6 +155,21 @@ impl MemoryCluster {
         self.server.ask::<AdminReply>("admin", Service::Admin, &message).await.expect("the grant is recorded");
         // The leader ends the sessions that are not newer than the grant.
         tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Creates a snapshot, as `cairnctl snapshot create` does.
+    pub async fn create_snapshot(&self, path: &str, name: &str) -> SnapshotId {
+        let create = SnapshotRequest::Create { path: path.into(), name: name.into(), uuid: SnapshotUuid::random() };
+        match self.server.ask("admin", Service::Admin, &AdminRequest::Snapshot(create)).await {
+            Ok(AdminReply::Snapshot(SnapshotReply::Created(created))) => created.id,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Deletes a snapshot.
+    pub async fn delete_snapshot(&self, snapshot: SnapshotId) {
+        let message = AdminRequest::Snapshot(SnapshotRequest::Delete(snapshot));
+        self.server.ask::<AdminReply>("admin", Service::Admin, &message).await.expect("the snapshot is deleted");
     }
 
     /// Returns the number of requests that have arrived so far, except those that clients send periodically.

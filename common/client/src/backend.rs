@@ -12,9 +12,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId};
+use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SnapshotId};
+use cairn_proto::name::Name;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{Mutation, Query};
+use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
+use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use futures::future::BoxFuture;
 
 /// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
@@ -23,6 +25,20 @@ pub trait Backend: Send + Sync + 'static {
     /// Performs a linearizable read. If `lease` is set, the query also requests shared leases on the inodes in the
     /// response.
     async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError>;
+    /// Lists snapshots; see [`MetadataClient::snapshots`].
+    async fn snapshots(
+        &self,
+        request: RequestId,
+        directory: InodeId,
+        name: Option<Name>,
+    ) -> Result<Vec<VisibleSnapshot>, ClientError>;
+    /// Performs a read in a snapshot.
+    async fn query_at(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        query: Query,
+    ) -> Result<QueryResult, ClientError>;
     /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
     /// future is dropped. `memory` gives access to this client's cache entries for the inodes that the mutation
     /// affects.
@@ -152,6 +168,24 @@ impl Cluster {
 impl Backend for Cluster {
     async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
         self.metadata.query(request, query, lease).await
+    }
+
+    async fn snapshots(
+        &self,
+        request: RequestId,
+        directory: InodeId,
+        name: Option<Name>,
+    ) -> Result<Vec<VisibleSnapshot>, ClientError> {
+        self.metadata.snapshots(request, directory, name).await
+    }
+
+    async fn query_at(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        query: Query,
+    ) -> Result<QueryResult, ClientError> {
+        self.metadata.query_at(request, snapshot, query).await
     }
 
     fn submit(

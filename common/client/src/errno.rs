@@ -13,6 +13,7 @@ pub fn errno(error: &ClientError) -> i32 {
         ClientError::Refused { .. } => libc::EACCES,
         ClientError::NoReplica { .. } => libc::EIO,
         ClientError::NoSpace { .. } => libc::ENOSPC,
+        ClientError::ReadOnly => libc::EROFS,
         ClientError::TooOld { .. } => libc::EOPNOTSUPP,
         ClientError::OutOfSequence { .. } => libc::EIO,
         ClientError::Protocol { .. } => libc::EIO,

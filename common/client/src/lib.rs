@@ -19,4 +19,6 @@ pub mod open_files;
 pub mod paths;
 pub mod serving;
 pub mod settings;
+pub mod snapshots;
 pub mod startup;
+mod xattr_names;

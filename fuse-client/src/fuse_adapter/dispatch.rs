@@ -94,6 +94,7 @@ pub(super) fn finish<T>(
             // File system errors are normal results and are logged only for debugging. An operator should see any other
             // error.
             ClientError::Fs(error) => tracing::debug!(operation, %request, %error, "responded with an error"),
+            ClientError::ReadOnly => tracing::debug!(operation, %request, %error, "responded with an error"),
             error => tracing::warn!(operation, %request, %error, "request failed"),
         }
         fuse_errno(errno(&error))

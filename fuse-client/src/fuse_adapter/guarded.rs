@@ -1,5 +1,8 @@
 //! Wraps the adapter so that a panic in a request handler returns EIO and affects nothing else. Otherwise the panic
 //! would terminate the thread that read the request, and the mount would fail once all such threads had terminated.
+//!
+//! Every request passes through the table in this module. The table therefore also diverts the requests about
+//! snapshots, so that the handlers for live files never see an inode number of a snapshot.
 
 use std::ffi::OsStr;
 use std::io;
@@ -8,15 +11,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use cairn_client::snapshots::is_tagged;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, INodeNo, IoctlFlags, KernelConfig, LockOwner, OpenFlags,
-    Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyBmap, ReplyCreate, ReplyData,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, INodeNo, IoctlFlags, KernelConfig, LockOwner,
+    OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyBmap, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
     ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask, TimeOrNow, WriteFlags,
 };
 
 use super::FuseAdapter;
 use super::readers::Readers;
+use super::snapshot_reads::lock_in_snapshot;
 
 /// The adapter with protection against panics.
 pub struct Guarded {
@@ -48,12 +55,26 @@ impl Guarded {
 /// Generates a guarded handler for each kind of request. Some requests need no handler, because fuser implements them
 /// by calling other handlers. For example, fuser splits a batch of FORGETs into single calls, each of which is guarded
 /// separately.
+///
+/// A request that meets the condition after `if` is handled by the expression after `=>` instead.
 macro_rules! guarded {
-    ($($request:ident($($argument:ident: $kind:ty),*);)*) => {
-        $(fn $request(&self, request: &Request, $($argument: $kind),*) {
-            self.begin(stringify!($request), |adapter| adapter.$request(request, $($argument),*));
+    (
+        |$adapter:ident, $request:ident|
+        $($name:ident($($argument:ident: $kind:ty),*) $(if $condition:expr => $diverted:expr)?;)*
+    ) => {
+        $(fn $name(&self, $request: &Request, $($argument: $kind),*) {
+            self.begin(stringify!($name), |$adapter| {
+                $(if $condition {
+                    return $diverted;
+                })?
+                $adapter.$name($request, $($argument),*)
+            });
         })*
     };
+}
+
+fn in_snapshot(ino: INodeNo) -> bool {
+    is_tagged(InodeId(ino.0))
 }
 
 impl fuser::Filesystem for Guarded {
@@ -66,65 +87,85 @@ impl fuser::Filesystem for Guarded {
     }
 
     guarded! {
-        lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry);
-        forget(ino: INodeNo, lookups: u64);
-        getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr);
-        statx(ino: INodeNo, fh: Option<FileHandle>, flags: u32, mask: StatxMask, reply: ReplyStatx);
+        |adapter, request|
+        lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry)
+            if in_snapshot(parent) || name == SNAPSHOTS_DIRECTORY
+            => adapter.look_up_in_snapshots(request, parent, name, reply);
+        forget(ino: INodeNo, lookups: u64) if in_snapshot(ino) => adapter.snapshots.forget(InodeId(ino.0), lookups);
+        getattr(ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr)
+            if in_snapshot(ino) => adapter.snapshot_attributes(request, ino, reply);
+        statx(ino: INodeNo, fh: Option<FileHandle>, flags: u32, mask: StatxMask, reply: ReplyStatx)
+            if in_snapshot(ino) && adapter.abilities.requests_birth => adapter.snapshot_attributes(request, ino, reply);
         setattr(
             ino: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>, size: Option<u64>,
             atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>, ctime: Option<SystemTime>, fh: Option<FileHandle>,
             crtime: Option<SystemTime>, chgtime: Option<SystemTime>, bkuptime: Option<SystemTime>,
             flags: Option<BsdFileFlags>, kill_suid_gid: bool, reply: ReplyAttr
-        );
-        readlink(ino: INodeNo, reply: ReplyData);
-        mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry);
-        mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry);
-        unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
-        rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
-        symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry);
+        ) if in_snapshot(ino) => reply.error(Errno::EROFS);
+        readlink(ino: INodeNo, reply: ReplyData) if in_snapshot(ino) => adapter.read_snapshot_link(ino, reply);
+        mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner, reply: ReplyEntry)
+            if in_snapshot(parent) => reply.error(Errno::EROFS);
+        mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry)
+            if in_snapshot(parent) => reply.error(Errno::EROFS);
+        unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(parent) => reply.error(Errno::EROFS);
+        rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(parent) => reply.error(Errno::EROFS);
+        symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry)
+            if in_snapshot(parent) => reply.error(Errno::EROFS);
         rename(
             parent: INodeNo, name: &OsStr, newparent: INodeNo, newname: &OsStr, flags: RenameFlags,
             owner: Option<Owner>, reply: ReplyEmpty
-        );
-        link(ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry);
-        open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen);
+        )
+            if in_snapshot(parent) || in_snapshot(newparent)
+            => reply.error(if in_snapshot(parent) == in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
+        link(ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry)
+            if in_snapshot(ino) || in_snapshot(newparent)
+            => reply.error(if in_snapshot(newparent) { Errno::EROFS } else { Errno::EXDEV });
+        open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen)
+            if in_snapshot(ino) => adapter.open_snapshot_file(ino, flags, reply);
         read(
             ino: INodeNo, fh: FileHandle, offset: u64, size: u32, flags: OpenFlags, lock_owner: Option<LockOwner>,
             reply: ReplyData
-        );
+        ) if in_snapshot(ino) => adapter.read_snapshot_file(fh, offset, size, reply);
         write(
             ino: INodeNo, fh: FileHandle, offset: u64, data: &[u8], write_flags: WriteFlags, flags: OpenFlags,
             lock_owner: Option<LockOwner>, reply: ReplyWrite
-        );
-        flush(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty);
+        ) if in_snapshot(ino) => reply.error(Errno::EROFS);
+        flush(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
         release(
             ino: INodeNo, fh: FileHandle, flags: OpenFlags, lock_owner: Option<LockOwner>, flush: bool,
             reply: ReplyEmpty
-        );
-        fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
-        opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen);
-        readdir(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory);
-        readdirplus(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus);
-        releasedir(ino: INodeNo, fh: FileHandle, flags: OpenFlags, reply: ReplyEmpty);
-        fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
+        ) if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply);
+        fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
+        opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen)
+            if in_snapshot(ino) => adapter.open_snapshot_directory(ino, reply);
+        readdir(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory)
+            if in_snapshot(ino) => adapter.list_in_snapshots(fh, offset, reply);
+        readdirplus(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus)
+            if in_snapshot(ino) => adapter.list_in_snapshots(fh, offset, reply);
+        releasedir(ino: INodeNo, fh: FileHandle, flags: OpenFlags, reply: ReplyEmpty)
+            if in_snapshot(ino) => adapter.release_in_snapshot(fh, reply);
+        fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
         statfs(ino: INodeNo, reply: ReplyStatfs);
-        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty);
-        getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr);
-        listxattr(ino: INodeNo, size: u32, reply: ReplyXattr);
-        removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty);
+        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty)
+            if in_snapshot(ino) => reply.error(Errno::EROFS);
+        getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr)
+            if in_snapshot(ino) => adapter.snapshot_xattr(ino, name, size, reply);
+        listxattr(ino: INodeNo, size: u32, reply: ReplyXattr)
+            if in_snapshot(ino) => adapter.snapshot_xattr_names(request, ino, size, reply);
+        removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(ino) => reply.error(Errno::EROFS);
         access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);
         create(
             parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner,
             reply: ReplyCreate
-        );
+        ) if in_snapshot(parent) => reply.error(Errno::EROFS);
         getlk(
             ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
             reply: ReplyLock
-        );
+        ) if in_snapshot(ino) => reply.locked(start, end, libc::F_UNLCK, 0);
         setlk(
             ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
             sleep: bool, reply: ReplyEmpty
-        );
+        ) if in_snapshot(ino) => lock_in_snapshot(kind, reply);
         bmap(ino: INodeNo, blocksize: u32, idx: u64, reply: ReplyBmap);
         ioctl(
             ino: INodeNo, fh: FileHandle, flags: IoctlFlags, command: u32, data: &[u8], out_size: u32,
@@ -134,15 +175,20 @@ impl fuser::Filesystem for Guarded {
             ino: INodeNo, fh: FileHandle, notifier: PollNotifier, events: PollEvents, flags: PollFlags,
             reply: ReplyPoll
         );
-        fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty);
-        lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek);
+        fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty)
+            if in_snapshot(ino) => reply.error(Errno::EROFS);
+        lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek)
+            if in_snapshot(ino) => adapter.seek_in_snapshot_file(fh, offset, whence, reply);
+        // After EOPNOTSUPP, the kernel copies the data by reading and writing.
         copy_file_range(
             ino_in: INodeNo, fh_in: FileHandle, offset_in: u64, ino_out: INodeNo, fh_out: FileHandle,
             offset_out: u64, length: u64, flags: CopyFileRangeFlags, reply: ReplyWrite
-        );
+        )
+            if in_snapshot(ino_in) || in_snapshot(ino_out)
+            => reply.error(if in_snapshot(ino_out) { Errno::EROFS } else { Errno::EOPNOTSUPP });
         tmpfile(
             parent: INodeNo, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner, reply: ReplyCreate
-        );
+        ) if in_snapshot(parent) => reply.error(Errno::EROFS);
         syncfs(ino: INodeNo, reply: ReplyEmpty);
     }
 }

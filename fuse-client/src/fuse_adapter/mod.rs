@@ -31,6 +31,8 @@ pub mod remounts;
 mod renames;
 mod replies;
 mod requests;
+mod snapshot_names;
+mod snapshot_reads;
 mod space;
 mod unmounting;
 
@@ -49,10 +51,13 @@ use self::unmounting::UnmountGuard;
 use cairn_client::detached_call::Bound;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::serving::Serving;
+use cairn_client::snapshots::SnapshotTree;
 
 /// The FUSE interface of a mounted file system.
 pub struct FuseAdapter {
     serving: Arc<Serving>,
+    /// The inodes and handles in snapshots, which stay valid when the client opens a new session.
+    snapshots: Arc<SnapshotTree>,
     runtime: tokio::runtime::Handle,
     bound: Bound,
     kernel: Arc<Kernel>,
@@ -71,7 +76,8 @@ impl FuseAdapter {
         let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
         let (unmount_guard, abilities, ended) = (Arc::default(), Abilities::default(), Arc::default());
         let serving = Arc::new(Serving::new(filesystem));
-        Self { serving, runtime, bound, kernel, cpu_affinity, space, unmount_guard, abilities, ended }
+        let snapshots = Arc::default();
+        Self { serving, snapshots, runtime, bound, kernel, cpu_affinity, space, unmount_guard, abilities, ended }
     }
 
     /// Returns the object that holds the current `Filesystem`. The `Filesystem` is replaced when the client opens a new

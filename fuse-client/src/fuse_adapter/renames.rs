@@ -15,6 +15,7 @@ use super::FuseAdapter;
 use super::cache_ttls::CacheTtls;
 use super::name_ttls::NameTtl;
 use super::replies::reply_empty;
+use super::snapshot_names::check_is_live;
 use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::on_behalf_of::on_behalf_of;
 
@@ -29,7 +30,12 @@ struct Uncovered {
 impl FuseAdapter {
     pub(super) fn move_name(&self, caller: Caller, old: Place, new: Place, mode: RenameMode, reply: ReplyEmpty) {
         let (serving, ttls, (from, to)) = (self.serving.clone(), self.cache_ttls(), (old.clone(), new.clone()));
-        let work = on_behalf_of(caller.uid, async move { serving.ready().await.rename(caller, from, to, mode).await });
+        let work = on_behalf_of(caller.uid, async move {
+            let filesystem = serving.ready().await;
+            check_is_live(&filesystem, caller, from.0, &from.1).await?;
+            check_is_live(&filesystem, caller, to.0, &to.1).await?;
+            filesystem.rename(caller, from, to, mode).await
+        });
         self.run("rename", caller.request, work, move |result| {
             // The kernel moves the entries only after a successful response.
             let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));

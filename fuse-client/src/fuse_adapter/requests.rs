@@ -1,4 +1,4 @@
-//! The handlers for the kernel's requests, with one method for each kind of request.
+//! The handlers for the kernel's requests about live files, with one method for each kind of request.
 
 use std::ffi::OsStr;
 use std::io;
@@ -29,6 +29,7 @@ use super::convert::{allocate_mode, bytes, file_type, name, new_node, open_optio
 use super::dispatch::finish;
 use super::locks::KernelLockRequest;
 use super::replies::{reply_attr, reply_cached, reply_empty, reply_lookup, reply_made, reply_written, reply_xattr};
+use super::snapshot_names::check_is_live;
 use super::space::reply_space;
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, fuse_errno, meters};
@@ -233,11 +234,11 @@ impl fuser::Filesystem for FuseAdapter {
         let (serving, caller) = (self.serving.clone(), caller(req));
         let (parent, child) = (inode(parent), checked!(name(child), reply));
         let (kernel, removed) = (self.kernel.clone(), child.clone());
-        let work =
-            on_behalf_of(
-                caller.uid,
-                async move { serving.ready().await.remove_directory(caller, parent, removed).await },
-            );
+        let work = on_behalf_of(caller.uid, async move {
+            let filesystem = serving.ready().await;
+            check_is_live(&filesystem, caller, parent, &removed).await?;
+            filesystem.remove_directory(caller, parent, removed).await
+        });
         self.run("rmdir", caller.request, work, move |result| {
             if result.is_ok() {
                 kernel.directories.forget(parent, &child);

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use crate::cluster::{ClientError, VerifiedRange};
 use bytes::Bytes;
 use cairn_proto::block::BlockId;
-use cairn_proto::extent::BlockReference;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::RequestId;
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared};
+use futures::future::{BoxFuture, Shared, try_join_all};
 use parking_lot::Mutex;
 
 use super::block_cache::BlockCache;
-use crate::backend::Backend;
+use crate::backend::{Backend, unexpected};
 
 type Fetch = Shared<BoxFuture<'static, Result<VerifiedRange, ClientError>>>;
 
@@ -97,6 +97,36 @@ impl BlockReader {
             }
         }
         Ok(())
+    }
+
+    /// Fills `target` with the data of the extents. `target` begins at `offset` in the file, and the extents must lie
+    /// within it. Holes are left as zeros.
+    pub async fn read_extents(
+        self: &Arc<Self>,
+        request: RequestId,
+        extents: &[Extent],
+        offset: u64,
+        target: &mut [u8],
+        sequential: bool,
+    ) -> Result<(), ClientError> {
+        let mut fetches = Vec::new();
+        let (mut rest, mut at) = (target, offset);
+        for extent in extents {
+            // Overlapping extents indicate a bug in the server. They fail this read instead of causing a panic.
+            let Some(hole) = extent.offset.checked_sub(at) else { return Err(unexpected("a query for extents")) };
+            let (_, from) = rest.split_at_mut(hole as usize);
+            let (part, behind) = from.split_at_mut(extent.length as usize);
+            (rest, at) = (behind, extent.end());
+            match extent.content {
+                ExtentContent::Inline(ref bytes) => part.copy_from_slice(bytes),
+                ExtentContent::Unwritten => {}
+                ExtentContent::Block(reference) => {
+                    let ahead = sequential && extent.length * 2 >= u64::from(reference.block_length).min(1 << 20);
+                    fetches.push(async move { self.read(request, reference, part, ahead).await });
+                }
+            }
+        }
+        try_join_all(fetches).await.map(|_| ())
     }
 
     /// Starts to fetch a whole block, unless it is cached or already being fetched.

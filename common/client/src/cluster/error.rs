@@ -8,7 +8,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::FsError;
 
-/// The error of a failed call. Only `Fs` and `NoSpace` guarantee that nothing was changed.
+/// The error of a failed call. Only `Fs`, `NoSpace` and `ReadOnly` guarantee that nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// The cluster executed the operation, and its result is this file system error.
@@ -59,6 +59,9 @@ pub enum ClientError {
         /// The server's error message.
         reason: String,
     },
+    /// The call would change a snapshot.
+    #[error("snapshots are read-only")]
+    ReadOnly,
     /// The metadata servers run an older version than this process and do not support the request.
     #[error("{reason}")]
     TooOld {

@@ -28,7 +28,10 @@ use cairn_net::membership::table_cache::TableCache;
 use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
 use cairn_proto::clock::Clock;
-use cairn_proto::ids::{CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, TableEpoch};
+use cairn_proto::ids::{
+    CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SnapshotId, TableEpoch,
+};
+use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::KnownGrant;
@@ -36,6 +39,7 @@ use cairn_proto::protocol::locks::{LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{
     Attributes, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult,
 };
+use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 
 /// The response to a query.
@@ -187,6 +191,39 @@ impl MetadataClient {
         }
     }
 
+    /// Lists the snapshots of a directory, or only the one with the given name. The client's root also has the
+    /// snapshots of its ancestors. The list is empty if the leader is too old to have snapshots.
+    pub async fn snapshots(
+        &self,
+        request: RequestId,
+        directory: InodeId,
+        name: Option<Name>,
+    ) -> Result<Vec<VisibleSnapshot>, ClientError> {
+        let of_ancestors = directory == InodeId::ROOT;
+        let message = MetadataRequest::Snapshots { session: self.session.id, directory, of_ancestors, name };
+        match self.session.call("list snapshots", request, &message, self.session.channel.deadline()).await {
+            Ok(MetadataReply::Snapshots(snapshots)) => Ok(snapshots),
+            Ok(other) => Err(unexpected("list snapshots", &other)),
+            Err(ClientError::TooOld { .. }) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Performs a read in a snapshot.
+    pub async fn query_at(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        query: Query,
+    ) -> Result<QueryResult, ClientError> {
+        let message = MetadataRequest::QueryAt { session: self.session.id, snapshot, query };
+        self.session.asked.fetch_add(1, Ordering::Relaxed);
+        match self.session.call("read a snapshot", request, &message, self.session.channel.deadline()).await? {
+            MetadataReply::Answered { answer, .. } => Ok(answer?),
+            other => Err(unexpected("read a snapshot", &other)),
+        }
+    }
+
     /// Requests shared leases on open files.
     pub async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
         let message = MetadataRequest::Reclaim { session: self.session.id, inodes };
@@ -250,6 +287,7 @@ impl MetadataClient {
                     ClientError::SessionFenced { .. }
                     | ClientError::Refused { .. }
                     | ClientError::NoSpace { .. }
+                    | ClientError::ReadOnly
                     | ClientError::Protocol { .. }
                     | ClientError::TooOld { .. },
                 ) => session.slots.unused(slot),

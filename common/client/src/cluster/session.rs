@@ -190,6 +190,7 @@ pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
         MetadataReply::WholeTable(_) => "WholeTable",
         MetadataReply::Pool(_) => "Pool",
         MetadataReply::Grant(_) => "Grant",
+        MetadataReply::Snapshots(_) => "Snapshots",
     };
     ClientError::Protocol { reason: format!("{what}: the server responded with {kind}") }
 }

@@ -27,7 +27,6 @@ pub mod shutdown;
 pub mod updates;
 pub mod writeback;
 pub mod writes;
-mod xattr_names;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,6 +66,7 @@ use crate::detached_call::Bound;
 use crate::kernel_caches::KernelCaches;
 use crate::open_files::{FileHandle, OpenOptions};
 use crate::settings::MountSettings;
+use crate::snapshots::SnapshotReader;
 
 pub use caller::{Caller, CallerGroups};
 
@@ -88,6 +88,7 @@ pub struct Filesystem {
     reader: Arc<Reader>,
     writer: Arc<Writer>,
     kernel_writes: Arc<KernelWrites>,
+    snapshots: SnapshotReader,
     /// Keeps the recall handler alive, because its background task holds only a weak reference.
     _recalls: Arc<Recalls>,
 }
@@ -101,6 +102,7 @@ impl Filesystem {
         events: UnboundedReceiver<ClientEvent>,
     ) -> Arc<Self> {
         let blocks = BlockReader::new(backend.clone(), settings.block_cache_bytes);
+        let snapshots = SnapshotReader::new(backend.clone(), blocks.clone(), settings.read_ahead_blocks);
         let shared = Shared::new(backend, settings);
         let cache = MetadataCache::new(&shared);
         let delegations = Delegations::new(&shared, &cache);
@@ -145,6 +147,7 @@ impl Filesystem {
             reader,
             writer,
             kernel_writes,
+            snapshots,
             _recalls: recalls,
         })
     }
@@ -162,6 +165,11 @@ impl Filesystem {
     /// Returns the timeout for an application's call.
     pub fn bound(&self) -> Bound {
         self.shared.bound()
+    }
+
+    /// Returns the reader of snapshots, which shares only the session and the block cache with the live files.
+    pub fn snapshots(&self) -> &SnapshotReader {
+        &self.snapshots
     }
 
     /// Returns the client's settings.

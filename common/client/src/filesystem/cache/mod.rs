@@ -22,10 +22,10 @@ use self::pages::PageCache;
 use self::recent_recalls::RecentRecalls;
 use self::unlinked_inodes::UnlinkedInodes;
 use super::shared::Shared;
-use super::xattr_names::check_name;
 use crate::cluster::ClientError;
 use crate::lease::{KernelCached, KnownName, ListingEntries};
 use crate::open_files::{FileInner, FileState, OpenReference};
+use crate::xattr_names::check_name;
 
 /// The cached result of a lookup, with the TTLs for the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,9 +18,9 @@ use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::router::Router;
 use super::shared::Shared;
-use super::xattr_names::{TRUSTED, check_name};
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
+use crate::xattr_names::{check_name, join_names};
 
 /// Reads metadata from the cache or from the cluster.
 pub struct Lookups {
@@ -142,12 +142,7 @@ impl Lookups {
                 _ => return Err(unexpected("a query for extended attribute names")),
             },
         };
-        let mut list = Vec::new();
-        for name in names.iter().filter(|name| shows_trusted || !name.starts_with(TRUSTED)) {
-            list.extend_from_slice(name);
-            list.push(0);
-        }
-        Ok(list.into())
+        Ok(join_names(&names, shows_trusted))
     }
 
     /// Returns the usage of space and inodes.

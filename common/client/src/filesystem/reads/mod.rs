@@ -8,10 +8,9 @@ mod seek;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{DataVersion, RequestId};
 use cairn_proto::tunables::tunables;
-use futures::future::try_join_all;
 
 use self::extents::ExtentFinder;
 use super::access_times::AccessTimes;
@@ -20,7 +19,6 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use crate::backend::unexpected;
 use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
 use crate::open_files::{FileHandle, FileState};
@@ -97,7 +95,7 @@ impl Reader {
                     // truncated range would be returned as zeros.
                     continue;
                 };
-                let reading = self.read_extents(request, &extents, offset, target, sequential);
+                let reading = self.blocks.read_extents(request, &extents, offset, target, sequential);
                 let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
                 match read {
                     // If the file has changed during the read, the block may have been deleted because the file no
@@ -129,35 +127,6 @@ impl Reader {
     ) -> Result<bool, ClientError> {
         self.lookups.attributes(request, file.inode).await?;
         Ok(file.lock().version() != version)
-    }
-
-    /// Fills `target` with the data of the extents. Holes are left as zeros.
-    async fn read_extents(
-        &self,
-        request: RequestId,
-        extents: &[Extent],
-        offset: u64,
-        target: &mut [u8],
-        sequential: bool,
-    ) -> Result<(), ClientError> {
-        let mut fetches = Vec::new();
-        let (mut rest, mut at) = (target, offset);
-        for extent in extents {
-            // Overlapping extents indicate a bug in the server. They fail this read instead of causing a panic.
-            let Some(hole) = extent.offset.checked_sub(at) else { return Err(unexpected("a query for extents")) };
-            let (_, from) = rest.split_at_mut(hole as usize);
-            let (part, behind) = from.split_at_mut(extent.length as usize);
-            (rest, at) = (behind, extent.end());
-            match extent.content {
-                ExtentContent::Inline(ref bytes) => part.copy_from_slice(bytes),
-                ExtentContent::Unwritten => {}
-                ExtentContent::Block(reference) => {
-                    let ahead = sequential && extent.length * 2 >= u64::from(reference.block_length).min(1 << 20);
-                    fetches.push(async move { self.blocks.read(request, reference, part, ahead).await });
-                }
-            }
-        }
-        try_join_all(fetches).await.map(|_| ())
     }
 
     /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.

@@ -22,10 +22,10 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use super::xattr_names::check_name;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::open_files::{FileState, PendingChanges};
+use crate::xattr_names::check_name;
 
 /// Changes existing inodes in all ways other than writes and namespace operations.
 pub struct Updates {

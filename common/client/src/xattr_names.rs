@@ -1,5 +1,6 @@
 //! The rules for the names of extended attributes.
 
+use bytes::Bytes;
 use cairn_proto::limits::XATTR_NAME_MAX_BYTES;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
@@ -7,11 +8,11 @@ use cairn_proto::protocol::FsError;
 /// The supported namespaces of extended attributes. "system." is omitted because it contains only access control lists.
 const NAMESPACES: [&[u8]; 3] = [b"user.", TRUSTED, b"security."];
 /// The namespace that only privileged users can list.
-pub(super) const TRUSTED: &[u8] = b"trusted.";
+const TRUSTED: &[u8] = b"trusted.";
 
 /// Checks that an attribute name begins with a known namespace and has at least one more character. Linux checks this
 /// for other file systems, but not for FUSE. The kernel itself checks whether the caller may use the name.
-pub(super) fn check_name(name: &[u8]) -> Result<(), FsError> {
+pub(crate) fn check_name(name: &[u8]) -> Result<(), FsError> {
     if name.is_empty() || name.len() > XATTR_NAME_MAX_BYTES {
         return Err(FsError::Range);
     }
@@ -24,6 +25,17 @@ pub(super) fn check_name(name: &[u8]) -> Result<(), FsError> {
         Some([]) => Err(FsError::Invalid),
         Some(_) => Ok(()),
     }
+}
+
+/// Joins names as listxattr(2) returns them, each followed by a NUL. Names in the `trusted.` namespace are included
+/// only if `shows_trusted` is set.
+pub(crate) fn join_names(names: &[Bytes], shows_trusted: bool) -> Bytes {
+    let mut list = Vec::new();
+    for name in names.iter().filter(|name| shows_trusted || !name.starts_with(TRUSTED)) {
+        list.extend_from_slice(name);
+        list.push(0);
+    }
+    list.into()
 }
 
 #[cfg(test)]

@@ -1,0 +1,147 @@
+//! Queries the metadata of snapshots. All inode numbers in this module are those of the cluster, without a tag.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::mode::{CAPABILITY_XATTR, SETGID, SETUID};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, Query, QueryResult};
+use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_proto::tunables::tunables;
+use parking_lot::Mutex;
+
+use super::xattr_kinds::XattrKinds;
+use crate::backend::{Backend, unexpected};
+use crate::blocks::block_reader::BlockReader;
+use crate::cluster::ClientError;
+use crate::xattr_names::{check_name, join_names};
+
+type Result<T> = std::result::Result<T, ClientError>;
+
+/// Linux honors the setgid bit of a program only if this bit is set too.
+const GROUP_EXECUTE: u32 = 0o010;
+
+/// Reads snapshots through one session. A query in a snapshot that has been deleted fails with `Stale`.
+pub struct SnapshotReader {
+    pub(super) backend: Arc<dyn Backend>,
+    pub(super) blocks: Arc<BlockReader>,
+    pub(super) read_ahead_blocks: u32,
+    xattr_kinds: Mutex<XattrKinds>,
+}
+
+impl SnapshotReader {
+    pub(crate) fn new(backend: Arc<dyn Backend>, blocks: Arc<BlockReader>, read_ahead_blocks: u32) -> Self {
+        Self { backend, blocks, read_ahead_blocks, xattr_kinds: Mutex::default() }
+    }
+
+    /// Returns the snapshots that a directory shows, oldest first, or only the one with the given name.
+    pub async fn snapshots(
+        &self,
+        request: RequestId,
+        directory: InodeId,
+        name: Option<Name>,
+    ) -> Result<Vec<VisibleSnapshot>> {
+        self.backend.snapshots(request, directory, name).await
+    }
+
+    /// Returns the attributes of the inode that a name refers to.
+    pub async fn lookup(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        parent: InodeId,
+        name: Name,
+    ) -> Result<Attributes> {
+        self.query_attributes(request, snapshot, Query::Lookup { parent, name }).await
+    }
+
+    /// Returns the attributes of an inode. This always asks the leader, so it detects that the snapshot was deleted.
+    pub async fn attributes(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Attributes> {
+        self.query_attributes(request, snapshot, Query::Attributes { inode }).await
+    }
+
+    /// Returns the attributes of a directory's parent. The directory of the snapshot is its own parent.
+    pub async fn parent(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Attributes> {
+        self.query_attributes(request, snapshot, Query::Parent { inode }).await
+    }
+
+    async fn query_attributes(&self, request: RequestId, snapshot: SnapshotId, query: Query) -> Result<Attributes> {
+        let QueryResult::Attributes(attributes) = self.backend.query_at(request, snapshot, query).await? else {
+            return Err(unexpected("a query for attributes"));
+        };
+        self.xattr_kinds.lock().insert(snapshot, &attributes);
+        Ok(attributes)
+    }
+
+    /// Returns one page of the entries that follow the cookie `after`, with their attributes. The flag is true for the
+    /// last page.
+    pub async fn entries(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        inode: InodeId,
+        after: u64,
+    ) -> Result<(Vec<DirectoryEntry>, bool)> {
+        let limit = tunables().first_page_entries;
+        let query = Query::ReadDirectory { inode, after, up_to: u64::MAX, limit, attributes: true };
+        let QueryResult::Entries { entries, end, .. } = self.backend.query_at(request, snapshot, query).await? else {
+            return Err(unexpected("a listing"));
+        };
+        let mut kinds = self.xattr_kinds.lock();
+        entries.iter().flat_map(|entry| &entry.attributes).for_each(|attributes| kinds.insert(snapshot, attributes));
+        Ok((entries, end))
+    }
+
+    /// Returns the target of a symlink.
+    pub async fn read_link(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Bytes> {
+        match self.backend.query_at(request, snapshot, Query::ReadLink { inode }).await? {
+            QueryResult::Bytes(target) => Ok(target),
+            _ => Err(unexpected("a readlink request")),
+        }
+    }
+
+    /// Returns the value of an extended attribute.
+    pub async fn xattr(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId, name: Bytes) -> Result<Bytes> {
+        check_name(&name)?;
+        if self.xattr_kinds.lock().get(snapshot, inode).is_some_and(|kinds| !kinds.may_have(&name)) {
+            return Err(FsError::NoAttribute.into());
+        }
+        match self.backend.query_at(request, snapshot, Query::Xattr { inode, name }).await? {
+            QueryResult::Bytes(value) => Ok(value),
+            _ => Err(unexpected("a query for an extended attribute")),
+        }
+    }
+
+    /// Returns the names of all extended attributes, each followed by a NUL. Names in the `trusted.` namespace are
+    /// included only if `shows_trusted` is set.
+    pub async fn xattr_names(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        inode: InodeId,
+        shows_trusted: bool,
+    ) -> Result<Bytes> {
+        if self.xattr_kinds.lock().get(snapshot, inode).is_some_and(|kinds| !kinds.any()) {
+            return Ok(Bytes::new());
+        }
+        match self.backend.query_at(request, snapshot, Query::Xattrs { inode }).await? {
+            QueryResult::Names(names) => Ok(join_names(&names, shows_trusted)),
+            _ => Err(unexpected("a query for extended attribute names")),
+        }
+    }
+
+    /// Returns whether executing a file would change the user, the group or the capabilities of the process.
+    pub async fn grants_privileges(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<bool> {
+        let mode = self.attributes(request, snapshot, inode).await?.mode;
+        if mode & SETUID != 0 || (mode & SETGID != 0 && mode & GROUP_EXECUTE != 0) {
+            return Ok(true);
+        }
+        match self.xattr(request, snapshot, inode, Bytes::from_static(CAPABILITY_XATTR)).await {
+            Ok(_) => Ok(true),
+            Err(ClientError::Fs(FsError::NoAttribute)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Gives the inodes of snapshots their own numbers. The cluster's inode numbers have 48 bits, and the client puts a tag
+//! into the upper 16 bits. Tag 0 means a live inode, and the highest tag means the `.snapshots` directory of the inode
+//! in the lower bits. Every other tag stands for one snapshot in one `.snapshots` directory. This module performs no
+//! I/O.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::tunables::tunables;
+use parking_lot::Mutex;
+
+use crate::cluster::ClientError;
+
+/// How long a kernel may cache the names and attributes in snapshots. It notices a deletion after this time.
+pub const TTL: Duration = Duration::from_secs(1);
+
+const TAG_SHIFT: u32 = 48;
+const SNAPSHOTS_TAG: u16 = u16::MAX;
+
+fn split(number: InodeId) -> (u16, InodeId) {
+    ((number.0 >> TAG_SHIFT) as u16, InodeId(number.0 & ((1 << TAG_SHIFT) - 1)))
+}
+
+fn join(tag: u16, inode: InodeId) -> InodeId {
+    InodeId((u64::from(tag) << TAG_SHIFT) | inode.0)
+}
+
+/// Returns whether a number belongs to a `.snapshots` directory or to an inode below one.
+pub fn is_tagged(number: InodeId) -> bool {
+    split(number).0 != 0
+}
+
+/// If the number is that of a `.snapshots` directory, returns the live directory that contains it.
+pub fn owner_of_snapshots(number: InodeId) -> Option<InodeId> {
+    let (tag, inode) = split(number);
+    (tag == SNAPSHOTS_TAG).then_some(inode)
+}
+
+/// Returns the number of the `.snapshots` directory in a live directory.
+pub(super) fn snapshots_of(directory: InodeId) -> InodeId {
+    join(SNAPSHOTS_TAG, directory)
+}
+
+/// The meaning of all tags. An unused tag keeps its meaning until the client runs out of tags, so that inode numbers
+/// and NFS file handles usually stay valid after the kernel has dropped the inodes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tags(Arc<Mutex<Table>>);
+
+#[derive(Debug, Default)]
+struct Table {
+    slots: HashMap<u16, Slot>,
+    by_meaning: HashMap<(SnapshotId, InodeId), u16>,
+    /// The tags without users. The tag of the oldest snapshot is reused first, because that snapshot is the most likely
+    /// to have been deleted.
+    unused: BTreeSet<(SnapshotId, u16)>,
+}
+
+#[derive(Debug)]
+struct Slot {
+    snapshot: SnapshotId,
+    top: InodeId,
+    /// The number of [`Tag`] values, plus the kernel's lookup counts of all inodes with this tag.
+    users: u64,
+}
+
+/// A use of a tag. The tag keeps its meaning while this value exists.
+#[derive(Debug)]
+pub(super) struct Tag {
+    tags: Tags,
+    value: u16,
+    pub(super) snapshot: SnapshotId,
+    /// The directory in whose `.snapshots` directory the snapshot appears.
+    pub(super) top: InodeId,
+}
+
+/// A `.snapshots` directory or an inode below one, as a kernel sees it.
+#[derive(Debug)]
+pub struct Node {
+    /// The attributes, with the tagged inode number.
+    pub attributes: Attributes,
+    tag: Option<Tag>,
+}
+
+impl Tags {
+    /// Returns the tag of a snapshot in the `.snapshots` directory of `top`, and assigns one if necessary.
+    pub(super) fn assign(&self, snapshot: SnapshotId, top: InodeId) -> Result<Tag, ClientError> {
+        let mut table = self.0.lock();
+        let value = match table.by_meaning.get(&(snapshot, top)) {
+            Some(value) => *value,
+            None => {
+                let value = table.free_tag()?;
+                table.by_meaning.insert((snapshot, top), value);
+                table.slots.insert(value, Slot { snapshot, top, users: 0 });
+                value
+            }
+        };
+        table.acquire(value);
+        Ok(Tag { tags: self.clone(), value, snapshot, top })
+    }
+
+    /// Splits a number into its tag and the cluster's inode number. Fails with `Stale` if the tag has no meaning.
+    pub(super) fn resolve(&self, number: InodeId) -> Result<(Tag, InodeId), FsError> {
+        let (value, inode) = split(number);
+        let (snapshot, top) = self.0.lock().acquire(value).ok_or(FsError::Stale)?;
+        Ok((Tag { tags: self.clone(), value, snapshot, top }, inode))
+    }
+
+    /// Records that the kernel has dropped `lookups` references to an inode.
+    pub(super) fn forget(&self, number: InodeId, lookups: u64) {
+        self.0.lock().release(split(number).0, lookups);
+    }
+}
+
+impl Table {
+    fn free_tag(&mut self) -> Result<u16, ClientError> {
+        let limit = tunables().snapshot_tags.min(SNAPSHOTS_TAG - 1);
+        if self.slots.len() < usize::from(limit) {
+            return Ok(self.slots.len() as u16 + 1);
+        }
+        let Some((_, value)) = self.unused.pop_first() else {
+            let reason = format!(
+                "the kernel caches files of {limit} snapshots, and a client cannot show more; close such files and \
+                 write 2 to /proc/sys/vm/drop_caches"
+            );
+            return Err(ClientError::NoSpace { reason });
+        };
+        if let Some(old) = self.slots.remove(&value) {
+            self.by_meaning.remove(&(old.snapshot, old.top));
+        }
+        Ok(value)
+    }
+
+    /// Adds a user to a tag, and returns the meaning of the tag.
+    fn acquire(&mut self, value: u16) -> Option<(SnapshotId, InodeId)> {
+        let slot = self.slots.get_mut(&value)?;
+        slot.users += 1;
+        self.unused.remove(&(slot.snapshot, value));
+        Some((slot.snapshot, slot.top))
+    }
+
+    fn release(&mut self, value: u16, users: u64) {
+        let Some(slot) = self.slots.get_mut(&value) else { return };
+        slot.users = slot.users.saturating_sub(users);
+        if slot.users == 0 {
+            self.unused.insert((slot.snapshot, value));
+        }
+    }
+}
+
+impl Tag {
+    /// Returns the tagged number of an inode of this snapshot.
+    pub(super) fn number(&self, inode: InodeId) -> InodeId {
+        join(self.value, inode)
+    }
+
+    /// Returns the node for attributes that were read in this snapshot.
+    pub(super) fn node(&self, attributes: Attributes) -> Node {
+        self.tags.0.lock().acquire(self.value);
+        let tag = Self { tags: self.tags.clone(), ..*self };
+        Node { attributes: Attributes { inode: self.number(attributes.inode), ..attributes }, tag: Some(tag) }
+    }
+}
+
+impl Drop for Tag {
+    fn drop(&mut self) {
+        self.tags.0.lock().release(self.value, 1);
+    }
+}
+
+impl Node {
+    /// Returns the node for a `.snapshots` directory.
+    pub(super) fn without_snapshot(attributes: Attributes) -> Self {
+        Self { attributes, tag: None }
+    }
+
+    /// Returns the generation of the inode, which consists of the low bits of the snapshot's ID. It makes the kernel
+    /// reject an NFS file handle whose tag has been reused.
+    pub fn generation(&self) -> u32 {
+        self.tag.as_ref().map_or(0, |tag| tag.snapshot.0 as u32)
+    }
+
+    /// Records that the kernel is about to receive this node and to increment its lookup count.
+    pub fn count_lookup(&self) {
+        if let Some(tag) = &self.tag {
+            tag.tags.0.lock().acquire(tag.value);
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Presents snapshots as read-only trees below `.snapshots` directories. The functions here take and return tagged
+//! inode numbers, and remove the tag before they call the [`SnapshotReader`].
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, XattrPresence};
+use parking_lot::Mutex;
+
+use super::file::SnapshotFile;
+use super::listing::{Listing, SnapshotEntry};
+use super::reader::SnapshotReader;
+use super::tags::{Node, Tags, owner_of_snapshots, snapshots_of};
+use crate::cluster::ClientError;
+
+type Result<T> = std::result::Result<T, ClientError>;
+
+/// The first handle number. The handles of live files never reach it.
+const FIRST_HANDLE: u64 = 1 << 63;
+
+/// The purpose for which a file is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// An application reads the file.
+    Read,
+    /// An application writes or truncates the file.
+    Write,
+    /// The kernel executes the file.
+    Execute,
+}
+
+#[derive(Clone, Debug)]
+enum Handle {
+    File(Arc<SnapshotFile>),
+    Directory(Arc<Listing>),
+}
+
+/// The inode numbers and handles of the snapshots in one mount.
+#[derive(Debug, Default)]
+pub struct SnapshotTree {
+    tags: Tags,
+    handles: Mutex<HashMap<u64, Handle>>,
+    opened: AtomicU64,
+}
+
+impl SnapshotTree {
+    /// Returns the `.snapshots` directory of a live directory, or `None` if the directory shows no snapshots. The
+    /// caller must have checked that there is no real entry of that name.
+    pub async fn snapshots_directory(
+        reader: &SnapshotReader,
+        request: RequestId,
+        directory: InodeId,
+    ) -> Result<Option<Node>> {
+        let snapshots = reader.snapshots(request, directory, None).await?;
+        Ok(snapshots.last().map(|newest| {
+            Node::without_snapshot(Attributes {
+                inode: snapshots_of(directory),
+                mode: 0o555,
+                links: 2 + snapshots.len() as u32,
+                size: snapshots.len() as u64,
+                allocated: 0,
+                atime: newest.created,
+                mtime: newest.created,
+                ctime: newest.created,
+                xattrs: XattrPresence::default(),
+                ..newest.root
+            })
+        }))
+    }
+
+    /// Looks up a name in a `.snapshots` directory or in a directory below one.
+    pub async fn lookup(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        parent: InodeId,
+        name: Name,
+    ) -> Result<Node> {
+        if let Some(directory) = owner_of_snapshots(parent) {
+            let found = reader.snapshots(request, directory, Some(name)).await?.pop().ok_or(FsError::NotFound)?;
+            return Ok(self.tags.assign(found.id, directory)?.node(found.root));
+        }
+        let (tag, parent) = self.tags.resolve(parent)?;
+        Ok(tag.node(reader.lookup(request, tag.snapshot, parent, name).await?))
+    }
+
+    /// Returns the node with this number. Fails with `Stale` if its snapshot has been deleted.
+    pub async fn node(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<Node> {
+        if let Some(directory) = owner_of_snapshots(number) {
+            return Ok(Self::snapshots_directory(reader, request, directory).await?.ok_or(FsError::Stale)?);
+        }
+        let (tag, inode) = self.tags.resolve(number)?;
+        Ok(tag.node(reader.attributes(request, tag.snapshot, inode).await?))
+    }
+
+    /// Returns the parent of a directory in a snapshot. The parent of the topmost directory is `.snapshots`, even if
+    /// the snapshot belongs to an ancestor.
+    pub async fn parent(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<Node> {
+        let (tag, inode) = self.tags.resolve(number)?;
+        if inode == tag.top {
+            return self.node(reader, request, snapshots_of(inode)).await;
+        }
+        Ok(tag.node(reader.parent(request, tag.snapshot, inode).await?))
+    }
+
+    /// Records that the kernel has dropped references that [`Node::count_lookup`] has counted.
+    pub fn forget(&self, number: InodeId, lookups: u64) {
+        self.tags.forget(number, lookups);
+    }
+
+    /// Returns the target of a symlink.
+    pub async fn read_link(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<Bytes> {
+        let (tag, inode) = self.tags.resolve(number)?;
+        reader.read_link(request, tag.snapshot, inode).await
+    }
+
+    /// Returns the value of an extended attribute.
+    pub async fn xattr(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        number: InodeId,
+        name: Bytes,
+    ) -> Result<Bytes> {
+        if owner_of_snapshots(number).is_some() {
+            return Err(FsError::NoAttribute.into());
+        }
+        let (tag, inode) = self.tags.resolve(number)?;
+        reader.xattr(request, tag.snapshot, inode, name).await
+    }
+
+    /// See [`SnapshotReader::xattr_names`].
+    pub async fn xattr_names(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        number: InodeId,
+        shows_trusted: bool,
+    ) -> Result<Bytes> {
+        if owner_of_snapshots(number).is_some() {
+            return Ok(Bytes::new());
+        }
+        let (tag, inode) = self.tags.resolve(number)?;
+        reader.xattr_names(request, tag.snapshot, inode, shows_trusted).await
+    }
+
+    /// Opens a regular file and returns its handle. A program that grants privileges cannot be executed, because an
+    /// administrator could not remove a vulnerable version from a snapshot.
+    pub async fn open(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        number: InodeId,
+        access: Access,
+    ) -> Result<u64> {
+        let (tag, inode) = self.tags.resolve(number)?;
+        match access {
+            Access::Write => return Err(ClientError::ReadOnly),
+            Access::Execute if reader.grants_privileges(request, tag.snapshot, inode).await? => {
+                return Err(FsError::AccessDenied.into());
+            }
+            Access::Read | Access::Execute => {}
+        }
+        let file = SnapshotFile::open(reader, request, tag.snapshot, inode).await?;
+        Ok(self.add(Handle::File(Arc::new(file))))
+    }
+
+    /// Returns the file that a handle refers to.
+    pub fn file(&self, handle: u64) -> Result<Arc<SnapshotFile>> {
+        match self.handles.lock().get(&handle) {
+            Some(Handle::File(file)) => Ok(file.clone()),
+            _ => Err(FsError::Stale.into()),
+        }
+    }
+
+    /// Opens a directory and returns its handle.
+    pub fn open_directory(&self, number: InodeId) -> Result<u64> {
+        let listing = match owner_of_snapshots(number) {
+            Some(directory) => Listing::new(None, directory),
+            None => self.tags.resolve(number).map(|(tag, inode)| Listing::new(Some(tag), inode))?,
+        };
+        Ok(self.add(Handle::Directory(Arc::new(listing))))
+    }
+
+    /// Passes some of the entries after the cookie `after` to `take`, until it returns false. The listing has ended if
+    /// no entry is passed. After an error, no entry with a node has been passed.
+    pub async fn list(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        handle: u64,
+        after: u64,
+        take: impl FnMut(&SnapshotEntry<'_>) -> bool + Send,
+    ) -> Result<()> {
+        let Some(Handle::Directory(listing)) = self.handles.lock().get(&handle).cloned() else {
+            return Err(FsError::Stale.into());
+        };
+        listing.list(reader, &self.tags, request, after, take).await
+    }
+
+    /// Closes a file or a directory.
+    pub fn release(&self, handle: u64) {
+        self.handles.lock().remove(&handle);
+    }
+
+    fn add(&self, handle: Handle) -> u64 {
+        let number = FIRST_HANDLE + self.opened.fetch_add(1, Ordering::Relaxed);
+        self.handles.lock().insert(number, handle);
+        number
+    }
+}

@@ -1,0 +1,193 @@
+//! Handles lookups and listings of `.snapshots` directories and of the directories below them. No lease covers these
+//! names, so the kernel may cache an existing name for a fixed time, and may never cache that a name is absent.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use cairn_client::cluster::ClientError;
+use cairn_client::detached_call::end_within;
+use cairn_client::errno::{errno, fs_errno};
+use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::snapshots::{Node, SnapshotEntry, SnapshotTree, TTL, is_tagged, owner_of_snapshots};
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
+use fuser::{
+    Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus, ReplyEntry, ReplyOpen,
+    Request,
+};
+
+use super::convert::{file_attr, file_type, name, no_attr};
+use super::replies::reply_lookup;
+use super::{FuseAdapter, caller, fuse_errno};
+
+/// What the name `.snapshots` refers to in a live directory.
+enum Found {
+    Real(Attributes),
+    Snapshots(Node),
+    Nothing,
+}
+
+async fn find(filesystem: &Filesystem, caller: Caller, parent: InodeId, name: Name) -> Result<Found, ClientError> {
+    match filesystem.lookup(caller, parent, name).await {
+        Ok(attributes) => Ok(Found::Real(attributes)),
+        Err(ClientError::Fs(FsError::NotFound)) => {
+            match SnapshotTree::snapshots_directory(filesystem.snapshots(), caller.request, parent).await {
+                Ok(Some(node)) => Ok(Found::Snapshots(node)),
+                // Under a grant, the leader may refuse a directory that exists only in this client's operation log.
+                Ok(None) | Err(ClientError::Refused { .. }) => Ok(Found::Nothing),
+                Err(error) => Err(error),
+            }
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Fails with `ReadOnly` if a name in a live directory refers to the directory of its snapshots. The kernel's requests
+/// to remove or rename an entry contain only the parent's inode number, which has no tag.
+pub(super) async fn check_is_live(
+    filesystem: &Filesystem,
+    caller: Caller,
+    parent: InodeId,
+    name: &Name,
+) -> Result<(), ClientError> {
+    if name.as_bytes() != SNAPSHOTS_DIRECTORY.as_bytes() {
+        return Ok(());
+    }
+    match Box::pin(find(filesystem, caller, parent, name.clone())).await? {
+        Found::Snapshots(_) => Err(ClientError::ReadOnly),
+        Found::Real(_) | Found::Nothing => Ok(()),
+    }
+}
+
+fn reply_node(reply: ReplyEntry, node: &Node) {
+    node.count_lookup();
+    reply.entry(&TTL, &file_attr(&node.attributes), Generation(node.generation().into()));
+}
+
+/// The reply to READDIR or READDIRPLUS.
+pub(super) trait ListingReply: Send + 'static {
+    /// The name of the request in metrics.
+    const OPERATION: &'static str;
+    /// Adds an entry. Returns false if the entry does not fit.
+    fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool;
+    /// Sends the entries, or the error.
+    fn send(self, result: Result<(), Errno>);
+}
+
+impl ListingReply for ReplyDirectory {
+    const OPERATION: &'static str = "readdir";
+
+    fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool {
+        !self.add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), OsStr::from_bytes(entry.name))
+    }
+
+    fn send(self, result: Result<(), Errno>) {
+        match result {
+            Ok(()) => self.ok(),
+            Err(errno) => self.error(errno),
+        }
+    }
+}
+
+impl ListingReply for ReplyDirectoryPlus {
+    const OPERATION: &'static str = "readdirplus";
+
+    fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool {
+        let (ino, name) = (INodeNo(entry.inode.0), OsStr::from_bytes(entry.name));
+        let Some(node) = &entry.node else {
+            return !self.add(ino, entry.cookie, name, &entry.ttl, &no_attr(ino, entry.kind), Generation(0));
+        };
+        let (attr, generation) = (file_attr(&node.attributes), Generation(node.generation().into()));
+        let fits = !self.add(ino, entry.cookie, name, &entry.ttl, &attr, generation);
+        if fits {
+            node.count_lookup();
+        }
+        fits
+    }
+
+    fn send(self, result: Result<(), Errno>) {
+        match result {
+            Ok(()) => self.ok(),
+            Err(errno) => self.error(errno),
+        }
+    }
+}
+
+impl FuseAdapter {
+    /// Handles a LOOKUP of the name `.snapshots` in a live directory, or of any name in a tagged directory.
+    pub(super) fn look_up_in_snapshots(&self, request: &Request, parent: INodeNo, child: &OsStr, reply: ReplyEntry) {
+        let (parent, goes_up) = (InodeId(parent.0), child == "..");
+        if goes_up && let Some(live) = owner_of_snapshots(parent) {
+            return self.look_up_handle(request, INodeNo(live.0), OsStr::new("."), reply);
+        }
+        // The kernel looks up `.` and `..` to resolve NFS file handles.
+        let child = match (child != "." && !goes_up).then(|| name(child)).transpose() {
+            Ok(Some(child)) if !is_tagged(parent) => return self.look_up_snapshots(request, parent, child, reply),
+            Ok(child) => child,
+            Err(error) => return reply.error(fuse_errno(fs_errno(error))),
+        };
+        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
+        let work = async move {
+            let filesystem = serving.ready().await;
+            match child {
+                Some(child) => tree.lookup(filesystem.snapshots(), request, parent, child).await,
+                None if goes_up => tree.parent(filesystem.snapshots(), request, parent).await,
+                None => tree.node(filesystem.snapshots(), request, parent).await,
+            }
+        };
+        self.run("lookup", request, work, |result| match result {
+            Ok(node) => reply_node(reply, &node),
+            Err(errno) => reply.error(errno),
+        });
+    }
+
+    /// Handles a LOOKUP of the name `.snapshots` in a live directory. Creating a snapshot recalls no shared lease, so a
+    /// lease proves only that there is no real entry.
+    fn look_up_snapshots(&self, request: &Request, parent: InodeId, child: Name, reply: ReplyEntry) {
+        let (serving, caller, ttls, thread) = (self.serving.clone(), caller(request), self.cache_ttls(), request.pid());
+        let wanted = child.clone();
+        let work = async move { find(&*serving.ready().await, caller, parent, wanted).await };
+        self.run("lookup", caller.request, work, move |result| match result {
+            Ok(Found::Real(attributes)) => reply_lookup(reply, &ttls, (parent, &child), thread, Ok(attributes)),
+            Ok(Found::Snapshots(node)) => {
+                ttls.absence_sent(parent, &child);
+                reply_node(reply, &node);
+            }
+            Ok(Found::Nothing) => {
+                ttls.absence_sent(parent, &child);
+                reply.error(Errno::ENOENT);
+            }
+            Err(errno) => reply.error(errno),
+        });
+    }
+
+    pub(super) fn open_snapshot_directory(&self, ino: INodeNo, reply: ReplyOpen) {
+        match self.snapshots.open_directory(InodeId(ino.0)) {
+            Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
+            Err(error) => reply.error(fuse_errno(errno(&error))),
+        }
+    }
+
+    pub(super) fn list_in_snapshots<R: ListingReply>(&self, fh: FileHandle, offset: u64, mut reply: R) {
+        let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
+        let listing = async move {
+            let filesystem = serving.ready().await;
+            let listed = tree.list(filesystem.snapshots(), request, fh.0, offset, |entry| reply.take(entry)).await;
+            (listed, reply)
+        };
+        // If the timeout expires, the reply object is dropped, and fuser responds with EIO.
+        self.run(R::OPERATION, request, end_within(self.bound.clone(), R::OPERATION, listing), |result| {
+            if let Ok((listed, reply)) = result {
+                reply.send(listed.map_err(|error| {
+                    if !matches!(error, ClientError::Fs(_)) {
+                        tracing::warn!(%error, "cannot list a directory of snapshots");
+                    }
+                    fuse_errno(errno(&error))
+                }));
+            }
+        });
+    }
+}

@@ -26,6 +26,7 @@ use crate::programs::Mounted;
 use crate::reader::Reader;
 use crate::sim_kernel::SimKernel;
 use crate::slow_commits::SlowCommits;
+use crate::snapshot_reader::SnapshotProgram;
 use crate::worker::Worker;
 use crate::workload::{CALL_TIMEOUT, Workload};
 
@@ -88,6 +89,9 @@ pub(crate) async fn run(
     let mounted = Mounted { filesystem: filesystem.clone(), kernel, locks };
     for seed in seeds {
         tokio::spawn(Worker::new(mounted.clone(), life, workload.clone(), seed).run());
+    }
+    if workload.snapshots.lock().is_enabled {
+        tokio::spawn(SnapshotProgram::new(mounted.clone(), workload.clone(), chance).run());
     }
     tokio::spawn(Reader::new(mounted, workload.clone(), chance).run());
     let _ = fenced.wait_for(|fenced| *fenced).await;

@@ -18,6 +18,7 @@ use crate::faults::Planned;
 use crate::invariants::copies;
 use crate::layout::{CLUSTER, replicas};
 use crate::network::{Node, address_of};
+use crate::snapshot_admin::SnapshotAdmin;
 use crate::world::World;
 
 /// A second, in nanoseconds.
@@ -35,6 +36,8 @@ pub(crate) struct Run {
     pub(crate) dice: StdRng,
     pub(crate) faults: Vec<Planned>,
     pub(crate) violations: Vec<String>,
+    /// The administrator who creates and deletes snapshots, if the run has one.
+    pub(crate) snapshot_admin: Option<SnapshotAdmin>,
     agenda: BTreeMap<(u64, usize), Next>,
     renewing: BTreeSet<Node>,
     bound: u64,
@@ -59,7 +62,7 @@ impl Run {
             agenda.insert((planned.until, agenda.len()), Next::Mend(index));
         }
         let (violations, renewing) = (Vec::new(), BTreeSet::new());
-        Self { world, dice, faults, violations, agenda, renewing, bound: WORK_BOUND }
+        Self { world, dice, faults, violations, snapshot_admin: None, agenda, renewing, bound: WORK_BOUND }
     }
 
     /// Clients work, faults strike and are mended, and a story is played.
@@ -97,8 +100,16 @@ impl Run {
                 self.agenda.insert((at, usize::MAX - node), Next::Renew(node));
             }
         }
-        self.world.tick();
+        self.tick();
         Ok(())
+    }
+
+    /// Lets the administrator of snapshots act, and advances the world by one tick.
+    pub(crate) fn tick(&mut self) {
+        if let Some(admin) = &mut self.snapshot_admin {
+            admin.act(&self.world);
+        }
+        self.world.tick();
     }
 
     /// Lets so many nanoseconds pass.

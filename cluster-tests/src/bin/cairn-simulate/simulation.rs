@@ -20,6 +20,7 @@ use crate::planted::Planted;
 use crate::process;
 use crate::report::Report;
 use crate::run::{OPERATIONS, Run, SECOND};
+use crate::snapshot_admin::SnapshotAdmin;
 use crate::story::{self, kind::Story};
 use crate::workload::Phase;
 use crate::world::{TICK, World};
@@ -70,6 +71,12 @@ pub(crate) fn run(options: Options) -> Report {
         world.late_clients = 2;
     }
     let mut run = Run::new(world, dice, faults);
+    // The other runs cover clusters without snapshots. A snapshot would keep the single replicas of `FolderReplicas`,
+    // which that story destroys, and would pin the blocks whose deletion `FewContents` is about.
+    let suits_snapshots = !is_alone && !matches!(story, Story::FolderReplicas | Story::FewContents);
+    if suits_snapshots && options.planted.is_none() && !options.seed.is_multiple_of(2) {
+        run.snapshot_admin = Some(SnapshotAdmin::new(&run.world, options.seed));
+    }
     run.work((story != Story::Plain).then_some(|run: &mut Run| story::play(story, run)));
     let longest_wait = is_alone.then(|| bounded_waiting::longest(&run.world));
     if is_alone {
@@ -95,7 +102,7 @@ impl Run {
         let workers = WORKERS * self.world.layout.clients as u32;
         let mut renewed = self.world.now;
         loop {
-            self.world.tick();
+            self.tick();
             if self.world.now > renewed + SECOND {
                 renewed = self.world.now;
                 for node in self.world.layout.first_client()..self.world.layout.machines() {
@@ -105,13 +112,16 @@ impl Run {
                     }
                 }
                 let is_settled = self.world.workload.inspections() >= workers && self.unequal().is_none();
-                if is_settled && self.surplus() == 0 {
+                if is_settled && self.are_snapshots_released() && self.surplus() == 0 {
                     return;
                 }
             }
             if self.world.now > bound {
                 let inspected = self.world.workload.inspections();
                 let (unequal, surplus) = (self.unequal().unwrap_or_default(), self.describe_surplus());
+                if !self.are_snapshots_released() {
+                    self.violations.push("progress: snapshots or their old versions are left".to_owned());
+                }
                 self.violations
                     .push(format!("progress: {inspected} of {workers} workers are done; {surplus}; {unequal}"));
                 return;
@@ -120,6 +130,10 @@ impl Run {
                 return;
             }
         }
+    }
+
+    fn are_snapshots_released(&self) -> bool {
+        self.snapshot_admin.as_ref().is_none_or(SnapshotAdmin::is_done)
     }
 
     /// Blocks on disks that no file refers to.

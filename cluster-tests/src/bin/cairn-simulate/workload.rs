@@ -17,6 +17,7 @@ use rand::seq::IndexedRandom;
 
 use crate::layout::WORKERS;
 use crate::process;
+use crate::snapshot_record::SnapshotRecord;
 use crate::unsent_names::UnsentNames;
 
 /// A call without an answer gives up after this; shorter than in production, so that runs end.
@@ -70,6 +71,7 @@ pub(crate) struct Workload {
     pub(crate) history: Arc<History>,
     pub(crate) cell_bytes: usize,
     pub(crate) unsent: UnsentNames,
+    pub(crate) snapshots: Mutex<SnapshotRecord>,
     state: Mutex<State>,
 }
 
@@ -121,7 +123,13 @@ impl Workload {
             has_acl: BTreeMap::new(),
             paths: BTreeMap::new(),
         };
-        Arc::new(Self { history, cell_bytes, unsent: UnsentNames::default(), state: Mutex::new(state) })
+        Arc::new(Self {
+            history,
+            cell_bytes,
+            unsent: UnsentNames::default(),
+            snapshots: Mutex::default(),
+            state: Mutex::new(state),
+        })
     }
 
     pub(crate) fn phase(&self) -> Phase {

@@ -1,0 +1,144 @@
+//! A program that reads snapshots and checks two properties. What a snapshot shows is the same for every client at
+//! every time. A file that did not change from before a snapshot was requested until after it was acknowledged has
+//! exactly its contents in that snapshot, even if the client had only buffered them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::cluster::ClientError;
+use cairn_client::snapshots::SnapshotFile;
+use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::programs::Mounted;
+use crate::worker::FILE_NAMES;
+use crate::workload::{Activity, MAX_CELLS, Phase, Workload};
+
+/// The program of one client.
+pub(crate) struct SnapshotProgram {
+    mounted: Mounted,
+    workload: Arc<Workload>,
+    dice: StdRng,
+}
+
+impl SnapshotProgram {
+    pub(crate) fn new(mounted: Mounted, workload: Arc<Workload>, seed: u64) -> Self {
+        Self { mounted, workload, dice: StdRng::seed_from_u64(seed ^ 0x5a9) }
+    }
+
+    /// Reads snapshots until the workers begin their inspection.
+    pub(crate) async fn run(mut self) {
+        while self.workload.phase() == Phase::Work {
+            // The other activities depend on no query reaching the leader between their steps.
+            if self.workload.activity() != Activity::Anything {
+                self.pause().await;
+                continue;
+            }
+            let name = Name::new(format!("f{}", self.dice.random_range(0..FILE_NAMES)).into_bytes()).expect("a name");
+            let before = self.live_attributes(&name).await;
+            let first_request = self.workload.snapshots.lock().requested;
+            self.pause().await;
+            let created = self.workload.snapshots.lock().of_root.range(first_request..).next().map(|(_, id)| *id);
+            if let (Some(before), Some(snapshot)) = (before, created) {
+                self.compare_if_unchanged(snapshot, name, before).await;
+            }
+            if self.dice.random_bool(0.4) {
+                self.browse().await;
+            }
+        }
+    }
+
+    async fn pause(&mut self) {
+        tokio::time::sleep(Duration::from_millis(self.dice.random_range(200..900)) * self.workload.leisure()).await;
+    }
+
+    /// The workers check the live files, so this program ignores errors in them.
+    async fn live_attributes(&self, name: &Name) -> Option<Attributes> {
+        let inode = self.mounted.lookup(RequestId::random(), InodeId::ROOT, name.clone()).await.ok()?;
+        self.mounted.filesystem.attributes(RequestId::random(), inode).await.ok()
+    }
+
+    async fn compare_if_unchanged(&self, snapshot: SnapshotId, name: Name, before: Attributes) -> Option<()> {
+        let live = self.mounted.read(RequestId::random(), before.inode, 0, self.longest_file()).await.ok()?;
+        let after = self.live_attributes(&name).await?;
+        let state = |file: Attributes| (file.inode, file.size, file.mtime, file.ctime);
+        if state(before) != state(after) {
+            return None;
+        }
+        let found =
+            self.mounted.filesystem.snapshots().lookup(RequestId::random(), snapshot, InodeId::ROOT, name).await;
+        let inode = self.checked(snapshot, found)?.inode;
+        if inode != before.inode || self.read(snapshot, inode).await? != live {
+            self.workload.history.broken(format!("snapshots: {snapshot} lacks the contents of inode {}", before.inode));
+        }
+        self.workload.reached("unchanged file in a snapshot");
+        Some(())
+    }
+
+    /// Follows a random path from the top of a random snapshot down to a file.
+    async fn browse(&mut self) -> Option<()> {
+        let mut directory = InodeId(self.workload.directory(&mut self.dice));
+        let listed = self.mounted.filesystem.snapshots().snapshots(RequestId::random(), directory, None).await.ok()?;
+        let snapshot = listed.choose(&mut self.dice)?.id;
+        loop {
+            let entries = self.list(snapshot, directory).await?;
+            let entry = entries.choose(&mut self.dice)?;
+            if entry.kind != NodeKind::Directory {
+                return self.read(snapshot, entry.inode).await.map(drop);
+            }
+            directory = entry.inode;
+        }
+    }
+
+    async fn list(&self, snapshot: SnapshotId, directory: InodeId) -> Option<Vec<DirectoryEntry>> {
+        let mut entries = Vec::<DirectoryEntry>::new();
+        loop {
+            let after = entries.last().map_or(0, |entry| entry.cookie);
+            let page =
+                self.mounted.filesystem.snapshots().entries(RequestId::random(), snapshot, directory, after).await;
+            let (page, is_last) = self.checked(snapshot, page)?;
+            entries.extend(page);
+            if is_last {
+                self.saw(snapshot, directory, format!("{entries:?}").as_bytes());
+                return Some(entries);
+            }
+        }
+    }
+
+    async fn read(&self, snapshot: SnapshotId, inode: InodeId) -> Option<Vec<u8>> {
+        let (reader, request) = (self.mounted.filesystem.snapshots(), RequestId::random());
+        let file = self.checked(snapshot, SnapshotFile::open(reader, request, snapshot, inode).await)?;
+        let bytes = self.checked(snapshot, file.read(reader, request, 0, self.longest_file()).await)?;
+        self.saw(snapshot, inode, &bytes);
+        Some(bytes)
+    }
+
+    fn longest_file(&self) -> u32 {
+        2 * MAX_CELLS * self.workload.cell_bytes as u32
+    }
+
+    fn saw(&self, snapshot: SnapshotId, inode: InodeId, shown: &[u8]) {
+        let hash = blake3::hash(shown);
+        let earlier = self.workload.snapshots.lock().last_seen.insert((snapshot, inode), hash);
+        match earlier {
+            None => {}
+            Some(earlier) if earlier == hash => self.workload.reached("repeated read of a snapshot"),
+            Some(_) => self.workload.history.broken(format!("snapshots: inode {inode} has changed in {snapshot}")),
+        }
+    }
+
+    /// A timeout or the end of the session proves nothing. Any other error is wrong, unless the snapshot was deleted.
+    fn checked<T>(&self, snapshot: SnapshotId, result: Result<T, ClientError>) -> Option<T> {
+        match &result {
+            Ok(_) | Err(ClientError::TimedOut { .. } | ClientError::SessionFenced { .. }) => {}
+            Err(ClientError::Fs(FsError::Stale)) if self.workload.snapshots.lock().deleted.contains(&snapshot) => {}
+            Err(error) => self.workload.history.broken(format!("snapshots: {snapshot} cannot be read: {error}")),
+        }
+        result.ok()
+    }
+}

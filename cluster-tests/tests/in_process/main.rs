@@ -12,3 +12,4 @@ mod grants;
 mod house_rules;
 mod models;
 mod simulation;
+mod snapshots;

@@ -45,7 +45,11 @@ fn files_are_defragmented_and_nothing_is_lost() {
 fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
     let (well, said) = simulate(&["run", "--first", "1", "--seeds", "12"]);
     assert!(well, "see above");
-    for path in ["query for neighbors", "local create under a default ACL", "shared acknowledgment"] {
+    let of_snapshots = ["repeated read of a snapshot", "unchanged file in a snapshot"];
+    for path in ["query for neighbors", "local create under a default ACL", "shared acknowledgment"]
+        .into_iter()
+        .chain(of_snapshots)
+    {
         assert!(said.contains(path), "no seed has reached this path: {path}");
     }
 }

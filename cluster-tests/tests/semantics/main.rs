@@ -16,6 +16,7 @@ mod opposing_loops;
 mod pages_and_changes;
 mod posix;
 mod ranges;
+mod snapshots;
 mod streaming_writers;
 mod suites;
 mod two_mounts;

@@ -7,3 +7,4 @@ mod mounts;
 mod privileges;
 mod property;
 mod requests;
+mod snapshots;

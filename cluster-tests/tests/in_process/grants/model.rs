@@ -153,6 +153,9 @@ impl Model {
             MetadataRequest::Query { query, .. } => self.query(query),
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => only_if(!self.terms.read_only),
+            MetadataRequest::Snapshots { directory, .. } => self.search(*directory),
+            // These trials have no snapshots. The tests in `snapshots.rs` read existing ones.
+            MetadataRequest::QueryAt { .. } => Gone,
             MetadataRequest::OpenSession { .. }
             | MetadataRequest::KeepAlive { .. }
             | MetadataRequest::CloseSession { .. }

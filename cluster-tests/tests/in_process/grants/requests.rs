@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_cluster_tests::memory_cluster::name;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionId, TableEpoch};
+use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionId, SnapshotId, TableEpoch};
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::metadata::{
@@ -192,6 +192,8 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::WholeTable { known },
         MetadataRequest::PoolOf { session, inodes: vec![file, directory] },
         MetadataRequest::Grant { session },
+        MetadataRequest::Snapshots { session, directory, of_ancestors: true, name: None },
+        MetadataRequest::QueryAt { session, snapshot: SnapshotId(1), query: Query::Attributes { inode: file } },
         MetadataRequest::MutateInTurn { stamp, mutation: Mutation::AcquireExclusive { inode: file }, covered: vec![] },
         MetadataRequest::CloseSession { session, epoch },
     ]

@@ -23,6 +23,8 @@ use super::replication::repair::RepairScan;
 use super::replication::replica_count::ReplicaCount;
 use super::sessions::reserve_budget::ReserveBudget;
 use super::sessions::session_end::{SessionEviction, SessionExpiry};
+use super::snapshots::release::HistoryRelease;
+use super::snapshots::schedule::Scheduler;
 use super::workers::Runner;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster;
@@ -82,6 +84,8 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(Conversion)
         .with(Defragmenter::default())
         .with(BackupExpiry::default())
+        .with(Scheduler::default())
+        .with(HistoryRelease)
         .with(Gauges::default())
         .with(InitialFeatureLevel)
         .with(Enforcement::default())

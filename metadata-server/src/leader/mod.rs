@@ -13,5 +13,6 @@ pub(crate) mod leadership;
 pub(crate) mod options;
 pub(crate) mod replication;
 pub(crate) mod sessions;
+pub(crate) mod snapshots;
 pub(crate) mod test_timeouts;
 pub(crate) mod workers;

@@ -19,8 +19,8 @@ use super::fault::corrupt;
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, ROWS_PER_CHUNK, Table, VOLUME};
 use super::ops::partition_chunk;
 use super::read::{self, Direction};
-use super::records::{self, ChunkNode, Cluster, Disk, ReservedInodes, Session};
-use super::weights;
+use super::records::{self, ChunkNode, Cluster, Disk, Number, ReservedInodes, Session};
+use super::{ancestry, weights};
 use crate::storage::{ReadView, StorageError};
 
 /// The permanent parameters of a cluster, and its feature level.
@@ -240,6 +240,19 @@ fn listed_inode(key: &[u8]) -> Result<InodeId, StorageError> {
 /// Returns the session that holds the exclusive lease on a file.
 pub fn exclusive_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<SessionId>, StorageError> {
     read::exclusive_holder(view, inode)
+}
+
+/// Returns the exclusive leases on a directory and on the inodes below it, each with its holder.
+pub fn held_within(view: &dyn ReadView, directory: InodeId) -> Result<Vec<(InodeId, SessionId)>, StorageError> {
+    let mut held = Vec::new();
+    read::scan(view, keys::table_range(Table::Exclusive, VOLUME), Direction::Forward, &mut |key, value| {
+        let inode = InodeId(KeyFields::of(key).u64()?);
+        if ancestry::lies_within(view, inode, directory, &|_| false)? {
+            held.push((inode, SessionId(records::decode::<Number>(value)?.0)));
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(held)
 }
 
 /// Returns up to `limit` inodes on which a session holds the exclusive lease, ordered by number. This scans everything

@@ -11,7 +11,7 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{
     BackupId, ChunkNodeId, ClusterId, DiskId, Generation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
-    SessionEpoch, SessionId, TableEpoch, TokenId,
+    SessionEpoch, SessionId, SnapshotId, SnapshotUuid, TableEpoch, TokenId,
 };
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::FsError;
@@ -21,6 +21,7 @@ use cairn_proto::protocol::chunk_control::Registration;
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
 use cairn_proto::protocol::revocation::Revocation;
+use cairn_proto::protocol::snapshots::Schedule;
 use cairn_proto::protocol::weights::Weighed;
 use serde::{Deserialize, Serialize};
 
@@ -272,6 +273,39 @@ pub enum Action {
     ScanForDefrag,
     /// Completes one step of defragmentation. A rewrite that is no longer valid is skipped. Outcome: `Done`.
     Defragment(Defragmented),
+    /// Creates a snapshot of a directory. Outcome: `Snapshot`.
+    CreateSnapshot(NewSnapshot),
+    /// Deletes a snapshot, if it exists. Outcome: `Done`.
+    DeleteSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+    },
+    /// Removes old versions that only deleted snapshots needed. The leader proposes this action while
+    /// `catalog::is_releasing` is true. Outcome: `Done`.
+    ReleaseHistory {
+        /// The maximum number of versions to examine.
+        limit: u32,
+    },
+    /// Sets the schedule of a directory's snapshots. Outcome: `Done`.
+    SetSnapshotSchedule {
+        /// The directory.
+        directory: InodeId,
+        /// The schedule. `None` removes it.
+        schedule: Option<Schedule>,
+    },
+}
+
+/// A snapshot that is to be created.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewSnapshot {
+    /// The directory.
+    pub directory: InodeId,
+    /// The name.
+    pub name: String,
+    /// If the directory already has a snapshot with this name and ID, the command is a retry and returns that snapshot.
+    pub uuid: SnapshotUuid,
+    /// Whether a schedule creates the snapshot.
+    pub is_scheduled: bool,
 }
 
 /// Blocks that are on stable storage on all of their owners.
@@ -393,4 +427,7 @@ pub enum Outcome {
     },
     /// A backup has begun.
     Backup(BackupId),
+    /// The new snapshot. The error is `Exists` if the name is taken, `NoSpace` if the directory has too many snapshots,
+    /// `NotFound` or `NotDirectory` if there is no such directory, and `NotSupported` if the cluster is not ready.
+    Snapshot(Result<SnapshotId, FsError>),
 }

@@ -50,6 +50,9 @@ pub enum Feature {
     /// The state contains the defragmentation queue. An extent keeps its commit sequence when its data moves to another
     /// block.
     Defragmentation,
+    /// Directories may have snapshots and schedules. The index of directory entries is versioned, and a new access time
+    /// leaves the commit sequence of an inode unchanged.
+    Snapshots,
 }
 
 impl Feature {
@@ -60,7 +63,11 @@ impl Feature {
             Self::BlockGc => 3,
             Self::AccessControl => 4,
             Self::OperationLog | Self::Weights | Self::Tokens | Self::Backups | Self::DirectoryPools => 5,
-            Self::KeyRecords | Self::InventoryPosition | Self::StrictAccessTimes | Self::Defragmentation => 6,
+            Self::KeyRecords
+            | Self::InventoryPosition
+            | Self::StrictAccessTimes
+            | Self::Defragmentation
+            | Self::Snapshots => 6,
         }
     }
 }

@@ -114,24 +114,20 @@ pub(crate) fn remove(
 
 /// Removes a stored extent and its back-reference without updating an inode, for example because the file is deleted.
 pub(crate) fn forget(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) -> Result<(), StorageError> {
-    let key = keys::extent(id, extent.offset);
-    if let ExtentContent::Block(reference) = &extent.content {
-        let newest = state.newest_backup()?;
-        if newest > CommitSequence(0)
-            && let Some((written_at, _)) = read::latest::<StoredExtent>(state.view(), &key)?
-            && written_at <= newest
-        {
-            kept_blocks::keep(state, &reference.block, written_at)?;
-        }
-        state.delete(keys::backref(&reference.block, id, extent.offset));
-        // The block is only recorded as a candidate for deletion, because other files may still reference it. The
-        // command that later marks the block for deletion checks for such references.
-        if state.features()?.has(Feature::BlockGc) {
-            state.put(keys::unreferenced(&reference.block), &Marker);
-        }
-    }
-    state.delete(key);
-    Ok(())
+    drop_reference(state, id, extent)?;
+    state.delete_versioned(keys::extent(id, extent.offset))
+}
+
+/// Removes the back-reference of a stored extent, if the extent is in a block.
+fn drop_reference(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) -> Result<(), StorageError> {
+    let ExtentContent::Block(BlockReference { block, .. }) = &extent.content else { return Ok(()) };
+    // Only backups need to know when the extent was written.
+    let stored = match state.newest_backup()? {
+        CommitSequence(0) => None,
+        _ => read::latest::<StoredExtent>(state.view(), &keys::extent(id, extent.offset))?,
+    };
+    let written_at = stored.map_or(state.sequence, |(written_at, _)| written_at);
+    kept_blocks::drop_reference(state, block, keys::backref(block, id, extent.offset), written_at)
 }
 
 /// Stores an extent in a range where the file has no visible extent. The caller stores the inode. Returns `NoSpace` if
@@ -144,37 +140,50 @@ fn insert(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, extent: &Ex
     {
         remove(state, id, inode, &hidden.at(extent.offset))?;
     }
-    store(state, id, extent);
+    store(state, id, extent)?;
     inode.allocated = inode.allocated.checked_add(extent.length).ok_or(FsError::NoSpace)?;
     Ok(())
 }
 
-fn store(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) {
+fn store(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) -> Result<(), StorageError> {
     let stored = StoredExtent { length: extent.length, content: extent.content.clone() };
-    state.put_versioned(keys::extent(id, extent.offset), &stored);
+    state.put_versioned(keys::extent(id, extent.offset), &stored)?;
     if let ExtentContent::Block(reference) = &extent.content {
         state.put(keys::backref(&reference.block, id, extent.offset), &Marker);
     }
+    Ok(())
 }
 
-/// Points an extent of the file at another block with the same bytes. The inode does not change.
+/// Points an extent of the file at another block with the same bytes. The inode does not change. Snapshots that share
+/// the extent follow it to the new block.
 pub(crate) fn refer_to(
     state: &mut State<'_, '_>,
     id: InodeId,
     extent: &Extent,
     reference: BlockReference,
 ) -> Result<(), StorageError> {
-    let (key, content) = (keys::extent(id, extent.offset), ExtentContent::Block(reference));
-    let old = read::latest::<StoredExtent>(state.view(), &key)?;
-    forget(state, id, extent)?;
-    store(state, id, &Extent { content: content.clone(), ..*extent });
-    // The extent keeps its commit sequence, because its bytes are not new. A truncated extent therefore stays hidden.
-    if let Some((written_at, old)) = old
-        && state.features()?.has(Feature::Defragmentation)
-    {
-        state.put_as_of(key, written_at, &StoredExtent { content, ..old });
+    let key = keys::extent(id, extent.offset);
+    match read::latest::<StoredExtent>(state.view(), &key)? {
+        // The extent keeps its commit sequence, because its bytes are not new. A truncated extent therefore stays hidden.
+        Some((written_at, old)) if state.features()?.has(Feature::Defragmentation) => {
+            drop_reference(state, id, extent)?;
+            state.put_as_of(key, written_at, &StoredExtent { content: ExtentContent::Block(reference), ..old });
+            state.put(keys::backref(&reference.block, id, extent.offset), &Marker);
+            Ok(())
+        }
+        _ => rewrite(state, id, extent, reference),
     }
-    Ok(())
+}
+
+/// Does the same as [`refer_to`] for a visible extent, but as a new version, so that snapshots keep the old block.
+pub(crate) fn rewrite(
+    state: &mut State<'_, '_>,
+    id: InodeId,
+    extent: &Extent,
+    reference: BlockReference,
+) -> Result<(), StorageError> {
+    forget(state, id, extent)?;
+    store(state, id, &Extent { content: ExtentContent::Block(reference), ..*extent })
 }
 
 /// Writes an extent over the file's existing contents in that range. The caller stores the inode.
@@ -216,6 +225,7 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         remove(state, id, inode, &last)?;
         insert(state, id, inode, &kept)?;
     }
+    let cost = state.removal_cost(id)?;
     let limit = match inode.trim {
         // An earlier truncation is still pending, which means that its extents have not been removed yet. The new
         // truncation starts at the same or a lower offset, so it covers the pending truncation and can replace it.
@@ -227,7 +237,7 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         // affected extents are therefore removed immediately. These are only the few extents that were written since
         // the pending truncation.
         Some(_) => usize::MAX,
-        None => state.removals_left,
+        None => state.removals_left / cost,
     };
     let mut cut = Vec::new();
     visit(state.view(), id, inode, (size, u64::MAX), &mut |extent| {
@@ -238,7 +248,7 @@ pub(crate) fn cut(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, siz
         hide(state, id, inode, size);
         return Ok(());
     }
-    state.removals_left = state.removals_left.saturating_sub(cut.len());
+    state.removals_left = state.removals_left.saturating_sub(cut.len() * cost);
     for extent in &cut {
         remove(state, id, inode, extent)?;
     }

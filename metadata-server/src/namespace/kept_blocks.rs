@@ -6,14 +6,34 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::CommitSequence;
 
 use super::backups::{is_needed, records};
+use super::feature_level::Feature;
 use super::keys::{self, Counter};
 use super::read;
 use super::records::{KeptBlock, Marker};
 use super::state::State;
 use crate::storage::StorageError;
 
-/// Retains a block when a file drops a reference to it. `written_at` is the command that wrote the reference.
-pub(crate) fn keep(state: &mut State<'_, '_>, block: &BlockId, written_at: CommitSequence) -> Result<(), StorageError> {
+/// Removes the back-reference of a live or old extent. `written_at` is the command that wrote the extent.
+pub(crate) fn drop_reference(
+    state: &mut State<'_, '_>,
+    block: &BlockId,
+    backref: Vec<u8>,
+    written_at: CommitSequence,
+) -> Result<(), StorageError> {
+    if written_at <= state.newest_backup()? {
+        keep(state, block, written_at)?;
+    }
+    state.delete(backref);
+    // The block is only recorded as a candidate for deletion, because other files may still reference it. The command
+    // that later marks the block for deletion checks for such references.
+    if state.features()?.has(Feature::BlockGc) {
+        state.put(keys::unreferenced(block), &Marker);
+    }
+    Ok(())
+}
+
+/// Retains a block for backups.
+fn keep(state: &mut State<'_, '_>, block: &BlockId, written_at: CommitSequence) -> Result<(), StorageError> {
     let key = keys::kept_block(block);
     let from = match read::plain::<KeptBlock>(state.view(), &key)? {
         Some(kept) => kept.from.min(written_at),

@@ -6,8 +6,8 @@
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{
-    BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId, SessionId, SlotId,
-    TokenId, VolumeId,
+    BackupId, ChunkNodeId, CommitSequence, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId,
+    SessionId, SlotId, SnapshotId, TokenId, VolumeId,
 };
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::NamedKey;
@@ -22,8 +22,12 @@ pub(crate) const CLUSTER_WIDE: VolumeId = VolumeId(0);
 pub(crate) const VOLUME: VolumeId = VolumeId::DEFAULT;
 /// The inode number in a back-reference that does not belong to a file.
 pub(crate) const NO_INODE: InodeId = InodeId(0);
+/// The directory number under which all snapshots of the cluster and their shared history are stored.
+pub(crate) const ALL_SNAPSHOTS: InodeId = InodeId(0);
 /// The roles in the order of their key bytes, which start at 1.
 pub(crate) const ROLES: [Role; 4] = [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin];
+/// The length of the key of a live extent's back-reference: table, volume, pool, hash, volume, inode and offset.
+const LIVE_BACKREF_BYTES: usize = 1 + 4 + 2 + 32 + 4 + 8 + 8;
 /// The number of partition table rows that are stored in one value.
 pub(crate) const ROWS_PER_CHUNK: u32 = 256;
 
@@ -68,7 +72,8 @@ pub(crate) enum Table {
     Indexed = 0x1e,
     /// `{inode}` → the replication factor of the files in and below a directory.
     FolderReplicas = 0x1f,
-    /// Cluster-wide: `{pool u16}{hash}{volume}{inode}{offset}`: the extents that reference a block.
+    /// Cluster-wide: `{pool u16}{hash}{volume}{inode}{offset}`: the extents that reference a block. For an
+    /// extent in `History`, `{directory}{written u64}` follows.
     Backref = 0x20,
     /// Cluster-wide: `{pool u16}{hash}{disk u32}`: the replicas that repair must create.
     Repair = 0x21,
@@ -87,9 +92,24 @@ pub(crate) enum Table {
     /// `{is directory u8}{inode}` → the position (a file offset or a directory cookie) at which the search for blocks
     /// in the wrong pool continues.
     Conversion = 0x27,
+    /// `{directory}{snapshot u64}` → snapshot. Each snapshot is also stored under the directory [`ALL_SNAPSHOTS`].
+    Snapshot = 0x28,
+    /// `{directory}` → the number of snapshots and the size of the history.
+    SnapshotTotals = 0x29,
+    /// `{directory}{key}{0 u8}{written u64}` → the value that the command `written` gave to a versioned record. The
+    /// zero byte keeps the keys in their original order, because no name contains one.
+    History = 0x2a,
+    /// `{directory}{end u64}{key}` → `written`: the index of `History` and `FormerDirectory` by the end of a version.
+    HistoryByEnd = 0x2b,
+    /// `{inode}{directory}` → the command from which on the inode and its subtree are in no snapshot of the directory.
+    FormerDirectory = 0x2c,
     /// Defragmentation. `{1 u8}{inode}{offset}` for a file's range or `{2 u8}{pool u16}{hash}` for a block → the time at
     /// which it was queued. `{3 u8}` → the next key of the initial scan. `{4 u8}`: defragmentation is off.
     Defrag = 0x2d,
+    /// `{directory}{deleted snapshot u64}` → the part of `HistoryByEnd` that remains to be examined.
+    HistoryRelease = 0x2e,
+    /// `{directory}` → the schedule of its snapshots.
+    SnapshotSchedule = 0x2f,
     /// Cluster-wide: `{session}` → session.
     Session = 0x30,
     /// Cluster-wide: `{session}{slot u16}` → the sequence number and the result of the last mutation that used this
@@ -127,7 +147,7 @@ pub(crate) enum Table {
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 43] = [
+    pub(crate) const ALL: [Self; 50] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -154,7 +174,14 @@ impl Table {
         Self::Backup,
         Self::KeptBlock,
         Self::Conversion,
+        Self::Snapshot,
+        Self::SnapshotTotals,
+        Self::History,
+        Self::HistoryByEnd,
+        Self::FormerDirectory,
         Self::Defrag,
+        Self::HistoryRelease,
+        Self::SnapshotSchedule,
         Self::Session,
         Self::Slot,
         Self::LockCount,
@@ -219,6 +246,10 @@ pub(crate) enum Counter {
     AdmitsFirstUse = 18,
     /// The position of the inventory in its round over the disks.
     InventoryPosition = 19,
+    /// The newest snapshot of any directory, or 0 if there are no snapshots.
+    NewestSnapshot = 20,
+    /// The number of searches for the snapshots of an inode that have reached a limit.
+    AbandonedSearches = 21,
 }
 
 fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
@@ -261,7 +292,11 @@ pub(crate) fn cluster() -> Vec<u8> {
 
 pub(crate) fn counter(counter: Counter) -> Vec<u8> {
     let volume = match counter {
-        Counter::LastInode | Counter::Inodes | Counter::Moves => VOLUME,
+        Counter::LastInode
+        | Counter::Inodes
+        | Counter::Moves
+        | Counter::NewestSnapshot
+        | Counter::AbandonedSearches => VOLUME,
         Counter::CommitSequence
         | Counter::LastSession
         | Counter::LastChunkNode
@@ -545,6 +580,86 @@ pub(crate) fn conversion(is_directory: bool, inode: InodeId) -> Vec<u8> {
 
 pub(crate) fn conversions(of_directories: bool) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Conversion, VOLUME, &[&[u8::from(of_directories)]]))
+}
+
+/// Returns whether a key belongs to a table.
+pub(crate) fn is_in(table: Table, key: &[u8]) -> bool {
+    key.first() == Some(&(table as u8))
+}
+
+/// Returns whether snapshots preserve the record with this key. The key then begins with the inode that owns the record.
+pub(crate) fn is_versioned(key: &[u8]) -> bool {
+    use Table::{Entry, EntryOrder, Extent, Inode, Name, Symlink, Xattr};
+    [Inode, Entry, EntryOrder, Extent, Xattr, Symlink, Name].into_iter().any(|table| is_in(table, key))
+}
+
+pub(crate) fn snapshot(directory: InodeId, sequence: u64) -> Vec<u8> {
+    key(Table::Snapshot, VOLUME, &[&directory.0.to_be_bytes(), &sequence.to_be_bytes()])
+}
+
+pub(crate) fn snapshot_totals(directory: InodeId) -> Vec<u8> {
+    key(Table::SnapshotTotals, VOLUME, &[&directory.0.to_be_bytes()])
+}
+
+pub(crate) fn snapshot_schedule(directory: InodeId) -> Vec<u8> {
+    key(Table::SnapshotSchedule, VOLUME, &[&directory.0.to_be_bytes()])
+}
+
+pub(crate) fn history(directory: InodeId, original: &[u8], written: u64) -> Vec<u8> {
+    key(Table::History, VOLUME, &[&directory.0.to_be_bytes(), original, &[0], &written.to_be_bytes()])
+}
+
+/// Translates a bound of a range of versioned records into the bound of their old versions.
+pub(crate) fn history_bound(directory: InodeId, bound: &[u8]) -> Vec<u8> {
+    key(Table::History, VOLUME, &[&directory.0.to_be_bytes(), bound])
+}
+
+/// Returns the original key of an old version, and the command that wrote the version.
+pub(crate) fn parse_history(stored: &[u8]) -> Result<(&[u8], CommitSequence), StorageError> {
+    let mut fields = KeyFields::of(stored);
+    fields.u64()?;
+    match fields.rest().split_last_chunk() {
+        Some(([original @ .., 0], written)) => Ok((original, CommitSequence(u64::from_be_bytes(*written)))),
+        _ => Err(KeyFields::of(stored).corrupt()),
+    }
+}
+
+pub(crate) fn history_by_end(directory: InodeId, end: u64, original: &[u8]) -> Vec<u8> {
+    key(Table::HistoryByEnd, VOLUME, &[&directory.0.to_be_bytes(), &end.to_be_bytes(), original])
+}
+
+/// Returns the end and the original key in a key of `HistoryByEnd`.
+pub(crate) fn parse_history_by_end(stored: &[u8]) -> Result<(CommitSequence, &[u8]), StorageError> {
+    let mut fields = KeyFields::of(stored);
+    fields.u64()?;
+    Ok((CommitSequence(fields.u64()?), fields.rest()))
+}
+
+pub(crate) fn history_release(directory: InodeId, deleted: SnapshotId) -> Vec<u8> {
+    key(Table::HistoryRelease, VOLUME, &[&directory.0.to_be_bytes(), &deleted.0.to_be_bytes()])
+}
+
+pub(crate) fn history_backref(
+    block: &BlockId,
+    (inode, offset): (InodeId, u64),
+    directory: InodeId,
+    written: CommitSequence,
+) -> Vec<u8> {
+    [&backref(block, inode, offset)[..], &directory.0.to_be_bytes(), &written.0.to_be_bytes()].concat()
+}
+
+/// Returns whether a back-reference belongs to an old version, which makes its key longer.
+pub(crate) fn is_history_backref(key: &[u8]) -> bool {
+    key.len() > LIVE_BACKREF_BYTES
+}
+
+pub(crate) fn former_directory(inode: InodeId, directory: InodeId) -> Vec<u8> {
+    key(Table::FormerDirectory, VOLUME, &[&inode.0.to_be_bytes(), &directory.0.to_be_bytes()])
+}
+
+/// Returns the key range of the directories that an inode has left.
+pub(crate) fn former_directories(inode: InodeId) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(key(Table::FormerDirectory, VOLUME, &[&inode.0.to_be_bytes()]))
 }
 
 /// The first field of the key of a file's range in the table `Defrag`.

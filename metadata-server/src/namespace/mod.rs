@@ -34,6 +34,7 @@ mod read;
 mod records;
 mod removal;
 pub mod restored;
+pub mod snapshots;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -57,8 +58,13 @@ pub fn apply(tx: &mut Transaction<'_>, command: &Command) -> Result<Outcome, Sto
 }
 
 fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize) -> Result<Outcome, StorageError> {
-    let state = &mut State::new(tx, command.time, max_removals)?;
-    match &command.action {
+    let mut state = State::new(tx, command.time, max_removals)?;
+    let outcome = perform(&mut state, &command.action)?;
+    state.finish().map(|()| outcome)
+}
+
+fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, StorageError> {
+    match action {
         Action::Initialize { cluster, partitions, replicas } => {
             ops::initialize(state, *cluster, *partitions, *replicas).map(|()| Outcome::Done)
         }
@@ -107,6 +113,12 @@ fn apply_within(tx: &mut Transaction<'_>, command: &Command, max_removals: usize
         Action::SetDefrag { enabled } => ops::set_defrag(state, *enabled).map(|()| Outcome::Done),
         Action::ScanForDefrag => ops::scan_for_defrag(state).map(|()| Outcome::Done),
         Action::Defragment(step) => ops::defragment(state, step).map(|()| Outcome::Done),
+        Action::CreateSnapshot(new) => ops::create_snapshot(state, new),
+        Action::DeleteSnapshot { snapshot } => ops::delete_snapshot(state, *snapshot).map(|()| Outcome::Done),
+        Action::ReleaseHistory { limit } => ops::release_history(state, *limit as usize).map(|()| Outcome::Done),
+        Action::SetSnapshotSchedule { directory, schedule } => {
+            ops::set_snapshot_schedule(state, *directory, *schedule).map(|()| Outcome::Done)
+        }
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),

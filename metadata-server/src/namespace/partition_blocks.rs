@@ -65,8 +65,8 @@ pub fn blocks_of_partitions(
     }
 }
 
-/// Returns up to `limit` files that reference a block, in inode order. The list is empty if only backups reference the
-/// block.
+/// Returns up to `limit` files that reference a block, in inode order. The list includes files that exist only in
+/// snapshots. It is empty if only backups reference the block.
 pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
     let mut users: Vec<InodeId> = Vec::new();
     read::scan(view, (before(block), key_after(block)), Direction::Forward, &mut |key, _| {

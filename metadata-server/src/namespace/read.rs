@@ -1,9 +1,8 @@
-//! Reads records. Versioned records are read only through [`latest`], so adding file system snapshots later would
-//! require changing only that function. The function would then have to return a record as it was at the time of the
-//! snapshot.
+//! Reads and decodes records. The same functions read a snapshot, because a snapshot is just another view.
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use cairn_proto::ids::{CommitSequence, InodeId, SessionId};
 use cairn_proto::protocol::FsError;
 
@@ -12,12 +11,17 @@ use super::keys::{self, Counter};
 use super::records::{self, Entry, Inode, Number, Record, Versioned};
 use crate::storage::{ReadView, StorageError};
 
-/// Returns the newest version of a versioned record, and the commit sequence of the command that wrote it.
+/// Returns a versioned record, and the commit sequence of the command that wrote it.
 pub(crate) fn latest<R: Versioned>(
     view: &dyn ReadView,
     key: &[u8],
 ) -> Result<Option<(CommitSequence, R)>, StorageError> {
     view.get(key)?.map(|value| records::decode_versioned(&value)).transpose()
+}
+
+/// Returns a value without decoding it.
+pub(crate) fn raw(view: &dyn ReadView, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+    view.get(key)
 }
 
 /// Returns an unversioned record.

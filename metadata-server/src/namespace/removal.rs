@@ -17,7 +17,9 @@ use crate::storage::StorageError;
 
 /// Removes an inode and all records that belong to it. The inode must have no directory entry and must not be open.
 pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
-    state.delete_inode(id);
+    // The search for snapshots reads the inode, so it must happen before the inode is deleted.
+    state.coverage(id)?;
+    state.delete_inode(id)?;
     state.count_down(Counter::Inodes)?;
     if let Some(holder) = read::exclusive_holder(state.view(), id)? {
         state.delete(keys::exclusive(id));
@@ -25,18 +27,19 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
     }
     if inode.xattr_list_bytes > 0 {
         for key in read::keys_of(state.view(), keys::xattrs(id))? {
-            state.delete(key);
+            state.delete_versioned(key)?;
         }
     }
     match inode.kind {
-        NodeKind::Symlink => state.delete(keys::symlink(id)),
+        NodeKind::Symlink => state.delete_versioned(keys::symlink(id))?,
         NodeKind::File if inode.allocated > 0 => {
-            let limit = if inode.trim.is_some() { 0 } else { state.removals_left };
+            let cost = state.removal_cost(id)?;
+            let limit = if inode.trim.is_some() { 0 } else { state.removals_left / cost };
             let (extents, _) = stored(state, id, 0, limit.saturating_add(1))?;
             if extents.len() > limit {
                 state.put(keys::garbage(id), &Garbage { cursor: 0 });
             } else {
-                state.removals_left -= extents.len();
+                state.removals_left -= extents.len() * cost;
                 for (extent, _) in &extents {
                     file_map::remove(state, id, &mut inode, extent)?;
                 }
@@ -89,7 +92,7 @@ pub(crate) fn collect(state: &mut State<'_, '_>, limit: usize) -> Result<(), Sto
                 if all {
                     inode.trim = None;
                 }
-                state.put_inode(id, &inode);
+                state.put_inode(id, &inode)?;
             }
             None => {
                 for (extent, _) in &extents {

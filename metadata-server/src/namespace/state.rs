@@ -1,5 +1,6 @@
 //! The state that one command reads and changes: a transaction, together with the command's time and commit sequence.
-//! All changes pass through this type, so that versioned records always carry the commit sequence.
+//! All changes pass through this type, so that versioned records always carry the commit sequence, and so that their
+//! old versions are preserved for snapshots.
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, InodeId};
@@ -7,10 +8,12 @@ use cairn_proto::name_rules;
 
 use super::affected_inodes::AffectedInodes;
 use super::fault::{Fault, corrupt};
-use super::feature_level::Features;
+use super::feature_level::{Feature, Features};
 use super::keys::{self, Counter};
 use super::read;
 use super::records::{self, Cluster, Inode, Number, Record, Versioned};
+use super::snapshots::coverage::{Coverage, Searches};
+use super::snapshots::history;
 use crate::storage::{ReadView, StorageError, Transaction};
 
 /// The context of the command that is being applied.
@@ -30,6 +33,8 @@ pub(crate) struct State<'t, 'base> {
     newest_backup: Option<CommitSequence>,
     /// Whether the command has written a versioned record, and has therefore used its sequence number.
     is_numbered: bool,
+    /// The searches for the snapshots that contain an inode.
+    searches: Searches,
 }
 
 impl<'t, 'base> State<'t, 'base> {
@@ -48,7 +53,17 @@ impl<'t, 'base> State<'t, 'base> {
             cluster: None,
             newest_backup: None,
             is_numbered: false,
+            searches: Searches::new(CommitSequence(last + 1)),
         })
+    }
+
+    /// Ends the command.
+    pub(crate) fn finish(mut self) -> Result<(), StorageError> {
+        if self.searches.abandoned > 0 {
+            let before = read::counter(self.view(), Counter::AbandonedSearches, 0)?;
+            self.set_counter(Counter::AbandonedSearches, before + self.searches.abandoned);
+        }
+        Ok(())
     }
 
     /// Returns the new ctime of an inode that this command changes. `before` is the inode's previous ctime. Clients use
@@ -73,14 +88,17 @@ impl<'t, 'base> State<'t, 'base> {
             cluster: self.cluster,
             newest_backup: self.newest_backup,
             is_numbered: self.is_numbered,
+            searches: std::mem::take(&mut self.searches),
         };
         let result = work(&mut state);
         let (cluster, newest_backup, is_numbered) = (state.cluster, state.newest_backup, state.is_numbered);
+        self.searches = state.searches;
         if result.is_ok() {
             self.tx.keep(savepoint);
             (self.cluster, self.newest_backup, self.is_numbered) = (cluster, newest_backup, is_numbered);
         } else {
             self.tx.roll_back(savepoint);
+            self.searches.forget();
         }
         result
     }
@@ -128,36 +146,92 @@ impl<'t, 'base> State<'t, 'base> {
         self.tx.put(key, records::encode(record));
     }
 
-    pub(crate) fn put_versioned<R: Versioned>(&mut self, key: Vec<u8>, record: &R) {
-        self.tx.put(key, records::encode_versioned(self.sequence, record));
-        if !std::mem::replace(&mut self.is_numbered, true) {
-            self.set_counter(Counter::CommitSequence, self.sequence.0);
-        }
-    }
-
-    /// Stores a versioned record as if the earlier command `sequence` had written it.
-    pub(crate) fn put_as_of<R: Versioned>(&mut self, key: Vec<u8>, sequence: CommitSequence, record: &R) {
-        self.tx.put(key, records::encode_versioned(sequence, record));
-    }
-
+    /// Deletes an unversioned record.
     pub(crate) fn delete(&mut self, key: Vec<u8>) {
+        assert!(!keys::is_versioned(&key), "snapshots would lose the record {key:02x?}; use delete_versioned");
         self.tx.delete(key);
     }
 
-    pub(crate) fn put_inode(&mut self, id: InodeId, inode: &Inode) {
+    /// Returns the command's commit sequence, and ensures that the next command gets a higher one.
+    pub(crate) fn use_sequence(&mut self) -> CommitSequence {
+        if !std::mem::replace(&mut self.is_numbered, true) {
+            self.set_counter(Counter::CommitSequence, self.sequence.0);
+        }
+        self.sequence
+    }
+
+    pub(crate) fn put_versioned<R: Versioned>(&mut self, key: Vec<u8>, record: &R) -> Result<(), StorageError> {
+        history::preserve(self.tx, &mut self.searches, &key)?;
+        self.put_as_of(key, self.sequence, record);
+        Ok(())
+    }
+
+    /// Stores a versioned record as if the command `sequence` had written it. The old value is not preserved, so every
+    /// snapshot that shares the record sees the change.
+    pub(crate) fn put_as_of<R: Versioned>(&mut self, key: Vec<u8>, sequence: CommitSequence, record: &R) {
+        self.tx.put(key, records::encode_versioned(sequence, record));
+        self.use_sequence();
+    }
+
+    pub(crate) fn delete_versioned(&mut self, key: Vec<u8>) -> Result<(), StorageError> {
+        if history::preserve(self.tx, &mut self.searches, &key)? {
+            self.use_sequence();
+        }
+        self.tx.delete(key);
+        Ok(())
+    }
+
+    pub(crate) fn put_inode(&mut self, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
         self.affected.changed.insert(id);
-        self.put_versioned(keys::inode(id), inode);
+        self.put_versioned(keys::inode(id), inode)
     }
 
     /// Stores an inode whose only change is its access time. No client needs to be notified of a new access time, so
-    /// the inode does not count as changed by the command.
-    pub(crate) fn put_access_time(&mut self, id: InodeId, inode: &Inode) {
-        self.put_versioned(keys::inode(id), inode);
+    /// the inode does not count as changed by the command. It does not count as a new version either, because reading
+    /// files must not make snapshots grow.
+    pub(crate) fn put_access_time(
+        &mut self,
+        id: InodeId,
+        written: CommitSequence,
+        inode: &Inode,
+    ) -> Result<(), StorageError> {
+        let sequence = if self.features()?.has(Feature::Snapshots) { written } else { self.sequence };
+        self.put_as_of(keys::inode(id), sequence, inode);
+        Ok(())
     }
 
-    pub(crate) fn delete_inode(&mut self, id: InodeId) {
+    pub(crate) fn delete_inode(&mut self, id: InodeId) -> Result<(), StorageError> {
         self.affected.changed.insert(id);
-        self.delete(keys::inode(id));
+        self.delete_versioned(keys::inode(id))
+    }
+
+    /// Returns the directories whose snapshots may contain an inode. The command remembers the result. An operation
+    /// must call this before it removes a name of the inode, because the search follows the names.
+    pub(crate) fn coverage(&mut self, id: InodeId) -> Result<Coverage, StorageError> {
+        self.searches.coverage(self.tx, id)
+    }
+
+    /// Returns the cost of removing one extent of a file, in the unit of `removals_left`. Each old version counts too.
+    pub(crate) fn removal_cost(&mut self, id: InodeId) -> Result<usize, StorageError> {
+        Ok(1 + self.coverage(id)?.len())
+    }
+
+    /// Records for snapshots that an inode loses a name in the directory `from`, and may get one in `to`.
+    pub(crate) fn record_departure(
+        &mut self,
+        id: InodeId,
+        from: InodeId,
+        to: Option<InodeId>,
+    ) -> Result<(), StorageError> {
+        if history::record_departure(self.tx, &mut self.searches, id, from, to)? {
+            self.use_sequence();
+        }
+        Ok(())
+    }
+
+    /// Must be called after a directory has moved to another parent.
+    pub(crate) fn directory_has_moved(&mut self) {
+        self.searches.forget();
     }
 
     /// Sets a counter.

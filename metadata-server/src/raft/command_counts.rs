@@ -26,6 +26,7 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
         Outcome::Fenced
         | Outcome::BadSequence
         | Outcome::OutsideFence { .. }
+        | Outcome::Snapshot(Err(_))
         | Outcome::TableInstalled { installed: false, .. } => "refused",
         Outcome::Done
         | Outcome::Session { .. }
@@ -34,6 +35,7 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
         | Outcome::TableInstalled { installed: true, .. }
         | Outcome::MetadataNode(_)
         | Outcome::Backup(_)
+        | Outcome::Snapshot(Ok(_))
         | Outcome::Condemned { .. } => "ok",
     }
 }
@@ -75,6 +77,10 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::SetDefrag { .. } => "set_defrag",
         Action::ScanForDefrag => "scan_for_defrag",
         Action::Defragment(_) => "defragment",
+        Action::CreateSnapshot(_) => "create_snapshot",
+        Action::DeleteSnapshot { .. } => "delete_snapshot",
+        Action::ReleaseHistory { .. } => "release_history",
+        Action::SetSnapshotSchedule { .. } => "set_snapshot_schedule",
         Action::RemovePool { .. } => "remove_pool",
     }
 }

@@ -7,9 +7,12 @@ use std::time::Duration;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::snapshots::SnapshotRequest;
 use cairn_proto::protocol::{Role, ServiceError};
 
-use super::{access_report, block_report, folder_replicas, identities, lease_report, lock_report, status, tokens};
+use super::{
+    access_report, block_report, folder_replicas, identities, lease_report, lock_report, snapshot_admin, status, tokens,
+};
 use crate::leader::cluster::{backups, feature_level, members};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::defrag;
@@ -156,6 +159,9 @@ pub(super) async fn handle(
             }
             Ok(AdminReply::Defrag(defrag::status::report(context, &leader).await?))
         }
+        AdminRequest::Snapshot(message) => {
+            snapshot_admin::handle(context, &current.get()?, peer, incoming, message).await.map(AdminReply::Snapshot)
+        }
         AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
         AdminRequest::RemoveChunkServer { name } => {
             let leader = current.get()?;
@@ -270,6 +276,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Members
         | AdminRequest::AccessStatus
         | AdminRequest::RepairOutlook
+        | AdminRequest::Snapshot(SnapshotRequest::Summary)
         | AdminRequest::Weights => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,
         _ => false,

@@ -24,6 +24,7 @@ use super::operation_log;
 use super::queries::{self, QueryRequest};
 use super::scope;
 use super::sessions::{self, KeepAlive};
+use super::snapshot_reads;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
@@ -59,6 +60,12 @@ pub(super) async fn handle(
         MetadataRequest::PoolOf { inodes, .. } => MetadataReply::Pool(
             folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes).map_err(broken)?,
         ),
+        MetadataRequest::Snapshots { session, directory, of_ancestors, name } => {
+            snapshot_reads::list(context, (session, grant), directory, of_ancestors, name).await?
+        }
+        MetadataRequest::QueryAt { session, snapshot, query } => {
+            snapshot_reads::query(context, leader, (session, grant), snapshot, query).await?
+        }
         message => answer(context, leader, peer, incoming, user, in_turn, message).await?,
     };
     scope::limit_reply(context, &admission, &mut reply)?;
@@ -194,6 +201,8 @@ async fn answer(
         | MetadataRequest::Grant { .. }
         | MetadataRequest::MutateFor { .. }
         | MetadataRequest::MutateInTurn { .. }
+        | MetadataRequest::Snapshots { .. }
+        | MetadataRequest::QueryAt { .. }
         | MetadataRequest::PoolOf { .. } => Err(ServiceError::Invalid {
             reason: "this request should have been handled at an earlier stage".to_owned(),
         }),

@@ -29,6 +29,8 @@ mod queries;
 mod router;
 mod scope;
 mod sessions;
+mod snapshot_admin;
+mod snapshot_reads;
 mod status;
 mod status_page;
 mod tokens;

@@ -56,6 +56,10 @@ metrics! {
     NAMESPACE_APPLY_SECONDS = "cairn_namespace_apply_seconds", Histogram, Seconds, "Time to apply one batch of log entries.";
     NAMESPACE_SLOWEST_COMMAND_SECONDS = "cairn_namespace_slowest_command_seconds", Gauge, Seconds, "Longest time that applying one command has taken since the server started, by operation.";
     NAMESPACE_INODES = "cairn_namespace_inodes", Gauge, Count, "Inodes in the file system.";
+    SNAPSHOTS = "cairn_snapshots", Gauge, Count, "Snapshots of directories.";
+    SNAPSHOT_HISTORY_RECORDS = "cairn_snapshot_history_records", Gauge, Count, "Old versions of metadata records that are stored for snapshots.";
+    SNAPSHOT_HISTORY_BYTES = "cairn_snapshot_history_bytes", Gauge, Bytes, "File data that these old versions reference, before replication.";
+    SNAPSHOT_SEARCHES_ABANDONED = "cairn_snapshot_searches_abandoned_total", Counter, Count, "Searches for the snapshots of a file that reached a limit, so that all snapshots retain its old versions.";
     SESSIONS = "cairn_sessions", Gauge, Count, "Open client sessions.";
     SESSIONS_EXPIRED = "cairn_sessions_expired_total", Counter, Count, "Sessions that expired because the client was unresponsive.";
     LEASES = "cairn_leases", Gauge, Count, "Shared leases that the leader has recorded, one per session and inode.";

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{DiskId, TableEpoch};
+use cairn_proto::protocol::snapshots::SnapshotSummary;
 use cairn_runtime::telemetry::metric_names as names;
 
 use crate::leader::context::Context;
@@ -12,6 +13,7 @@ use crate::leader::replication::replica_count;
 use crate::leader::sessions::reserve::WriteReserve;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
+use crate::namespace::snapshots::catalog;
 use crate::raft::MemberRole;
 
 /// Updates the gauges periodically.
@@ -53,6 +55,18 @@ fn set(context: &Context, leader: &Leader) {
     if let Ok(blocks) = cluster::under_replicated_blocks(&*view) {
         metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(blocks as f64);
     }
+    if let Ok(summary) = catalog::summary(&*view) {
+        set_snapshots(&summary);
+    }
+    if let Ok(searches) = catalog::abandoned_searches(&*view) {
+        metrics::counter!(names::SNAPSHOT_SEARCHES_ABANDONED).absolute(searches);
+    }
+}
+
+fn set_snapshots(summary: &SnapshotSummary) {
+    metrics::gauge!(names::SNAPSHOTS).set(summary.snapshots as f64);
+    metrics::gauge!(names::SNAPSHOT_HISTORY_RECORDS).set(summary.history.records as f64);
+    metrics::gauge!(names::SNAPSHOT_HISTORY_BYTES).set(summary.history.data_bytes as f64);
 }
 
 /// The inputs from which the partition gauges were last computed. There are many partitions, so they are counted again
@@ -115,4 +129,5 @@ pub(crate) fn clear(replicas: u8) {
     metrics::gauge!(names::NAMESPACE_INODES).set(0.0);
     metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(0.0);
     metrics::gauge!(names::BLOCKS_DEAD_BYTES).set(0.0);
+    set_snapshots(&SnapshotSummary::default());
 }

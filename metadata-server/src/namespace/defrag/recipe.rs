@@ -17,7 +17,8 @@ use crate::namespace::file_map;
 use crate::namespace::folder_pools;
 use crate::namespace::keys::{self, KeyFields};
 use crate::namespace::read::{self, Direction};
-use crate::namespace::records::StoredExtent;
+use crate::namespace::records::{self, StoredExtent};
+use crate::namespace::snapshots::coverage::Coverage;
 use crate::storage::{ReadView, StorageError};
 
 /// A new block, and the extents that will reference it.
@@ -64,6 +65,23 @@ impl Recipe {
     pub fn digest(&self) -> Result<BlockHash, StorageError> {
         let encoded = codec::encode(&self.pieces).map_err(|error| corrupt(format!("unencodable extents: {error}")))?;
         Ok(BlockHash::of(&encoded))
+    }
+
+    /// Returns whether a snapshot shares an extent that this merge would replace. `coverage` is that of the file. The
+    /// snapshot would keep the old blocks, so the merge would store the data twice.
+    pub(crate) fn replaces_shared(&self, view: &dyn ReadView, coverage: &Coverage) -> Result<bool, StorageError> {
+        let (Some(first), Some(last), false) = (self.moves.first(), self.moves.last(), coverage.is_empty()) else {
+            return Ok(false);
+        };
+        // The scan runs backwards, because the first extent may begin before the merged range.
+        let (mut is_shared, range) = (false, (keys::extent(first.file, 0), keys::extent(last.file, last.extent.end())));
+        read::scan(view, range, Direction::Reverse, &mut |key, value| {
+            let (written, stored) = records::decode_versioned::<StoredExtent>(value)?;
+            is_shared = stored.content != ExtentContent::Unwritten && coverage.values().any(|stay| stay.needs(written));
+            let is_done = is_shared || file_map::offset_of(key)? <= first.extent.offset;
+            Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(is_shared)
     }
 
     /// Builds the recipe for a file's data from the offset `from` to the end of the range that contains `from`. The
@@ -142,7 +160,17 @@ pub(super) fn end_of_range(offset: u64) -> u64 {
     (offset - offset % size).saturating_add(size)
 }
 
-/// Returns the extents that reference a block, starting after `after`. The result is limited to the number of extents
+/// Returns whether an old version of an extent references a block.
+pub(super) fn is_in_history(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageError> {
+    let mut is_found = false;
+    read::scan(view, keys::backrefs_of(block), Direction::Forward, &mut |key, _| {
+        is_found = keys::is_history_backref(key);
+        Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    Ok(is_found)
+}
+
+/// Returns the live extents that reference a block, starting after `after`. The result is limited to the number of extents
 /// that one command may change.
 pub(super) fn references(
     view: &dyn ReadView,
@@ -155,6 +183,9 @@ pub(super) fn references(
     let range = (keys::end_of(&keys::backref(block, file, offset)), keys::backrefs_of(block).1);
     let mut found = Vec::new();
     read::scan(view, range, Direction::Forward, &mut |key, _| {
+        if keys::is_history_backref(key) {
+            return Ok(ControlFlow::Continue(()));
+        }
         let mut fields = KeyFields::of(key);
         fields.block()?;
         fields.u32()?;

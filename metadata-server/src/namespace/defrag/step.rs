@@ -11,9 +11,10 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::tunables;
 
 use super::queue;
-use super::recipe::{Move, Recipe, end_of_range, references};
+use super::recipe::{Move, Recipe, end_of_range, is_in_history, references};
 use crate::namespace::command::DefragItem;
 use crate::namespace::records::Inode;
+use crate::namespace::snapshots::coverage::Searches;
 use crate::namespace::{condemned, partition_blocks, read};
 use crate::storage::{ReadView, StorageError};
 
@@ -116,6 +117,10 @@ impl Examiner<'_> {
             let Some((recipe, end)) = Recipe::merge(self.view, file, from)? else { return Ok(Finding::Later) };
             self.extents += recipe.moves.len();
             if is_fragmented(&recipe) && !self.is_mostly_shared(&recipe)? {
+                let coverage = Searches::for_next_command(self.view)?.coverage(self.view, file)?;
+                if recipe.replaces_shared(self.view, &coverage)? {
+                    return Ok(Finding::Later);
+                }
                 return Ok(Finding::Rewrite(DefragItem::Range { file, from }, recipe));
             }
             from = end;
@@ -143,6 +148,10 @@ impl Examiner<'_> {
     fn block(&mut self, block: BlockId) -> Result<Finding, StorageError> {
         if !self.conditions.may_rewrite {
             return Ok(if condemned::is_referenced(self.view, &block)? { Finding::Later } else { Finding::Finished });
+        }
+        // An old version would keep the block alive. The block is queued again when such a version is released.
+        if is_in_history(self.view, &block)? {
+            return Ok(Finding::Finished);
         }
         let (mut first, mut used, mut after) = (None, 0, None);
         loop {

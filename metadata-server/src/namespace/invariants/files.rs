@@ -127,7 +127,10 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
     each::<Marker>(view, Table::Backref, &mut |mut key, _| {
         let block = key.block()?;
         let (volume, id, offset) = (key.u32()?, InodeId(key.u64()?), key.u64()?);
-        key.end()?;
+        if !key.rest().is_empty() {
+            // The back-references of old versions are checked together with the snapshots.
+            return Ok(());
+        }
         if id == keys::NO_INODE {
             let is_kept = read::plain::<KeptBlock>(view, &keys::kept_block(&block))?.is_some();
             findings.expect(is_kept && offset == 0, || {

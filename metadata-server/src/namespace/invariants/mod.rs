@@ -9,6 +9,7 @@ mod locks;
 mod names;
 mod pools;
 mod sessions;
+mod snapshots;
 
 use std::ops::ControlFlow;
 
@@ -34,6 +35,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     block_gc::check(view, &mut findings)?;
     backups::check(view, &mut findings)?;
     pools::check(view, &mut findings)?;
+    snapshots::check(view, &mut findings)?;
     Ok(findings.violations)
 }
 

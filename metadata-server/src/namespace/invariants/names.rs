@@ -7,12 +7,12 @@ use cairn_proto::ids::{CommitSequence, InodeId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
 
-use super::{Findings, each, each_versioned};
+use super::{Findings, each, each_value, each_versioned};
 use crate::namespace::ancestry::names_are_indexed;
 use crate::namespace::feature_level::{Feature, Features};
 use crate::namespace::keys::{self, Counter, Table};
 use crate::namespace::read;
-use crate::namespace::records::{Entry, FIRST_COOKIE, Inode, Marker, OrderedEntry, Orphan};
+use crate::namespace::records::{self, Entry, FIRST_COOKIE, Inode, OrderedEntry, Orphan};
 use crate::storage::{ReadView, StorageError};
 
 /// The counts for one inode that are derived from the directory entries.
@@ -29,11 +29,12 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     let mut named: BTreeMap<InodeId, Named> = BTreeMap::new();
     let last_sequence = CommitSequence(read::counter(view, Counter::CommitSequence, 0)?);
     let all_are_recorded = Features::read(view)?.has(Feature::AccessControl) && names_are_indexed(view)?;
-    each::<Marker>(view, Table::Name, &mut |mut key, _| {
+    each_value(view, Table::Name, &mut |mut key, value| {
+        let is_written = records::sequence_of(value)? <= last_sequence;
         let (inode, parent, cookie) = (InodeId(key.u64()?), InodeId(key.u64()?), key.u64()?);
         key.end()?;
         let ordered = read::latest::<OrderedEntry>(view, &keys::entry_order(parent, cookie))?;
-        findings.expect(ordered.is_some_and(|(_, ordered)| ordered.inode == inode), || {
+        findings.expect(is_written && ordered.is_some_and(|(_, ordered)| ordered.inode == inode), || {
             format!("inode {inode} records an entry in directory {parent} that does not exist")
         });
         Ok(())
@@ -53,7 +54,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
             (ordered.inode, ordered.kind, &ordered.name[..]) == (entry.inode, entry.kind, &name[..])
         });
         findings.expect(same, || format!("{} is not indexed by its cookie", subject()));
-        let is_recorded = read::plain::<Marker>(view, &keys::name(entry.inode, parent, entry.cookie))?.is_some();
+        let is_recorded = read::raw(view, &keys::name(entry.inode, parent, entry.cookie))?.is_some();
         findings.expect(is_recorded || !all_are_recorded, || format!("{} is not recorded for its inode", subject()));
         match read::inode(view, entry.inode)? {
             None => findings

@@ -9,7 +9,9 @@ use cairn_proto::tunables::tunables;
 use super::set_attributes::stamped;
 use crate::namespace::fault::Fault;
 use crate::namespace::feature_level::Feature;
+use crate::namespace::keys;
 use crate::namespace::read;
+use crate::namespace::records::Inode;
 use crate::namespace::state::State;
 
 pub(super) fn accessed(
@@ -25,10 +27,10 @@ pub(super) fn accessed(
     }
     for (id, at) in accesses {
         let at = stamped(state, *at)?;
-        let Some(mut inode) = read::inode(state.view(), *id)? else { continue };
+        let Some((written, mut inode)) = read::latest::<Inode>(state.view(), &keys::inode(*id))? else { continue };
         if inode.attributes(*id).access_is_due(at, rule) {
             inode.atime = at;
-            state.put_access_time(*id, &inode);
+            state.put_access_time(*id, written, &inode)?;
         }
     }
     Ok(MutationResult::Done)

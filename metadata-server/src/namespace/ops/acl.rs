@@ -46,7 +46,7 @@ pub(super) fn set(
     let kept = acl.filter(|acl| kind == AclKind::Default || !acl.is_minimal());
     keep(state, id, &mut inode, kind, kept.as_ref())?;
     inode.ctime = state.changed_at(inode.ctime);
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     Ok(MutationResult::Attributes(inode.attributes(id)))
 }
 
@@ -118,8 +118,8 @@ fn keep(
     };
     *flag = acl.is_some();
     match acl {
-        Some(acl) => state.put_versioned(keys::xattr(id, name), &Opaque(acl.to_xattr())),
-        None => state.delete(keys::xattr(id, name)),
+        Some(acl) => state.put_versioned(keys::xattr(id, name), &Opaque(acl.to_xattr()))?,
+        None => state.delete_versioned(keys::xattr(id, name))?,
     }
     Ok(())
 }

@@ -83,7 +83,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     // The ctime is derived from the time of the write, not from the time of this commit. Applications have already seen
     // the write's time as the ctime, and a later ctime would look like another change of the file.
     inode.ctime = written.map_or(last_change, |written| written.min(state.time).max(last_change));
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     Ok(MutationResult::Committed {
         attributes: inode.attributes(id),
         appended_at: if commit.append { base } else { 0 },

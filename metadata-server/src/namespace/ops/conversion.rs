@@ -160,7 +160,11 @@ pub(crate) fn convert_files(
             for extent in extents {
                 match in_pool(state, &mut owners, &extent, pool, stored)? {
                     Some(reference) => {
-                        file_map::refer_to(state, *id, &extent, reference)?;
+                        // Snapshots keep the protection that their data had when they were taken.
+                        match has_fewer_replicas(state, pool, &extent)? {
+                            true => file_map::rewrite(state, *id, &extent, reference)?,
+                            false => file_map::refer_to(state, *id, &extent, reference)?,
+                        }
                         let converted = Extent { content: ExtentContent::Block(reference), ..extent };
                         defrag::queue::add(state, defrag::queue::suspects(*id, &converted, true))?;
                     }
@@ -172,6 +176,13 @@ pub(crate) fn convert_files(
         save_progress(state, keys::conversion(false, *id), from);
     }
     Ok(())
+}
+
+/// Returns whether `pool` has fewer replicas than the pool of an extent's block.
+fn has_fewer_replicas(state: &mut State<'_, '_>, pool: PoolId, extent: &Extent) -> Result<bool, StorageError> {
+    let default = state.cluster()?.map_or(0, |cluster| cluster.replicas);
+    let replicas = |pool: PoolId| pool.replicas().unwrap_or(default);
+    Ok(matches!(extent.content, ExtentContent::Block(old) if replicas(pool) < replicas(old.block.pool)))
 }
 
 /// Returns a reference to the copy of the extent's block in `pool`. Returns `None` if that copy is not stored, or if

@@ -61,11 +61,11 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
     if let Some(target) = target {
         inode.mode = 0o777;
         inode.size = target.len() as u64;
-        state.put_versioned(keys::symlink(id), &Opaque(target.clone()));
+        state.put_versioned(keys::symlink(id), &Opaque(target.clone()))?;
     } else {
         acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask)?;
     }
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     directory::insert(state, new.parent, new.name.as_bytes(), NewEntry { inode: id, kind, cookie: None })?;
     let exclusive = match new.open {
         Some(mode) => opens::register_made(state, session, id, mode, new.exclusive_lease),
@@ -98,7 +98,7 @@ pub(super) fn create_unnamed(
     inode.links = 0;
     inherit_group(&parent, &mut inode);
     acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask)?;
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     state.put(keys::orphan(id), &Orphan { may_be_named: new.may_be_named });
     let exclusive = opens::register_made(state, session, id, new.open, new.exclusive_lease);
     Ok(MutationResult::Node { attributes: inode.attributes(id), created: true, exclusive })

@@ -93,7 +93,12 @@ pub(crate) fn defragment(state: &mut State<'_, '_>, step: &Defragmented) -> Resu
         }
         let whole = BlockReference { block: *block, block_offset: 0, block_length: recipe.length() as u32 };
         match item {
-            DefragItem::Range { file, .. } => merge(state, *file, &recipe.moves, whole)?,
+            DefragItem::Range { file, .. } => {
+                let coverage = state.coverage(*file)?;
+                if !recipe.replaces_shared(state.view(), &coverage)? {
+                    merge(state, *file, &recipe.moves, whole)?;
+                }
+            }
             DefragItem::Block(_) => {
                 for Move { file, extent, to } in &recipe.moves {
                     file_map::refer_to(state, *file, extent, BlockReference { block_offset: *to, ..whole })?;

@@ -31,11 +31,11 @@ pub(super) fn insert(state: &mut State<'_, '_>, parent: InodeId, name: &[u8], ne
     let next = cookie.checked_add(1).ok_or(FsError::TooManyLinks)?;
     directory.directory_fields().added(new.kind, state.time).ok_or(FsError::TooManyLinks)?;
     directory.next_cookie = directory.next_cookie.max(next);
-    state.put_inode(parent, &directory);
+    state.put_inode(parent, &directory)?;
     names::added(state, new.inode, parent, cookie)?;
-    state.put_versioned(keys::entry(parent, name), &Entry { inode: new.inode, kind: new.kind, cookie });
+    state.put_versioned(keys::entry(parent, name), &Entry { inode: new.inode, kind: new.kind, cookie })?;
     let name = Bytes::copy_from_slice(name);
-    state.put_versioned(keys::entry_order(parent, cookie), &OrderedEntry { inode: new.inode, kind: new.kind, name });
+    state.put_versioned(keys::entry_order(parent, cookie), &OrderedEntry { inode: new.inode, kind: new.kind, name })?;
     Ok(())
 }
 
@@ -46,14 +46,16 @@ pub(super) fn remove(
     name: &[u8],
     entry: &Entry,
 ) -> Result<(), StorageError> {
+    // The inode's snapshots are found through its names, so the search must happen while this name still exists.
+    state.coverage(entry.inode)?;
     names::removed(state, entry.inode, parent, entry.cookie)?;
-    state.delete(keys::entry(parent, name));
-    state.delete(keys::entry_order(parent, entry.cookie));
+    state.delete_versioned(keys::entry(parent, name))?;
+    state.delete_versioned(keys::entry_order(parent, entry.cookie))?;
     let mut directory = read::named_inode(state.view(), parent)?;
     directory
         .directory_fields()
         .removed(entry.kind, state.time)
         .ok_or_else(|| corrupt(format!("the entry or subdirectory count of directory {parent} is inconsistent")))?;
-    state.put_inode(parent, &directory);
+    state.put_inode(parent, &directory)?;
     Ok(())
 }

@@ -29,7 +29,7 @@ pub(crate) fn initialize(
     state.next(Counter::LastInode, InodeId::ROOT.0 - 1)?;
     state.next(Counter::Inodes, 0)?;
     let root = new_inode(NodeKind::Directory, 0o755, 0, 0, state.time);
-    state.put_inode(InodeId::ROOT, &Inode { parent: InodeId::ROOT, ..root });
+    state.put_inode(InodeId::ROOT, &Inode { parent: InodeId::ROOT, ..root })?;
     Ok(())
 }
 

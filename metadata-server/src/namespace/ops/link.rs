@@ -44,7 +44,7 @@ pub(super) fn link(
     }
     inode.links += 1;
     inode.ctime = state.changed_at(inode.ctime);
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     directory::insert(state, parent, name.as_bytes(), NewEntry { inode: id, kind: inode.kind, cookie: None })?;
     conversion::queue_for_conversion(state, id, inode.kind)?;
     Ok(MutationResult::Node {

@@ -28,6 +28,7 @@ mod rename;
 mod repair;
 mod sessions;
 mod set_attributes;
+mod snapshots;
 mod tokens;
 mod unlink;
 mod weights;
@@ -47,6 +48,10 @@ pub(crate) use names::index as index_names;
 pub(crate) use partition_rows::{chunk as partition_chunk, install_rows};
 pub(crate) use repair::{record_damage, record_repair, record_repaired};
 pub(crate) use sessions::{end_session, open_session};
+pub(crate) use snapshots::{
+    create as create_snapshot, delete as delete_snapshot, release as release_history,
+    set_schedule as set_snapshot_schedule,
+};
 pub(crate) use tokens::{put_token, use_token};
 pub(crate) use weights::{remove_chunk_server, set_weight};
 pub(crate) use xattr::check_name as check_xattr_name;

@@ -9,7 +9,7 @@ use cairn_proto::ids::InodeId;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
-use crate::namespace::records::{self, Indexed, Marker, OrderedEntry};
+use crate::namespace::records::{self, Indexed, Marker, OrderedEntry, VersionedName};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
@@ -20,7 +20,10 @@ pub(super) fn added(
     parent: InodeId,
     cookie: u64,
 ) -> Result<(), StorageError> {
-    if state.features()?.has(Feature::AccessControl) {
+    let features = state.features()?;
+    if features.has(Feature::Snapshots) {
+        state.put_versioned(keys::name(inode, parent, cookie), &VersionedName)?;
+    } else if features.has(Feature::AccessControl) {
         state.put(keys::name(inode, parent, cookie), &Marker);
     }
     Ok(())
@@ -34,7 +37,7 @@ pub(super) fn removed(
     cookie: u64,
 ) -> Result<(), StorageError> {
     if state.features()?.has(Feature::AccessControl) {
-        state.delete(keys::name(inode, parent, cookie));
+        state.delete_versioned(keys::name(inode, parent, cookie))?;
     }
     Ok(())
 }

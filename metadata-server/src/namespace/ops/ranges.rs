@@ -114,6 +114,6 @@ fn changed(state: &mut State<'_, '_>, range: Range, mut inode: Inode, done: u64)
     inode.mtime = state.time;
     inode.ctime = state.changed_at(inode.ctime);
     privileges::clear(state, range.inode, &mut inode, range.clear_suid_sgid)?;
-    state.put_inode(range.inode, &inode);
+    state.put_inode(range.inode, &inode)?;
     Ok(MutationResult::Ranged { attributes: inode.attributes(range.inode), done })
 }

@@ -41,8 +41,15 @@ pub(super) fn rename(
         _ => {}
     }
     check_ancestry(state.view(), from, to, &source, target.as_ref(), mode)?;
+    let exchanged = target.filter(|_| mode == RenameMode::Exchange);
     if from.parent != to.parent {
         names::moved(state)?;
+    }
+    if from.parent != to.parent && target.is_none_or(|target| target.inode != source.inode) {
+        state.record_departure(source.inode, from.parent, Some(to.parent))?;
+        if let Some(target) = exchanged {
+            state.record_departure(target.inode, to.parent, Some(from.parent))?;
+        }
     }
     match target {
         Some(target) if target.inode == source.inode => {}
@@ -52,13 +59,16 @@ pub(super) fn rename(
             directory::remove(state, to.parent, to.name.as_bytes(), &target)?;
             // The target name exists both before and after the rename, so that name keeps its position in the listing.
             move_entry(state, from, to, &source, Some(target.cookie))?;
-            drop_name(state, &target, openers)?;
+            drop_name(state, to.parent, &target, openers)?;
         }
         None => {
             // A file that is renamed within one directory also keeps its position.
             let cookie = (from.parent == to.parent).then_some(source.cookie);
             move_entry(state, from, to, &source, cookie)?;
         }
+    }
+    if from.parent != to.parent && (is_directory(&source) || exchanged.as_ref().is_some_and(is_directory)) {
+        state.directory_has_moved();
     }
     Ok(MutationResult::Done)
 }
@@ -162,6 +172,6 @@ fn update_moved_inode(
         }
         inode.parent = new_parent;
     }
-    state.put_inode(entry.inode, &inode);
+    state.put_inode(entry.inode, &inode)?;
     conversion::moved(state, entry, old_parent, new_parent)
 }

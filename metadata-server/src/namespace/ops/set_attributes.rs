@@ -42,7 +42,7 @@ pub(super) fn set_attributes(
         Some(stamp) => stamped(state, stamp)?.min(time).max(inode.ctime.plus(TICK)),
         None => state.changed_at(inode.ctime),
     };
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     Ok(MutationResult::Attributes(inode.attributes(id)))
 }
 

@@ -5,7 +5,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::MutationResult;
 
-use super::{conversion, directory, folder_replicas, names, opens};
+use super::{conversion, directory, folder_replicas, names, opens, snapshots};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -25,7 +25,7 @@ pub(super) fn unlink(
         return Err(FsError::IsDirectory.into());
     }
     directory::remove(state, parent, name.as_bytes(), &entry)?;
-    drop_name(state, &entry, openers)?;
+    drop_name(state, parent, &entry, openers)?;
     Ok(MutationResult::Done)
 }
 
@@ -43,7 +43,7 @@ pub(super) fn remove_directory(
         return Err(FsError::NotEmpty.into());
     }
     directory::remove(state, parent, name.as_bytes(), &entry)?;
-    drop_name(state, &entry, &[])?;
+    drop_name(state, parent, &entry, &[])?;
     Ok(MutationResult::Done)
 }
 
@@ -53,10 +53,15 @@ fn entry_to_remove(state: &State<'_, '_>, parent: InodeId, name: &Name) -> Resul
     Ok(read::entry(state.view(), parent, name.as_bytes())?.ok_or(FsError::NotFound)?)
 }
 
-/// Updates an inode after one of its directory entries was removed. The inode loses a link. If that was the last link,
+/// Updates an inode after its entry in `parent` was removed. The inode loses a link. If that was the last link,
 /// the inode is deleted, or becomes an orphan if it is still open. `openers` are sessions that have the file open but
 /// have not registered the open yet. A directory has only one entry, so it is always deleted, and must be empty.
-pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[SessionId]) -> Result<(), StorageError> {
+pub(super) fn drop_name(
+    state: &mut State<'_, '_>,
+    parent: InodeId,
+    entry: &Entry,
+    openers: &[SessionId],
+) -> Result<(), StorageError> {
     let id = entry.inode;
     let mut inode = read::named_inode(state.view(), id)?;
     if inode.is_directory() {
@@ -65,6 +70,7 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
         }
 
         folder_replicas::forget(state, id)?;
+        snapshots::forget_schedule(state, id)?;
         return removal::remove_inode(state, id, inode);
     }
     inode.links = inode
@@ -78,12 +84,16 @@ pub(super) fn drop_name(state: &mut State<'_, '_>, entry: &Entry, openers: &[Ses
             opens::keep(state, id, openers)?;
         }
         if !opens::is_open(state.view(), id)? {
-            return removal::remove_inode(state, id, inode);
+            let has_extents = inode.allocated > 0;
+            removal::remove_inode(state, id, inode)?;
+            let leaves_garbage = has_extents && read::raw(state.view(), &keys::garbage(id))?.is_some();
+            return if leaves_garbage { state.record_departure(id, parent, None) } else { Ok(()) };
         }
         state.put(keys::orphan(id), &Orphan { may_be_named: false });
     }
+    state.record_departure(id, parent, None)?;
     conversion::queue_for_conversion(state, id, inode.kind)?;
     names::moved(state)?;
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     Ok(())
 }

@@ -54,8 +54,8 @@ pub(super) fn set(
         }
     }
     inode.ctime = state.changed_at(inode.ctime);
-    state.put_inode(id, &inode);
-    state.put_versioned(keys::xattr(id, name), &Opaque(value.clone()));
+    state.put_inode(id, &inode)?;
+    state.put_versioned(keys::xattr(id, name), &Opaque(value.clone()))?;
     Ok(MutationResult::Done)
 }
 
@@ -66,7 +66,7 @@ pub(super) fn remove(state: &mut State<'_, '_>, id: InodeId, name: &Bytes) -> Re
         return Err(FsError::NoAttribute.into());
     }
     inode.ctime = state.changed_at(inode.ctime);
-    state.put_inode(id, &inode);
+    state.put_inode(id, &inode)?;
     Ok(MutationResult::Done)
 }
 
@@ -84,7 +84,7 @@ pub(super) fn take(
         .xattr_list_bytes
         .checked_sub(listed_bytes(name))
         .ok_or_else(|| corrupt(format!("inode {id} has more extended attributes than it records")))?;
-    state.delete(keys::xattr(id, name));
+    state.delete_versioned(keys::xattr(id, name))?;
     Ok(true)
 }
 

@@ -33,7 +33,8 @@ pub(super) fn read_directory(view: &dyn ReadView, page: &Page) -> Result<QueryRe
     let limit = page.limit.min(tunables().server_page_entries) as usize;
     let (mut entries, mut end) = (Vec::new(), true);
     let from = keys::entry_order(page.inode, page.after.saturating_add(1));
-    let to = keys::end_of(&keys::entry_order(page.inode, page.up_to));
+    // In a snapshot, the limit keeps the scan from stepping over all the entries that were created later.
+    let to = keys::end_of(&keys::entry_order(page.inode, page.up_to.min(directory.next_cookie - 1)));
     read::scan(view, (from, to), Direction::Forward, &mut |key, value| {
         if entries.len() == limit {
             end = false;

@@ -1,9 +1,8 @@
 //! The values of the state machine. Every value begins with a one-byte record version, starting at 1, so that old
 //! values remain readable forever. Each new record version gets a new module next to `v1`, and `v1` never changes.
 //!
-//! A value is called *versioned* if a file system snapshot must be able to preserve it. In such a value, the record
-//! version is followed by the commit sequence of the command that wrote the value (see the section on snapshots in
-//! `docs/design/namespace.md`). Versioned values are read only through [`super::read::latest`].
+//! A value is called *versioned* if snapshots of directories preserve it. In such a value, the record version is
+//! followed by the commit sequence of the command that wrote the value (see `docs/design/snapshots.md`).
 
 mod access;
 mod backup;
@@ -16,6 +15,7 @@ mod lock;
 mod marker;
 mod partition_rows;
 mod session;
+mod snapshot;
 mod token;
 mod weight;
 mod wire;
@@ -31,6 +31,7 @@ pub(crate) use lock::Lock;
 pub(crate) use marker::{Garbage, Marker, Opaque, Orphan, Repair};
 pub(crate) use partition_rows::{OwnedRow, PartitionRows};
 pub(crate) use session::{Open, ReservedInodes, Session, Slot};
+pub(crate) use snapshot::{OldVersion, Release, Snapshot, SnapshotTotals, VersionedName};
 pub(crate) use token::Token;
 pub(crate) use weight::Weight;
 
@@ -86,6 +87,16 @@ pub(crate) fn decode_versioned<R: Versioned>(value: &[u8]) -> Result<(CommitSequ
         Some((sequence, R::read(version, &mut input)?))
     });
     complete::<R, _>(record, &input, value)
+}
+
+/// Returns the commit sequence in a versioned value of any table. A name from before feature level 6 is a [`Marker`],
+/// and is older than every snapshot.
+pub(crate) fn sequence_of(value: &[u8]) -> Result<CommitSequence, StorageError> {
+    let mut input = Reader::new(value);
+    let sequence = input.u8().and_then(|version| if version == 1 && input.is_empty() { Some(0) } else { input.u64() });
+    sequence
+        .map(CommitSequence)
+        .ok_or_else(|| StorageError::Corrupt(format!("unreadable versioned value {value:02x?}")))
 }
 
 fn complete<R: Record, T>(record: Option<T>, input: &Reader<'_>, value: &[u8]) -> Result<T, StorageError> {

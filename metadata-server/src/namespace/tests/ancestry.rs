@@ -24,7 +24,7 @@ fn a_search_ends_at_the_root_or_at_the_depth_limit() {
     let mut tx = Transaction::new(&machine.base);
     let mut state = State::new(&mut tx, Timestamp::default(), 0).unwrap();
     for depth in 1..=MAX_DEPTH {
-        state.put_inode(at_depth(depth), &Inode { parent: at_depth(depth - 1), ..root.clone() });
+        state.put_inode(at_depth(depth), &Inode { parent: at_depth(depth - 1), ..root.clone() }).unwrap();
     }
     let search = |from, wanted| ancestry::search(&tx, from, |at| Ok((at == wanted).then_some(at))).unwrap();
     assert_eq!(search(at_depth(2), at_depth(2)), Search::Found(at_depth(2)));

@@ -17,11 +17,13 @@ use rand::{Rng, SeedableRng};
 
 use super::machine::{Machine, named};
 use super::model_defrag::{command, is_done};
-use crate::namespace::command::{Action, ConvertedBlocks, Defragmented};
+use super::model_snapshots::create;
+use crate::namespace::command::{Action, ConvertedBlocks, Defragmented, Outcome};
 use crate::namespace::defrag::queue;
 use crate::namespace::defrag::step::{Conditions, Step};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::records::StoredExtent;
+use crate::namespace::snapshots::catalog;
 use crate::namespace::{cluster, condemned, file_map, keys, read};
 
 const RANGE: u64 = 4 << 20;
@@ -403,4 +405,30 @@ fn files_from_before_the_feature_level_are_found_by_one_scan() {
     assert!(queue::is_scanning(&files.machine.base).unwrap());
     files.defragment();
     assert_eq!((files.extents(merged).len(), files.space(cut)), (1, 1));
+}
+
+#[test]
+fn defragmentation_makes_no_history_and_waits_for_snapshots_that_share_the_data() {
+    let mut files = Files::new();
+    let (fragmented, sparse, overwritten) = (files.fragmented(), files.create(), files.create());
+    let [wasteful, pinned] = [sparse, overwritten].map(|file| files.write(file, &[(0, RANGE)]));
+    files.truncate(sparse, 5000);
+    let planned = files.plan();
+    let Outcome::Snapshot(Ok(snapshot)) = files.machine.act(create(InodeId::ROOT, "kept")) else { panic!() };
+    files.truncate(overwritten, 5000);
+    let history = |files: &Files| catalog::summary(&files.machine.base).unwrap().history;
+    let before = history(&files);
+    files.machine.act(Action::Defragment(planned));
+    for _ in 0..3 {
+        files.condemn();
+        files.machine.act(Action::Defragment(files.plan()));
+    }
+    assert!(files.plan().rewrites.is_empty(), "the leader does not store blocks that would be skipped");
+    assert_eq!((history(&files), files.extents(fragmented).len()), (before, 2));
+    assert!(!condemned::is_referenced(&files.machine.base, &wasteful).unwrap(), "the snapshot follows a relocation");
+    assert_eq!(files.blocks(overwritten), BTreeSet::from([(pinned, RANGE as u32)]));
+    files.machine.act(Action::DeleteSnapshot { snapshot });
+    files.machine.act(Action::ReleaseHistory { limit: u32::MAX });
+    files.defragment();
+    assert_eq!((files.extents(fragmented).len(), files.space(overwritten)), (1, 5000));
 }

@@ -17,9 +17,11 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::machine::{Machine, named};
+use super::model_snapshots::create;
 use crate::namespace::command::{Action, ConvertedBlocks};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::folder_pools;
+use crate::namespace::snapshots::catalog;
 use crate::namespace::{cluster, condemned, read};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -246,4 +248,24 @@ fn open_files_without_a_name_leave_a_pool_that_no_folder_asks_for() {
     tree.convert_all();
     assert!(files.iter().all(|file| tree.replicas(*file) == [3].into()));
     assert_eq!(tree.write(files[0], 0, pool), Err(FsError::TooFewReplicas));
+}
+
+#[test]
+fn a_snapshot_gains_replicas_with_its_files_but_never_loses_any() {
+    let mut tree = Tree::new();
+    tree.machine.act(Action::RaiseFeatureLevel { level: Feature::Snapshots.level() });
+    let directory = tree.make(ROOT, "directory", NewNode::Directory);
+    let file = tree.make(directory, "file", NewNode::File);
+    tree.write(file, 0, PoolId::DEFAULT).unwrap();
+    tree.machine.act(create(directory, "kept"));
+    let is_used =
+        |tree: &Tree, pool| condemned::is_referenced(&tree.machine.base, &BlockId { pool, hash: HASH }).unwrap();
+    tree.set(directory, Some(4));
+    tree.convert_all();
+    assert!(!is_used(&tree, PoolId::DEFAULT));
+    assert_eq!(catalog::summary(&tree.machine.base).unwrap().history.records, 0);
+    tree.set(directory, Some(1));
+    tree.convert_all();
+    assert_eq!(tree.replicas(file), BTreeSet::from([1]));
+    assert!(is_used(&tree, PoolId::with_replicas(4)));
 }

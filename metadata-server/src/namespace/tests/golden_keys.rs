@@ -3,8 +3,8 @@
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{
-    BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId, SessionId, SlotId,
-    TokenId,
+    BackupId, ChunkNodeId, CommitSequence, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId,
+    SessionId, SlotId, SnapshotId, TokenId,
 };
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::NamedKey;
@@ -86,6 +86,20 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::backups_reference(&block), &format!("20 00000000 0a0b {hash} 00000001 {:032x}", 0));
     assert_golden(&keys::backup(BackupId(7)), "25 00000000 0000000000000007");
     assert_golden(&keys::kept_block(&block), &format!("26 00000000 0a0b {hash}"));
+    let (directory, of) = (InodeId(2), "00000001 0000000000000002");
+    assert_golden(&keys::counter(Counter::NewestSnapshot), "02 00000001 14");
+    assert_golden(&keys::counter(Counter::AbandonedSearches), "02 00000001 15");
+    assert_golden(&keys::snapshot(directory, 3), &format!("28 {of} 0000000000000003"));
+    assert_golden(&keys::snapshot_totals(directory), &format!("29 {of}"));
+    assert_golden(&keys::history(directory, b"a", 3), &format!("2a {of} 61 00 0000000000000003"));
+    assert_golden(&keys::history_by_end(directory, 3, b"a"), &format!("2b {of} 0000000000000003 61"));
+    assert_golden(&keys::former_directory(directory, inode), &format!("2c {of} 0102030405060708"));
+    assert_golden(&keys::history_release(directory, SnapshotId(3)), &format!("2e {of} 0000000000000003"));
+    assert_golden(&keys::snapshot_schedule(directory), &format!("2f {of}"));
+    let (live, old) =
+        (keys::backref(&block, inode, 4), keys::history_backref(&block, (inode, 4), directory, CommitSequence(3)));
+    assert_golden(old.strip_prefix(&live[..]).unwrap(), "0000000000000002 0000000000000003");
+    assert!(keys::is_history_backref(&old) && !keys::is_history_backref(&live));
     assert_golden(&keys::session(session), "30 00000000 1112131415161718");
     assert_golden(&keys::slot(session, SlotId(7)), "31 00000000 1112131415161718 0007");
     assert_golden(&keys::chunk_node(ChunkNodeId(9)), "40 00000000 00000009");

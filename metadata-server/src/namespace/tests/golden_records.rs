@@ -9,19 +9,21 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{BlockReference, ExtentContent};
 use cairn_proto::ids::{
     ChunkNodeId, ClusterId, CommitSequence, DataVersion, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId,
-    SessionEpoch, TableEpoch,
+    SessionEpoch, SnapshotUuid, TableEpoch,
 };
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
 use proptest::prelude::*;
 
 use crate::namespace::records::{
     self, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker, Number,
-    Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Repair, ReservedInodes,
-    RevokedCertificates, Session, Slot, StoredExtent, Token, Trim, Versioned, Weight,
+    OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Release, Repair,
+    ReservedInodes, RevokedCertificates, Session, Slot, Snapshot, SnapshotTotals, StoredExtent, Token, Trim, Versioned,
+    VersionedName, Weight,
 };
 
 pub(super) const FROZEN: &str = "feature levels up to 5 are frozen: new keys and records belong in level 6";
@@ -284,4 +286,22 @@ proptest! {
         let _ = (records::decode_versioned::<OrderedEntry>(&bytes), records::decode_versioned::<Opaque>(&bytes));
         let _ = records::decode_versioned::<StoredExtent>(&bytes);
     }
+}
+
+#[test]
+fn the_records_of_snapshots_are_what_they_were() {
+    let (directory, uuid, created) = (InodeId(2), SnapshotUuid(3), time(4, 5));
+    plain(
+        &Snapshot { directory, uuid, created, is_scheduled: true, name: "a".into() },
+        "01 0000000000000002 00000000000000000000000000000003 0000000000000004 00000005 01 00000001 61",
+    );
+    let totals = SnapshotTotals { snapshots: 1, history: HistorySize { records: 2, data_bytes: 3 } };
+    plain(&totals, "01 0000000000000001 0000000000000002 0000000000000003");
+    plain(&OldVersion { end: SEQUENCE, value: b"a".to_vec().into() }, "01 0000000000000707 61");
+    plain(&Release { last_end: SEQUENCE, from: b"a".to_vec().into() }, "01 0000000000000707 61");
+    let schedule = Schedule { every_s: 1, keep_last: 2, hourly: 3, daily: 4, weekly: 5, monthly: 6 };
+    plain(&schedule, "01 0000000000000001 00000002 00000003 00000004 00000005 00000006");
+    versioned(&VersionedName, "");
+    assert_eq!(records::sequence_of(&records::encode_versioned(SEQUENCE, &VersionedName)).unwrap(), SEQUENCE);
+    assert_eq!(records::sequence_of(&records::encode(&Marker)).unwrap(), CommitSequence(0));
 }

@@ -19,7 +19,8 @@ use proptest::test_runner::{Config, FileFailurePersistence};
 use super::machine::{Base, writers_of};
 use super::model::{Answer, Model};
 use super::model_defrag::{self, Defragmenter};
-use super::random_steps::{Step, resolve, step};
+use super::model_snapshots::{self, Copies};
+use super::random_steps::{Step, pick, resolve, step};
 use crate::namespace::command::{Action, Command, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::plan::plan;
@@ -49,6 +50,8 @@ struct Run {
     referenced: BTreeSet<BlockId>,
     /// Present if the run defragments. Its first step raises the feature level.
     defragmenter: Option<Defragmenter>,
+    /// Only runs that defragment take snapshots, because both need the same feature level.
+    snapshots: Copies,
     /// All commands so far, to apply them once more.
     commands: Vec<Command>,
 }
@@ -66,6 +69,7 @@ impl Run {
             condemns,
             referenced: BTreeSet::new(),
             defragmenter: None,
+            snapshots: Copies::default(),
             commands: Vec::new(),
         }
     }
@@ -157,6 +161,18 @@ impl Run {
                 }
             }
             Step::Defragment => self.defragment(tx),
+            Step::Snapshot { directory } => {
+                let directory = pick(&self.model, *directory, NodeKind::Directory);
+                let outcome = self.apply(tx, model_snapshots::create(directory, &self.clock.to_string()));
+                self.snapshots.add(tx, &self.model.blocks, directory, &outcome);
+            }
+            Step::DeleteSnapshot { pick } => {
+                self.snapshots.compare(tx, &self.model.blocks);
+                if let Some(delete) = self.snapshots.delete(usize::from(*pick)) {
+                    self.apply(tx, delete);
+                }
+            }
+            Step::ReleaseHistory { limit } => drop(self.apply(tx, Action::ReleaseHistory { limit: u32::from(*limit) })),
             Step::EndEntry => {}
         }
     }
@@ -441,7 +457,8 @@ fn check_opened(view: &dyn ReadView, inode: InodeId, opened: Option<&Vec<Extent>
 fn run(steps: &[Step], max_removals: usize, condemns: bool, defrag_step: Option<usize>) -> Result<(), TestCaseError> {
     let mut run = Run::new(max_removals, condemns);
     if let Some(defrag_step) = defrag_step.filter(|_| condemns) {
-        Tunables { defrag_range_bytes: 256, defrag_step, ..Tunables::PRODUCTION }.install();
+        Tunables { defrag_range_bytes: 256, defrag_step, history_page_keys: defrag_step, ..Tunables::PRODUCTION }
+            .install();
         run.defragmenter = Some(Defragmenter::default());
     }
     let mut base = Base::default();
@@ -492,6 +509,12 @@ fn run(steps: &[Step], max_removals: usize, condemns: bool, defrag_step: Option<
     run.apply(&mut tx, end);
     run.compare(&tx);
     prop_assert!(!cluster::has_garbage(&tx).unwrap());
+    run.snapshots.compare(&tx, &run.model.blocks);
+    while let Some(delete) = run.snapshots.delete(0) {
+        run.apply(&mut tx, delete);
+    }
+    run.apply(&mut tx, Action::ReleaseHistory { limit: u32::MAX });
+    model_snapshots::assert_no_history(&tx);
     if run.defragmenter.is_some() {
         run.defragment_all(&mut tx);
     }

@@ -27,6 +27,9 @@ pub(super) enum Step {
     Condemn { limit: u8 },
     Close,
     Defragment,
+    Snapshot { directory: u16 },
+    DeleteSnapshot { pick: u8 },
+    ReleaseHistory { limit: u8 },
     EndEntry,
 }
 
@@ -73,6 +76,9 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         3 => (1..8u8).prop_map(|limit| Step::Condemn { limit }),
         1 => Just(Step::Close),
         12 => Just(Step::Defragment),
+        1 => any::<u16>().prop_map(|directory| Step::Snapshot { directory }),
+        1 => any::<u8>().prop_map(|pick| Step::DeleteSnapshot { pick }),
+        2 => (1..30u8).prop_map(|limit| Step::ReleaseHistory { limit }),
         5 => Just(Step::EndEntry),
     ]
 }
@@ -305,7 +311,7 @@ pub(super) fn resolve(change: &Change, model: &mut Model, now: Timestamp) -> Mut
 }
 
 /// Mostly one of a few inodes of the kind, now and then any number.
-fn pick(model: &Model, pick: u16, kind: NodeKind) -> InodeId {
+pub(super) fn pick(model: &Model, pick: u16, kind: NodeKind) -> InodeId {
     let which = usize::from(pick >> 4);
     let fitting: Vec<u64> = model.nodes.iter().filter(|(_, node)| node.kind == kind).map(|(id, _)| *id).collect();
     if pick.is_multiple_of(16) || fitting.is_empty() {

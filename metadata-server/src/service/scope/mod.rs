@@ -14,7 +14,7 @@ use std::sync::Arc;
 use cairn_proto::grant_rules::{Need, need_to_read_xattr};
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::access::Grant;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, QueryResult};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult};
 use cairn_proto::protocol::{FsError, ServiceError};
 use tokio::time::Instant;
 
@@ -22,6 +22,7 @@ use super::unsent_inodes;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::access;
+use crate::namespace::snapshots::SnapshotView;
 use crate::storage::StorageError;
 use check::{Check, Refusal};
 
@@ -96,6 +97,21 @@ fn decide(
             Err(ServiceError::Forbidden { reason })
         }
     }
+}
+
+/// Checks a query against the owners, modes and ACLs in a snapshot. The caller has checked the location of the inode,
+/// because the cached locations describe the present.
+pub(super) fn admit_in_snapshot(
+    snapshot: &SnapshotView<'_>,
+    leader: &Leader,
+    (session, grant): (SessionId, Grant),
+    query: &mut Query,
+) -> Result<(), ServiceError> {
+    let anywhere = Grant { folder: InodeId::ROOT, ..grant };
+    Check::new(snapshot, &leader.access.locations, anywhere, session).query(query).map_err(|refusal| match refusal {
+        Refusal::Forbidden(reason) => ServiceError::Forbidden { reason },
+        Refusal::Storage(error) => broken(error),
+    })
 }
 
 /// Removes the parts of a response that the client's grant does not allow the client to see.

@@ -33,6 +33,9 @@ impl Check<'_> {
             MetadataRequest::Reclaim { inodes, .. } | MetadataRequest::PoolOf { inodes, .. } => {
                 self.retain(inodes, |inode| *inode, Need::Reach)
             }
+            MetadataRequest::Snapshots { directory, .. } => self.require(directory, Need::Search).map(drop),
+            // The present state says nothing about a snapshot. The query is checked when the snapshot is read.
+            MetadataRequest::QueryAt { .. } => Ok(()),
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),
             MetadataRequest::KeepAlive { reserve, .. } => {
@@ -62,7 +65,7 @@ impl Check<'_> {
         }
     }
 
-    fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
+    pub(super) fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
         let (inode, need) = match query {
             Query::Lookup { parent, .. } => (parent, Need::Search),
             Query::Neighbors { parent, .. } => (parent, Need::Read),

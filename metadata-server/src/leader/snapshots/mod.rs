@@ -1,0 +1,6 @@
+//! The leader's background work for snapshots of directories.
+
+pub(crate) mod creation;
+pub(crate) mod release;
+mod retention;
+pub(crate) mod schedule;

@@ -1,0 +1,415 @@
+//! Snapshots while files and directories move, and the limits of snapshots. The random commands add snapshots to all
+//! other kinds of change.
+
+use bytes::Bytes;
+use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId, SnapshotUuid, TableEpoch};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
+    AttributeChanges, LoggedOperation, Mutation, NewNode, NodeKind, OpenMode, RenameMode, Stamp,
+};
+use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
+use cairn_proto::tunables::{Tunables, tunables};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::machine::{Machine, named};
+use super::model_snapshots::{Blocks, Copies, assert_no_history, create};
+use crate::namespace::command::{Action, NewSnapshot, Outcome};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::snapshots::{catalog, reads};
+use crate::namespace::{access, backups, cluster, condemned, read};
+
+const ROOT: InodeId = InodeId::ROOT;
+
+struct Files {
+    machine: Machine,
+    session: SessionId,
+    sequence: u64,
+    blocks: Blocks,
+    copies: Copies,
+}
+
+impl Files {
+    fn new() -> Self {
+        Self::at_level(Feature::Snapshots.level())
+    }
+
+    fn at_level(level: u32) -> Self {
+        let mut machine = Machine::new();
+        machine.act(Action::RaiseFeatureLevel { level });
+        Self { session: machine.open_session(), machine, sequence: 0, blocks: Blocks::new(), copies: Copies::default() }
+    }
+
+    fn make(&mut self, parent: InodeId, name: &str, node: NewNode) -> InodeId {
+        self.machine.create(self.session, parent, name, node, None).inode
+    }
+
+    fn directory(&mut self, parent: InodeId, name: &str) -> InodeId {
+        self.make(parent, name, NewNode::Directory)
+    }
+
+    /// Creates a file with one block.
+    fn file(&mut self, parent: InodeId, name: &str) -> (InodeId, BlockId) {
+        let file = self.make(parent, name, NewNode::File);
+        (file, self.write(file, 0))
+    }
+
+    fn mutate(&mut self, mutation: Mutation) {
+        self.machine.mutate(self.session, mutation).unwrap();
+    }
+
+    /// Returns a new block of eight bytes, and the commit that writes it.
+    fn commit(&mut self, inode: InodeId, offset: u64) -> (BlockId, Mutation) {
+        let bytes = Bytes::copy_from_slice(&(self.blocks.len() as u64 * 0x0101_0101_0101).to_le_bytes());
+        let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) };
+        self.blocks.insert(block, bytes);
+        let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 8 });
+        let extent =
+            NewExtent { extent: Extent { offset, length: 8, content }, missed: Vec::new(), table: TableEpoch(0) };
+        let (extents, generations) = (vec![extent], vec![condemned::watermark(&self.machine.base).unwrap().generation]);
+        let (append, minimum_size, mtime, clear_suid_sgid) = Default::default();
+        (block, Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid })
+    }
+
+    fn write(&mut self, inode: InodeId, offset: u64) -> BlockId {
+        let (block, commit) = self.commit(inode, offset);
+        self.mutate(commit);
+        block
+    }
+
+    /// Applies mutations as one command. Any of them may fail.
+    fn batch(&mut self, mutations: Vec<Mutation>) {
+        let time = Timestamp { seconds: self.machine.clock, nanos: 0 };
+        let operations =
+            mutations.into_iter().map(|mutation| LoggedOperation { time, inode: None, user: None, mutation });
+        let mutation = Mutation::Batch { operations: operations.collect() };
+        self.sequence += 1;
+        let stamp = Stamp { session: self.session, epoch: SessionEpoch(1), slot: SlotId(1), sequence: self.sequence };
+        let pinned = (0..=access::last_inode(&self.machine.base).unwrap().0).map(InodeId).collect();
+        let action = Action::Mutate { stamp, mutation, pinned, keep_open: Some(Vec::new()), taken_for: Vec::new() };
+        let outcome = self.machine.act(action);
+        assert!(matches!(outcome, Outcome::Mutated { result: Ok(_), .. }), "{outcome:?}");
+    }
+
+    fn try_snapshot(&mut self, directory: InodeId, name: &str) -> Result<SnapshotId, FsError> {
+        let outcome = self.machine.act(create(directory, name));
+        self.copies.add(&self.machine.base, &self.blocks, directory, &outcome);
+        let Outcome::Snapshot(result) = outcome else { panic!("{outcome:?}") };
+        result
+    }
+
+    fn snapshot(&mut self, directory: InodeId) -> SnapshotId {
+        self.try_snapshot(directory, &self.machine.clock.to_string()).unwrap()
+    }
+
+    /// Deletes the snapshot with this index, and releases its history.
+    fn delete(&mut self, index: usize) -> bool {
+        let Some(delete) = self.copies.delete(index) else { return false };
+        self.machine.act(delete);
+        self.machine.act(Action::ReleaseHistory { limit: u32::MAX });
+        true
+    }
+
+    fn check(&self) {
+        self.copies.compare(&self.machine.base, &self.blocks);
+        self.machine.check();
+    }
+
+    fn history(&self) -> HistorySize {
+        catalog::summary(&self.machine.base).unwrap().history
+    }
+
+    fn abandoned(&self) -> u64 {
+        catalog::abandoned_searches(&self.machine.base).unwrap()
+    }
+
+    fn is_retained(&self, block: &BlockId) -> bool {
+        condemned::is_referenced(&self.machine.base, block).unwrap()
+    }
+
+    fn inodes(&self, kind: NodeKind) -> Vec<InodeId> {
+        let all = (1..=access::last_inode(&self.machine.base).unwrap().0).map(InodeId);
+        all.filter(|id| read::inode(&self.machine.base, *id).unwrap().is_some_and(|inode| inode.kind == kind)).collect()
+    }
+
+    /// Returns a change that often moves something across the boundary of a snapshot.
+    fn random_change(&mut self, rng: &mut StdRng) -> Mutation {
+        let (directories, files) = (self.inodes(NodeKind::Directory), self.inodes(NodeKind::File));
+        let [parent, new_parent] = [(); 2].map(|()| *directories.choose(rng).unwrap());
+        let [name, new_name] = [(); 2].map(|()| named(["a", "ab", "b"].choose(rng).unwrap()));
+        let inode = files.choose(rng).copied().unwrap_or(InodeId(0));
+        match rng.random_range(0..24) {
+            0..4 => {
+                let is_file = directories.len() >= 8 || rng.random();
+                let node = if is_file { NewNode::File } else { NewNode::Directory };
+                let (mode, umask, uid, gid, exclusive, open, exclusive_lease) = Default::default();
+                Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease }
+            }
+            4..13 => {
+                let mode = *[RenameMode::Replace, RenameMode::Replace, RenameMode::Exchange].choose(rng).unwrap();
+                Mutation::Rename { parent, name, new_parent, new_name, mode }
+            }
+            13 => Mutation::Link { inode, parent, name },
+            14 | 15 => Mutation::Unlink { parent, name },
+            16 => Mutation::RemoveDirectory { parent, name },
+            17 => Mutation::Open { inode, mode: OpenMode::Read, exclusive_lease: false },
+            18 => Mutation::Release { opens: vec![(inode, OpenMode::Read); 2] },
+            _ => self.commit(inode, rng.random_range(0..40)).1,
+        }
+    }
+}
+
+fn rename(parent: InodeId, name: &str, new_parent: InodeId) -> Mutation {
+    Mutation::Rename { parent, name: named(name), new_parent, new_name: named(name), mode: RenameMode::Replace }
+}
+
+fn unlink(parent: InodeId, name: &str) -> Mutation {
+    Mutation::Unlink { parent, name: named(name) }
+}
+
+#[test]
+fn snapshots_never_change_while_files_and_directories_move() {
+    let cases = std::env::var("CAIRN_CASES").map_or(150, |cases| cases.parse().unwrap());
+    let (mut abandoned, mut exact) = (0, 0);
+    for seed in 0..cases {
+        let Tunables {
+            coverage_records, coverage_directories, coverage_records_per_command, history_page_keys, ..
+        } = Tunables::small(seed);
+        let limits =
+            Tunables { coverage_records, coverage_directories, coverage_records_per_command, ..Tunables::PRODUCTION };
+        Tunables { history_page_keys, ..if seed % 2 == 0 { limits } else { Tunables::PRODUCTION } }.install();
+        let (mut files, rng) = (Files::new(), &mut StdRng::seed_from_u64(seed));
+        eprintln!("seed {seed}");
+        files.machine.max_removals = rng.random_range(0..6);
+        for step in 0..300 {
+            match rng.random_range(0..40) {
+                0..3 => drop(files.snapshot(*files.inodes(NodeKind::Directory).choose(rng).unwrap())),
+                3 | 4 => files.copies.delete(rng.random_range(0..100)).into_iter().for_each(|delete| {
+                    files.machine.act(delete);
+                }),
+                5..8 => drop(files.machine.act(Action::ReleaseHistory { limit: rng.random_range(1..9) })),
+                8 => drop(files.machine.act(Action::CollectGarbage { limit: rng.random_range(1..4) })),
+                9 => {
+                    let inode = files.inodes(NodeKind::File).choose(rng).copied().unwrap_or(ROOT);
+                    let changes = AttributeChanges { size: Some(rng.random_range(0..30)), ..Default::default() };
+                    let _ = files.machine.mutate(files.session, Mutation::SetAttributes { inode, changes });
+                }
+                _ => {
+                    let changes = (0..*[1, 1, 4, 16].choose(rng).unwrap()).map(|_| files.random_change(rng)).collect();
+                    files.batch(changes);
+                }
+            }
+            if step % 60 == 59 {
+                files.check();
+            }
+        }
+        while files.delete(rng.random_range(0..100)) {
+            files.check();
+        }
+        files.machine.act(Action::ReleaseHistory { limit: u32::MAX });
+        assert_no_history(&files.machine.base);
+        *(if files.abandoned() > 0 { &mut abandoned } else { &mut exact }) += 1;
+    }
+    assert!(abandoned > 0 && exact > 0, "{abandoned} runs reached a limit of the search, and {exact} did not");
+}
+
+#[test]
+fn a_file_that_passes_through_a_moving_directory_in_one_batch_stays_in_the_snapshot() {
+    let mut files = Files::new();
+    let [kept, outside] = ["kept", "outside"].map(|name| files.directory(ROOT, name));
+    let carrier = files.directory(outside, "carrier");
+    let inner = files.directory(carrier, "inner");
+    let ((file, _), (other, _)) = (files.file(kept, "file"), files.file(carrier, "other"));
+    files.snapshot(kept);
+    // The first write makes the command remember that no snapshot covers `carrier`.
+    let write = files.commit(other, 0).1;
+    let moves = [rename(outside, "carrier", kept), rename(kept, "file", inner), rename(carrier, "inner", outside)];
+    files.batch([write].into_iter().chain(moves).collect());
+    files.write(file, 0);
+    files.check();
+}
+
+#[test]
+fn a_snapshot_retains_only_its_own_data_and_only_until_it_is_deleted() {
+    let mut files = Files::new();
+    let [kept, scratch] = ["kept", "scratch"].map(|name| files.directory(ROOT, name));
+    let ((file, block), (_, temporary)) = (files.file(kept, "file"), files.file(scratch, "file"));
+    let snapshot = files.snapshot(kept);
+    files.mutate(unlink(scratch, "file"));
+    files.mutate(Mutation::AccessedStrictly {
+        accesses: vec![(file, Timestamp { seconds: files.machine.clock, nanos: 0 })],
+    });
+    assert_ne!(
+        files.machine.attributes(file).map(|file| file.atime),
+        files.machine.attributes(file).map(|file| file.btime)
+    );
+    assert_eq!(files.history(), HistorySize::default());
+    assert!(
+        !files.is_retained(&temporary) && !catalog::has_changed_since(&files.machine.base, kept, snapshot).unwrap()
+    );
+    let between = files.write(file, 0);
+    assert!(catalog::has_changed_since(&files.machine.base, kept, snapshot).unwrap());
+    files.write(file, 0);
+    assert_eq!(files.history(), HistorySize { records: 2, data_bytes: 8 }, "the old inode and its extent");
+    assert!(files.is_retained(&block) && !files.is_retained(&between));
+    files.check();
+    files.delete(0);
+    assert!(!files.is_retained(&block));
+    assert!(condemned::unreferenced(&files.machine.base, None, 9).unwrap().contains(&block));
+    assert_no_history(&files.machine.base);
+}
+
+#[test]
+fn a_search_is_exact_up_to_each_limit_and_safe_beyond_it() {
+    let Tunables { coverage_records, coverage_directories, coverage_records_per_command, .. } = *tunables();
+    // Each case builds a tree of the given size, and returns a directory with a file in it.
+    let deep =
+        |files: &mut Files, size: usize| (3..size).fold(files.directory(ROOT, "top"), |at, _| files.directory(at, "d"));
+    let linked = |files: &mut Files, size: usize| {
+        let (top, (inode, _)) = (files.directory(ROOT, "top"), files.file(ROOT, "file"));
+        (4..size).for_each(|name| files.mutate(Mutation::Link { inode, parent: ROOT, name: named(&name.to_string()) }));
+        files.mutate(Mutation::Link { inode, parent: top, name: named("file") });
+        top
+    };
+    let nested = |files: &mut Files, size: usize| {
+        (0..size).fold(ROOT, |at, _| {
+            let directory = files.directory(at, "d");
+            files.snapshot(directory);
+            directory
+        })
+    };
+    type Case<'c> = (&'c dyn Fn(&mut Files, usize) -> InodeId, usize);
+    let cases: [Case<'_>; 3] =
+        [(&deep, coverage_records), (&linked, coverage_records), (&nested, coverage_directories)];
+    for (build, limit) in cases {
+        for size in [limit, limit + 1] {
+            let mut files = Files::new();
+            let directory = build(&mut files, size);
+            let existing = read::entry(&files.machine.base, directory, b"file").unwrap();
+            let file = existing.map_or_else(|| files.file(directory, "file").0, |entry| entry.inode);
+            files.snapshot(directory);
+            let before = files.abandoned();
+            files.write(file, 4);
+            assert_eq!(files.abandoned() - before, u64::from(size > limit), "size {size}");
+            files.check();
+        }
+    }
+    // One command removes files from separate trees, and each search reads a quarter of what a search may read.
+    Tunables { coverage_records_per_command: coverage_records, ..Tunables::PRODUCTION }.install();
+    assert!(coverage_records_per_command > coverage_records);
+    for trees in [3, 5] {
+        let mut files = Files::new();
+        let mut removals = Vec::new();
+        for tree in 0..trees {
+            let top = files.directory(ROOT, &tree.to_string());
+            let directory = (0..coverage_records / 4).fold(top, |at, _| files.directory(at, "d"));
+            files.file(directory, "file");
+            files.snapshot(directory);
+            removals.push(unlink(directory, "file"));
+        }
+        files.batch(removals);
+        assert_eq!(files.abandoned() > 0, trees > 4);
+        files.check();
+    }
+}
+
+#[test]
+fn old_versions_count_against_the_removals_of_one_command() {
+    for (extents, has_garbage) in [(5, false), (6, true)] {
+        let mut files = Files::new();
+        files.machine.max_removals = 10;
+        let file = files.make(ROOT, "file", NewNode::File);
+        (0..extents).for_each(|number| _ = files.write(file, number * 8));
+        files.snapshot(ROOT);
+        files.mutate(unlink(ROOT, "file"));
+        assert_eq!(cluster::has_garbage(&files.machine.base).unwrap(), has_garbage);
+        files.machine.act(Action::CollectGarbage { limit: 9 });
+        files.check();
+    }
+}
+
+#[test]
+fn a_backup_retains_the_blocks_of_a_snapshot_that_is_deleted_later() {
+    let mut files = Files::new();
+    let (_, block) = files.file(ROOT, "file");
+    files.snapshot(ROOT);
+    files.mutate(unlink(ROOT, "file"));
+    let begun = files.machine.act(Action::BeginBackup { until: Timestamp { seconds: 1 << 40, nanos: 0 } });
+    let Outcome::Backup(backup) = begun else { panic!("{begun:?}") };
+    files.machine.act(Action::EndBackup { backup });
+    files.delete(0);
+    let released = |files: &Files| backups::released(&files.machine.base, None, 9).unwrap().0;
+    assert!(files.is_retained(&block) && released(&files).is_empty());
+    files.check();
+    files.machine.act(Action::ForgetBackup { backup });
+    assert_eq!(released(&files), [block]);
+}
+
+#[test]
+fn a_snapshot_needs_a_free_name_room_and_an_upgraded_cluster() {
+    let mut files = Files::at_level(Feature::BlockGc.level());
+    let (directory, (file, _)) = (files.directory(ROOT, "directory"), files.file(ROOT, "file"));
+    assert_eq!(files.try_snapshot(ROOT, "first"), Err(FsError::NotSupported));
+    files.machine.act(Action::RaiseFeatureLevel { level: Feature::Snapshots.level() });
+    assert_eq!(files.try_snapshot(ROOT, "first"), Err(FsError::NotSupported), "the names are not indexed");
+    files.machine.act(Action::IndexNames { limit: 9 });
+    let first = files.try_snapshot(ROOT, "first").unwrap();
+    assert_eq!(files.machine.act(create(ROOT, "first")), Outcome::Snapshot(Ok(first)), "a retry");
+    let other = NewSnapshot { directory: ROOT, name: "first".into(), uuid: SnapshotUuid(2), is_scheduled: false };
+    assert_eq!(files.machine.act(Action::CreateSnapshot(other)), Outcome::Snapshot(Err(FsError::Exists)));
+    assert_eq!(files.try_snapshot(file, "first"), Err(FsError::NotDirectory));
+    files.mutate(rename(ROOT, "file", directory));
+    files.check();
+    let empty = files.directory(ROOT, "empty");
+    (0..tunables().snapshots_per_directory).for_each(|_| _ = files.snapshot(empty));
+    assert_eq!(files.try_snapshot(empty, "more"), Err(FsError::NoSpace));
+    files.delete(1);
+    files.snapshot(empty);
+}
+
+#[test]
+fn a_removed_directory_loses_its_schedule_but_keeps_its_snapshots() {
+    let mut files = Files::new();
+    let [removed, scheduled, both] = ["removed", "scheduled", "both"].map(|name| files.directory(ROOT, name));
+    let schedule = Some(Schedule { every_s: 1, keep_last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0 });
+    for directory in [removed, scheduled, both] {
+        files.machine.act(Action::SetSnapshotSchedule { directory, schedule });
+    }
+    files.file(removed, "file");
+    [removed, both].into_iter().for_each(|directory| _ = files.snapshot(directory));
+    files.batch(vec![unlink(removed, "file"), Mutation::RemoveDirectory { parent: ROOT, name: named("removed") }]);
+    files.check();
+    let page = |after, limit, path_bytes| {
+        let page = catalog::page(&files.machine.base, after, limit, path_bytes).unwrap().into_iter();
+        Vec::from_iter(page.map(|listed| (listed.path, listed.snapshots, listed.schedule)))
+    };
+    let all = [(None, 1, None), (Some(b"/scheduled".to_vec()), 0, schedule), (Some(b"/both".to_vec()), 1, schedule)];
+    assert_eq!(page(InodeId(0), 3, 11), all);
+    assert_eq!(page(InodeId(0), 2, 11), all[..2]);
+    assert_eq!(page(InodeId(0), 3, 10), all[..2]);
+    assert_eq!(page(scheduled, 3, 10), all[2..]);
+}
+
+#[test]
+fn a_root_shows_the_snapshots_of_its_nearest_ancestors_that_contain_it() {
+    let (mut files, limit) = (Files::new(), tunables().coverage_directories);
+    let mut path = vec![ROOT];
+    files.try_snapshot(ROOT, "before the root existed").unwrap();
+    (0..limit).for_each(|depth| path.push(files.directory(path[depth], "d")));
+    let visible = |files: &Files, of_ancestors, only: Option<&str>| {
+        let (root, only) = (path[limit], only.map(named));
+        let visible = reads::visible_in(&files.machine.base, root, root, of_ancestors, only.as_ref()).unwrap();
+        Vec::from_iter(visible.into_iter().map(|snapshot| snapshot.id))
+    };
+    let mut ids = Vec::from_iter((0..limit).map(|depth| files.try_snapshot(path[depth], &depth.to_string()).unwrap()));
+    assert_eq!((visible(&files, true, None), visible(&files, false, None)), (ids.clone(), Vec::new()));
+    // The root's own snapshot hides an ancestor's with the same name, and pushes the farthest ancestor out.
+    let own = files.try_snapshot(path[limit], "1").unwrap();
+    ids.push(own);
+    assert_eq!(visible(&files, true, None), ids[2..]);
+    assert_eq!((visible(&files, true, Some("1")), visible(&files, false, None)), (vec![own], vec![own]));
+}

@@ -1,0 +1,123 @@
+//! Handles the requests of administrators about snapshots.
+
+use std::sync::Arc;
+
+use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf, check_name};
+use cairn_proto::tunables::tunables;
+use tokio::time::Instant;
+
+use super::access_report::resolve_directory;
+use super::mutation_fence::MutationFence;
+use crate::leader::context::{Context, read_state};
+use crate::leader::leadership::Leader;
+use crate::leader::snapshots::creation;
+use crate::lease::Need;
+use crate::namespace::cluster;
+use crate::namespace::command::{Action, NewSnapshot};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::snapshots::catalog;
+
+/// A page of directories ends once its paths have this many bytes, so that it fits into a message.
+const PAGE_PATH_BYTES: usize = 1 << 20;
+
+pub(super) async fn handle(
+    context: &Context,
+    leader: &Arc<Leader>,
+    peer: &PeerIdentity,
+    incoming: &Incoming,
+    message: SnapshotRequest,
+) -> Result<SnapshotReply, ServiceError> {
+    let request = incoming.request;
+    match message {
+        SnapshotRequest::Create { path, name, uuid } => {
+            let deadline = Instant::now() + incoming.timeout;
+            context.require(Feature::Snapshots)?;
+            check_name(&name).map_err(invalid)?;
+            let directory = resolve_directory(context, leader, &path).await?;
+            flush(context, leader, deadline, directory).await?;
+            let id = creation::create(context, NewSnapshot { directory, name, uuid, is_scheduled: false }).await?;
+            tracing::info!(request = request.0, by = peer.name, %directory, snapshot = %id, "created a snapshot");
+            let view = context.group.view();
+            let all = read_state(move || catalog::snapshots_of(&*view, directory)).await?;
+            let created = all.into_iter().find(|snapshot| snapshot.id == id).map(SnapshotReply::Created);
+            created.ok_or_else(|| invalid("the snapshot was deleted right after its creation".to_owned()))
+        }
+        SnapshotRequest::Delete(snapshot) => {
+            context.require(Feature::Snapshots)?;
+            tracing::warn!(request = request.0, by = peer.name, %snapshot, "deleting a snapshot");
+            context.group.propose(request, Action::DeleteSnapshot { snapshot }).await?;
+            Ok(SnapshotReply::Done)
+        }
+        SnapshotRequest::SetSchedule { path, schedule } => {
+            context.require(Feature::Snapshots)?;
+            schedule.iter().try_for_each(|schedule| schedule.check()).map_err(invalid)?;
+            let directory = resolve_directory(context, leader, &path).await?;
+            tracing::warn!(request = request.0, by = peer.name, %directory, ?schedule, "setting a snapshot schedule");
+            context.group.propose(request, Action::SetSnapshotSchedule { directory, schedule }).await?;
+            Ok(SnapshotReply::Done)
+        }
+        SnapshotRequest::List(of) => {
+            let directory = match of {
+                SnapshotsOf::Path(path) => resolve_directory(context, leader, &path).await?,
+                SnapshotsOf::Number(InodeId(0)) => return Err(invalid("no directory has the number 0".to_owned())),
+                SnapshotsOf::Number(directory) => directory,
+            };
+            let view = context.fresh_view().await?;
+            read_state(move || {
+                let snapshots = catalog::snapshots_of(&*view, directory)?;
+                Ok(SnapshotReply::Snapshots(catalog::describe(&*view, directory)?, snapshots))
+            })
+            .await
+        }
+        SnapshotRequest::Directories(after) => {
+            let (view, limit) = (context.fresh_view().await?, tunables().server_page_entries as usize);
+            read_state(move || catalog::page(&*view, after, limit, PAGE_PATH_BYTES).map(SnapshotReply::Directories))
+                .await
+        }
+        SnapshotRequest::Summary => {
+            // Like the rest of the status, the summary must be available without a quorum.
+            let view = context.group.view();
+            read_state(move || catalog::summary(&*view).map(SnapshotReply::Summary)).await
+        }
+    }
+}
+
+fn invalid(reason: String) -> ServiceError {
+    ServiceError::Invalid { reason }
+}
+
+/// Makes clients store the changes in a directory that they have acknowledged so far, by recalling their exclusive
+/// leases. The first round makes clients send their operation logs. These logs create further leased files, which the
+/// second round recalls. Any lease after that covers only newer changes, so a busy writer cannot delay the snapshot.
+async fn flush(
+    context: &Context,
+    leader: &Arc<Leader>,
+    deadline: Instant,
+    directory: InodeId,
+) -> Result<(), ServiceError> {
+    for _ in 0..2 {
+        let view = context.fresh_view().await?;
+        let held = read_state(move || cluster::held_within(&*view, directory)).await?;
+        if held.is_empty() {
+            break;
+        }
+        let needs = Vec::from_iter(held.into_iter().map(|(inode, holder)| Need {
+            inode,
+            change: false,
+            exclusive: Some(holder),
+            last_name: false,
+            suspended: false,
+            open: false,
+        }));
+        let mut fence = MutationFence::without_session(leader, |table, id| {
+            let now = context.clock.monotonic();
+            table.need(id, &needs, now);
+            table.poll(id, now)
+        });
+        fence.ready(context, deadline).await?;
+    }
+    Ok(())
+}

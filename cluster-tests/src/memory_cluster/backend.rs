@@ -17,7 +17,7 @@ use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, RequestId, SessionId, SnapshotId, TableEpoch};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use futures::future::BoxFuture;
 
@@ -76,6 +76,15 @@ impl Backend for MemoryBackend {
             }
         }
         Ok(result)
+    }
+
+    async fn ask(
+        &self,
+        request: RequestId,
+        what: &'static str,
+        message: MetadataRequest,
+    ) -> Result<MetadataReply, ClientError> {
+        self.metadata.ask(request, what, message).await
     }
 
     fn submit(

@@ -19,6 +19,7 @@ use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler,
 use cairn_proto::clock::Clock;
 use cairn_proto::codec;
 use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId};
+use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use cairn_proto::tunables::tunables;
@@ -149,7 +150,16 @@ impl MetadataServer {
     ) -> Result<R, ServiceError> {
         let header = codec::encode(message).expect("a message").into();
         let (request, payload) = (RequestId::random(), Bytes::new());
-        let incoming = Incoming { service, request, timeout: BOUND, from: None, certificate: None, header, payload };
+        let incoming = Incoming {
+            service,
+            request,
+            timeout: BOUND,
+            from: None,
+            certificate: None,
+            version: WireVersion::V3,
+            header,
+            payload,
+        };
         let answer = self.handle(certificate, incoming).await.expect("the server runs")?;
         Ok(codec::decode(&answer.header).expect("a response"))
     }

@@ -150,8 +150,16 @@ impl MemoryCluster {
             .into();
         let header = if in_turn && has_leases { call.header.clone() } else { header };
         let (service, request, timeout) = (call.service, call.request, call.timeout);
-        let incoming =
-            Incoming { service, request, timeout, from: None, certificate: None, header, payload: Bytes::new() };
+        let incoming = Incoming {
+            service,
+            request,
+            timeout,
+            from: None,
+            certificate: None,
+            version: WireVersion::V3,
+            header,
+            payload: Bytes::new(),
+        };
         let answer = match self.server.handle(certificate, incoming).await {
             Some(answer) => answer.map_err(|error| TransportError::Refused { address, error })?,
             None => return Err(TransportError::Unreachable { address, reason: "it is started anew".into() }),

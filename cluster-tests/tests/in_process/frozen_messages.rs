@@ -22,10 +22,14 @@ use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange,
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
 use cairn_proto::protocol::locks::{LockKind, LockWait};
+use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{
     AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
     QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
 };
+use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
+use cairn_proto::protocol::snapshot_changes::Location;
+use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::workers::WorkerState;
 use cairn_proto::protocol::{FsError, Role, ServiceError, WireVersion};
@@ -94,6 +98,9 @@ fn service_messages() -> Tracer {
         Query,
         QueryResult,
         SessionEvent,
+        Location,
+        ManageRequest,
+        ManageReply,
         MetadataRequest,
         MetadataReply,
         Encoding,
@@ -109,6 +116,11 @@ fn service_messages() -> Tracer {
         RecordPolicy,
         AccessEntry,
         WorkerState,
+        SnapshotsOf,
+        SnapshotRequest,
+        SnapshotReply,
+        QuotaRequest,
+        QuotaReply,
         AdminRequest,
         AdminReply,
         JoiningRequest,

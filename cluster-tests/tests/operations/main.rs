@@ -37,6 +37,7 @@ mod released;
 mod repair;
 mod rolling_upgrade;
 mod service_manager;
+mod snapshot_copies;
 mod snapshots;
 mod soak;
 mod space_returns;

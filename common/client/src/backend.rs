@@ -15,7 +15,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use futures::future::BoxFuture;
 
@@ -39,6 +39,13 @@ pub trait Backend: Send + Sync + 'static {
         snapshot: SnapshotId,
         query: Query,
     ) -> Result<QueryResult, ClientError>;
+    /// Sends a request that involves no lease; see [`MetadataClient::ask`].
+    async fn ask(
+        &self,
+        request: RequestId,
+        what: &'static str,
+        message: MetadataRequest,
+    ) -> Result<MetadataReply, ClientError>;
     /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
     /// future is dropped. `memory` gives access to this client's cache entries for the inodes that the mutation
     /// affects.
@@ -186,6 +193,15 @@ impl Backend for Cluster {
         query: Query,
     ) -> Result<QueryResult, ClientError> {
         self.metadata.query_at(request, snapshot, query).await
+    }
+
+    async fn ask(
+        &self,
+        request: RequestId,
+        what: &'static str,
+        message: MetadataRequest,
+    ) -> Result<MetadataReply, ClientError> {
+        self.metadata.ask(request, what, message).await
     }
 
     fn submit(

@@ -45,6 +45,7 @@ pub fn fs_errno(error: FsError) -> i32 {
         FsError::Locked => libc::EAGAIN,
         FsError::Deadlock => libc::EDEADLK,
         FsError::NoLocks => libc::ENOLCK,
+        FsError::QuotaExceeded => libc::EDQUOT,
         // Applications never see the errors that require a new upload, because the client handles those errors by
         // uploading the blocks again.
         FsError::PutAgain | FsError::PutNewer(_) | FsError::TooFewReplicas | FsError::Io => libc::EIO,

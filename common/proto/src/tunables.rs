@@ -94,6 +94,13 @@ tunables! {
     history_release_batch: u32 = 1000, small 1..=8;
     /// A scan in a snapshot reads the old versions of this many keys at once.
     history_page_keys: usize = 128, small 1..=3;
+    /// A page of the differences between two snapshots ends after about this many old versions.
+    change_page_records: usize = 2048, small 1..=8;
+    /// One command carries a change of usage up this many directories. Later commands carry it further. This limit
+    /// affects the replicated state.
+    usage_levels: usize = 64, small 1..=3;
+    /// The maximum number of inodes that one command counts after an upgrade.
+    usage_batch: u32 = 1000, small 1..=8;
     /// The maximum number of extents in the response to an open. This affects the replicated state.
     opened_extents: usize = 16, small 0..=3;
     /// The maximum number of inline bytes in one page of extents, so that the page fits into a message.

@@ -17,6 +17,8 @@ use super::gc::collector::{Condemner, Deleter};
 use super::gc::garbage::ExtentCollector;
 use super::gc::inventory::Inventory;
 use super::leadership::{CurrentLeader, Leader, Term};
+use super::quotas::counting::UsageCount;
+use super::quotas::withdrawal::LeaseWithdrawal;
 use super::replication::conversion::Conversion;
 use super::replication::placement::Placement;
 use super::replication::repair::RepairScan;
@@ -86,6 +88,8 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(BackupExpiry::default())
         .with(Scheduler::default())
         .with(HistoryRelease)
+        .with(UsageCount)
+        .with(LeaseWithdrawal)
         .with(Gauges::default())
         .with(InitialFeatureLevel)
         .with(Enforcement::default())

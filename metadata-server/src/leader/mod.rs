@@ -11,6 +11,7 @@ pub(crate) mod defrag;
 pub(crate) mod gc;
 pub(crate) mod leadership;
 pub(crate) mod options;
+pub(crate) mod quotas;
 pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;

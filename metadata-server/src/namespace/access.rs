@@ -39,7 +39,7 @@ pub fn revocation_count(view: &dyn ReadView) -> Result<u64, StorageError> {
 pub fn grants(view: &dyn ReadView) -> Result<Vec<(String, Option<Grant>, Timestamp)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Granted, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
-        let Granted { grant, at } = records::decode(value)?;
+        let Granted { grant, at, .. } = records::decode(value)?;
         all.push((text(KeyFields::of(key).rest())?, grant, at));
         Ok(ControlFlow::Continue(()))
     })?;
@@ -50,6 +50,21 @@ pub fn grants(view: &dyn ReadView) -> Result<Vec<(String, Option<Grant>, Timesta
 pub fn grant_of(view: &dyn ReadView, certificate: &str) -> Result<Option<Grant>, StorageError> {
     let granted = read::plain::<Granted>(view, &keys::granted(certificate))?;
     Ok(granted.map_or(Some(Grant::ALL), |granted| granted.grant))
+}
+
+/// Returns the granted directory of a certificate that is a manager.
+pub fn managed_directory(view: &dyn ReadView, certificate: &str) -> Result<Option<InodeId>, StorageError> {
+    let granted = read::plain::<Granted>(view, &keys::granted(certificate))?;
+    Ok(granted.filter(|granted| granted.is_manager).and_then(|granted| granted.grant).map(|grant| grant.folder))
+}
+
+/// Returns the names of the certificates that are managers.
+pub fn managers(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
+    let mut managers = Vec::new();
+    for (certificate, ..) in grants(view)? {
+        managers.extend(managed_directory(view, &certificate)?.map(|_| certificate));
+    }
+    Ok(managers)
 }
 
 /// Returns the name of the certificate that opened a session, or `None` if the name was not recorded or the session has

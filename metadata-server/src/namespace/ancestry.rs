@@ -85,6 +85,13 @@ pub fn lies_within(
     }
 }
 
+/// Returns whether a directory lies strictly below the granted directory of a manager. `None` stands for an
+/// administrator, who manages every directory.
+pub fn is_managed_by(view: &dyn ReadView, directory: InodeId, manager: Option<InodeId>) -> Result<bool, StorageError> {
+    let Some(granted) = manager else { return Ok(true) };
+    Ok(directory != granted && lies_within(view, directory, granted, &|_| false)?)
+}
+
 /// Builds the path of an inode by walking towards the root, using at most `max_names` path components. `entry_of`
 /// returns the parent directory and the name of an inode, or `None` to end the walk. This function returns the inode at
 /// which the walk ended, and the path relative to that inode.

@@ -20,6 +20,7 @@ use cairn_proto::protocol::access_list::NamedKey;
 use cairn_proto::protocol::chunk_control::Registration;
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
+use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::revocation::Revocation;
 use cairn_proto::protocol::snapshots::Schedule;
 use cairn_proto::protocol::weights::Weighed;
@@ -293,6 +294,27 @@ pub enum Action {
         /// The schedule. `None` removes it.
         schedule: Option<Schedule>,
     },
+    /// Replaces the quota of a directory. Outcome: `Done`, or `Fenced` if the directory does not exist or is out of the
+    /// manager's reach.
+    SetQuota {
+        /// The directory.
+        directory: InodeId,
+        /// The quota.
+        quota: Quota,
+        /// The granted directory of the sender, or `None` for an administrator.
+        manager: Option<InodeId>,
+    },
+    /// Continues counting the usage of directories. The leader proposes this action while `reports::is_behind` is true.
+    /// Outcome: `Done`.
+    CountUsage {
+        /// The maximum number of inodes to examine.
+        limit: u32,
+    },
+    /// Makes a certificate a manager. Outcome: `Done`, or `Fenced` if the certificate has no suitable grant.
+    AppointManager {
+        /// The name in the certificate.
+        certificate: String,
+    },
 }
 
 /// A snapshot that is to be created.
@@ -306,6 +328,9 @@ pub struct NewSnapshot {
     pub uuid: SnapshotUuid,
     /// Whether a schedule creates the snapshot.
     pub is_scheduled: bool,
+    /// The granted directory of the manager that creates the snapshot. If a manager of that directory has already
+    /// created a snapshot with this name, the command returns that snapshot.
+    pub manager: Option<InodeId>,
 }
 
 /// Blocks that are on stable storage on all of their owners.
@@ -390,7 +415,7 @@ pub enum Outcome {
         /// Whether the result is from an earlier attempt. Other sessions may have changed the inodes since then.
         remembered: bool,
     },
-    /// The session, token or backup no longer exists or does not match. Nothing changed.
+    /// The session, token, backup or directory no longer exists or does not match. Nothing changed.
     Fenced,
     /// The command had no effect. For a mutation, the sequence number was wrong: it must repeat the last number of the
     /// request slot (a retry) or be the next number. For `RecordKeys`, the access list has changed.

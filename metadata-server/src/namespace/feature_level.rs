@@ -53,6 +53,8 @@ pub enum Feature {
     /// Directories may have snapshots and schedules. The index of directory entries is versioned, and a new access time
     /// leaves the commit sequence of an inode unchanged.
     Snapshots,
+    /// The state records the usage of each directory, the quotas, and which certificates are managers.
+    Quotas,
 }
 
 impl Feature {
@@ -67,7 +69,8 @@ impl Feature {
             | Self::InventoryPosition
             | Self::StrictAccessTimes
             | Self::Defragmentation
-            | Self::Snapshots => 6,
+            | Self::Snapshots
+            | Self::Quotas => 6,
         }
     }
 }

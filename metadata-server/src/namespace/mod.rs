@@ -39,6 +39,7 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod tokens;
+pub mod usage;
 pub mod weights;
 
 use cairn_proto::ids::InodeId;
@@ -119,6 +120,9 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::SetSnapshotSchedule { directory, schedule } => {
             ops::set_snapshot_schedule(state, *directory, *schedule).map(|()| Outcome::Done)
         }
+        Action::SetQuota { directory, quota, manager } => ops::set_quota(state, *directory, *quota, *manager),
+        Action::CountUsage { limit } => ops::count_usage(state, *limit as usize).map(|()| Outcome::Done),
+        Action::AppointManager { certificate } => ops::appoint_manager(state, certificate),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),

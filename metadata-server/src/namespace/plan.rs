@@ -104,6 +104,7 @@ impl Plan<'_> {
             | Mutation::SetXattr { inode, .. }
             | Mutation::RemoveXattr { inode, .. }
             | Mutation::SetAcl { inode, .. }
+            | Mutation::CopyFromSnapshot { inode, .. }
             | Mutation::Allocate { inode, .. } => self.change(*inode, false)?,
             Mutation::CopyRange { source, inode, .. } => {
                 self.change(*inode, false)?;

@@ -19,7 +19,7 @@ use crate::storage::StorageError;
 pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: Inode) -> Result<(), StorageError> {
     // The search for snapshots reads the inode, so it must happen before the inode is deleted.
     state.coverage(id)?;
-    state.delete_inode(id)?;
+    state.delete_inode(id, &inode)?;
     state.count_down(Counter::Inodes)?;
     if let Some(holder) = read::exclusive_holder(state.view(), id)? {
         state.delete(keys::exclusive(id));

@@ -27,7 +27,8 @@ pub fn start_new_group(
     now: Timestamp,
     lineages: u64,
 ) -> Result<MetadataNodeId, StorageError> {
-    let state = &mut State::new(tx, now, tunables().removals_per_command)?;
+    let mut command = State::new(tx, now, tunables().removals_per_command)?;
+    let state = &mut command;
     for session in cluster::sessions(state.view())? {
         ops::end_session(state, session.session)?;
     }
@@ -58,7 +59,8 @@ pub fn start_new_group(
     for counter in [Counter::Generation, Counter::GenerationFloor] {
         state.set_counter(counter, newest.saturating_add(MAX_IDS_PER_GROUP.saturating_mul(lineages)));
     }
-    ops::allocate_metadata_node(state)
+    let node = ops::allocate_metadata_node(state)?;
+    command.finish().map(|()| node)
 }
 
 /// Replaces the backup's keys, revocations and grants with those of an access list that is newer than the backup.

@@ -11,9 +11,11 @@ use super::fault::{Fault, corrupt};
 use super::feature_level::{Feature, Features};
 use super::keys::{self, Counter};
 use super::read;
-use super::records::{self, Cluster, Inode, Number, Record, Versioned};
+use super::records::{self, Cluster, Inode, Number, Record, UsageRow, Versioned};
 use super::snapshots::coverage::{Coverage, Searches};
 use super::snapshots::history;
+use super::usage::charges::Charges;
+use super::usage::rows::{self, Stage};
 use crate::storage::{ReadView, StorageError, Transaction};
 
 /// The context of the command that is being applied.
@@ -27,6 +29,12 @@ pub(crate) struct State<'t, 'base> {
     pub(crate) removals_left: usize,
     /// The inodes that the command changes or returns.
     pub(crate) affected: AffectedInodes,
+    /// The changes of usage, which [`Self::finish`] stores.
+    pub(crate) charges: Charges,
+    /// Whether the current operation is part of a batch, which means that a client has already acknowledged it.
+    pub(crate) is_in_batch: bool,
+    /// The cached result of [`Self::usage_stage`].
+    usage_stage: Option<Stage>,
     /// The cluster record, cached on first use.
     cluster: Option<Cluster>,
     /// The cached result of [`Self::newest_backup`].
@@ -50,6 +58,9 @@ impl<'t, 'base> State<'t, 'base> {
             sequence: CommitSequence(last + 1),
             removals_left: max_removals,
             affected: AffectedInodes::default(),
+            charges: Charges::default(),
+            is_in_batch: false,
+            usage_stage: None,
             cluster: None,
             newest_backup: None,
             is_numbered: false,
@@ -63,7 +74,7 @@ impl<'t, 'base> State<'t, 'base> {
             let before = read::counter(self.view(), Counter::AbandonedSearches, 0)?;
             self.set_counter(Counter::AbandonedSearches, before + self.searches.abandoned);
         }
-        Ok(())
+        self.charges.settle(self.tx)
     }
 
     /// Returns the new ctime of an inode that this command changes. `before` is the inode's previous ctime. Clients use
@@ -85,6 +96,9 @@ impl<'t, 'base> State<'t, 'base> {
             sequence: self.sequence,
             removals_left: self.removals_left,
             affected: AffectedInodes::default(),
+            charges: Charges::default(),
+            is_in_batch: self.is_in_batch,
+            usage_stage: self.usage_stage,
             cluster: self.cluster,
             newest_backup: self.newest_backup,
             is_numbered: self.is_numbered,
@@ -93,8 +107,11 @@ impl<'t, 'base> State<'t, 'base> {
         let result = work(&mut state);
         let (cluster, newest_backup, is_numbered) = (state.cluster, state.newest_backup, state.is_numbered);
         self.searches = state.searches;
+        let (charges, usage_stage) = (state.charges, state.usage_stage);
         if result.is_ok() {
             self.tx.keep(savepoint);
+            self.charges.absorb(charges);
+            self.usage_stage = usage_stage;
             (self.cluster, self.newest_backup, self.is_numbered) = (cluster, newest_backup, is_numbered);
         } else {
             self.tx.roll_back(savepoint);
@@ -181,8 +198,12 @@ impl<'t, 'base> State<'t, 'base> {
         Ok(())
     }
 
+    /// Stores an inode, and charges any change of its allocated size or its directory.
     pub(crate) fn put_inode(&mut self, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
         self.affected.changed.insert(id);
+        if inode.charged_to.is_some() {
+            self.charges.replace(read::inode(self.tx, id)?.as_ref(), Some(inode));
+        }
         self.put_versioned(keys::inode(id), inode)
     }
 
@@ -200,8 +221,9 @@ impl<'t, 'base> State<'t, 'base> {
         Ok(())
     }
 
-    pub(crate) fn delete_inode(&mut self, id: InodeId) -> Result<(), StorageError> {
+    pub(crate) fn delete_inode(&mut self, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
         self.affected.changed.insert(id);
+        self.charges.replace(Some(inode), None);
         self.delete_versioned(keys::inode(id))
     }
 
@@ -232,6 +254,28 @@ impl<'t, 'base> State<'t, 'base> {
     /// Must be called after a directory has moved to another parent.
     pub(crate) fn directory_has_moved(&mut self) {
         self.searches.forget();
+    }
+
+    /// Returns how far the usage of directories has been counted.
+    pub(crate) fn usage_stage(&mut self) -> Result<Stage, StorageError> {
+        let stage = self.usage_stage.map_or_else(|| rows::stage(self.tx), Ok)?;
+        self.usage_stage = Some(stage);
+        Ok(stage)
+    }
+
+    pub(crate) fn set_usage_stage(&mut self, stage: Stage) {
+        self.set_counter(Counter::UsageStage, stage as u64);
+        self.usage_stage = Some(stage);
+    }
+
+    /// Replaces the usage record of a directory. Totals change only through `charges`.
+    pub(crate) fn replace_usage(
+        &mut self,
+        directory: InodeId,
+        before: Option<UsageRow>,
+        after: Option<UsageRow>,
+    ) -> Result<(), StorageError> {
+        rows::replace(self.tx, directory, before, after)
     }
 
     /// Sets a counter.

@@ -81,6 +81,9 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::DeleteSnapshot { .. } => "delete_snapshot",
         Action::ReleaseHistory { .. } => "release_history",
         Action::SetSnapshotSchedule { .. } => "set_snapshot_schedule",
+        Action::SetQuota { .. } => "set_quota",
+        Action::CountUsage { .. } => "count_usage",
+        Action::AppointManager { .. } => "appoint_manager",
         Action::RemovePool { .. } => "remove_pool",
     }
 }
@@ -103,6 +106,7 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::SetAcl { .. } => "set_acl",
         Mutation::Allocate { .. } => "allocate",
         Mutation::CopyRange { .. } => "copy_range",
+        Mutation::CopyFromSnapshot { .. } => "copy_from_snapshot",
         Mutation::Batch { .. } => "batch",
         Mutation::ReserveInodes { .. } => "reserve_inodes",
         Mutation::Hold { .. } => "hold",

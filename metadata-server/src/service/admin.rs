@@ -7,11 +7,13 @@ use std::time::Duration;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::quotas::QuotaRequest;
 use cairn_proto::protocol::snapshots::SnapshotRequest;
 use cairn_proto::protocol::{Role, ServiceError};
 
 use super::{
-    access_report, block_report, folder_replicas, identities, lease_report, lock_report, snapshot_admin, status, tokens,
+    access_report, block_report, folder_replicas, identities, lease_report, lock_report, management, quota_admin,
+    snapshot_admin, status, tokens,
 };
 use crate::leader::cluster::{backups, feature_level, members};
 use crate::leader::context::{Context, broken, unexpected};
@@ -162,6 +164,17 @@ pub(super) async fn handle(
         AdminRequest::Snapshot(message) => {
             snapshot_admin::handle(context, &current.get()?, peer, incoming, message).await.map(AdminReply::Snapshot)
         }
+        AdminRequest::Quota(message) => {
+            quota_admin::handle(context, &current.get()?, peer, incoming, message).await.map(AdminReply::Quota)
+        }
+        AdminRequest::AppointManager { certificate } => {
+            current.get()?;
+            management::appoint(context, incoming.request, peer, certificate).await.map(|()| AdminReply::Done)
+        }
+        AdminRequest::Managers => {
+            current.get()?;
+            Ok(AdminReply::Managers(access::managers(&*context.fresh_view().await?).map_err(broken)?))
+        }
         AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
         AdminRequest::RemoveChunkServer { name } => {
             let leader = current.get()?;
@@ -277,6 +290,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::AccessStatus
         | AdminRequest::RepairOutlook
         | AdminRequest::Snapshot(SnapshotRequest::Summary)
+        | AdminRequest::Quota(QuotaRequest::Summary)
         | AdminRequest::Weights => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,
         _ => false,

@@ -31,7 +31,9 @@ pub(super) fn check(request: &MetadataRequest) -> Result<(), ServiceError> {
             check_mutation(mutation)
         }
         MetadataRequest::PoolOf { inodes, .. } => at_most("inodes", inodes.len(), MAX_POOL_OF_INODES),
-        MetadataRequest::Reclaim { inodes, .. } => at_most("inodes", inodes.len(), tunables().leases_per_message),
+        MetadataRequest::Reclaim { inodes, .. } | MetadataRequest::Locate { inodes, .. } => {
+            at_most("inodes", inodes.len(), tunables().leases_per_message)
+        }
         MetadataRequest::RecallsDone { recalls, .. } => {
             at_most("recalls", recalls.len(), tunables().leases_per_message)
         }

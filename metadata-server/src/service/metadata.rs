@@ -6,9 +6,9 @@ use std::time::Duration;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::{InodeId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::KnownGrant;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
+use cairn_proto::protocol::{FsError, ServiceError, WireVersion};
 use cairn_proto::rooted_ids::with_root;
 use tokio::time::Instant;
 
@@ -18,18 +18,22 @@ use super::compat;
 use super::folder_replicas;
 use super::lock_releases::await_releases;
 use super::lock_wait;
+use super::management;
 use super::moved_directories;
 use super::mutations::{self, MutationRequest};
 use super::operation_log;
 use super::queries::{self, QueryRequest};
 use super::scope;
 use super::sessions::{self, KeepAlive};
-use super::snapshot_reads;
+use super::snapshot_reads::{self, read_for};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
 use crate::namespace::feature_level::Feature;
+use crate::namespace::snapshots::changes;
+use crate::namespace::usage::reports;
 use crate::raft::callers::CallerReport;
+use crate::storage::ReadView;
 
 /// The maximum duration of a long poll, in milliseconds.
 const MAX_POLL_MS: u32 = 30_000;
@@ -66,8 +70,31 @@ pub(super) async fn handle(
         MetadataRequest::QueryAt { session, snapshot, query } => {
             snapshot_reads::query(context, leader, (session, grant), snapshot, query).await?
         }
+        MetadataRequest::SnapshotChanges { session, comparison, from } => {
+            let read = move |view: &dyn ReadView| changes::page(view, grant.folder, comparison, from).map_err(broken);
+            MetadataReply::Changes(read_for(context, session, read).await?)
+        }
+        MetadataRequest::Locate { session, snapshot, top, inodes } => {
+            let read = move |view: &dyn ReadView| {
+                changes::locate(view, grant.folder, (snapshot, top), &inodes).map_err(broken)
+            };
+            MetadataReply::Located(read_for(context, session, read).await?)
+        }
+        MetadataRequest::Usage { session, inode } => {
+            let usage = read_for(context, session, move |view| reports::of_inode(view, inode).map_err(broken)).await?;
+            MetadataReply::Usage(usage.ok_or(FsError::Stale))
+        }
+        MetadataRequest::Manage { request, .. } => {
+            MetadataReply::Managed(management::handle(context, &leader, peer, incoming, request).await?)
+        }
         message => answer(context, leader, peer, incoming, user, in_turn, message).await?,
     };
+    if let MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } = &mut reply {
+        *statfs = reports::tightest(&*context.group.view(), grant.folder).map_err(broken)?.apply_to(*statfs);
+    }
+    if incoming.version < WireVersion::V3 {
+        compat::v2::translate_quota_error(&mut reply);
+    }
     scope::limit_reply(context, &admission, &mut reply)?;
     with_root(grant.folder, || Answer::message(&reply))
 }
@@ -110,6 +137,9 @@ async fn answer(
             }
             if matches!(mutation, Mutation::AccessedStrictly { .. }) {
                 context.require(Feature::StrictAccessTimes)?;
+            }
+            if matches!(mutation, Mutation::CopyFromSnapshot { .. }) {
+                context.require(Feature::Snapshots)?;
             }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
@@ -203,6 +233,10 @@ async fn answer(
         | MetadataRequest::MutateInTurn { .. }
         | MetadataRequest::Snapshots { .. }
         | MetadataRequest::QueryAt { .. }
+        | MetadataRequest::SnapshotChanges { .. }
+        | MetadataRequest::Locate { .. }
+        | MetadataRequest::Usage { .. }
+        | MetadataRequest::Manage { .. }
         | MetadataRequest::PoolOf { .. } => Err(ServiceError::Invalid {
             reason: "this request should have been handled at an earlier stage".to_owned(),
         }),

@@ -19,10 +19,10 @@ use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::audit::{self, Audited, Author};
-use super::mutation_fence::{MutationFence, deadline_missed};
 use super::scope;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::{MutationFence, deadline_missed};
 use crate::leader::sessions::turn_queues::QueuePlace;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
 use crate::namespace::command::{Action, Outcome};

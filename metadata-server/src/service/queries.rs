@@ -13,9 +13,9 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
-use super::mutation_fence::MutationFence;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::MutationFence;
 use crate::lease::{LeaseTable, Need};
 use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};

@@ -9,19 +9,18 @@ use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, Snapshots
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
-use super::access_report::resolve_directory;
-use super::mutation_fence::MutationFence;
-use crate::leader::context::{Context, read_state};
+use super::access_report::{invalid, resolve_directory};
+use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::recall_all;
 use crate::leader::snapshots::creation;
-use crate::lease::Need;
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, NewSnapshot};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::catalog;
 
 /// A page of directories ends once its paths have this many bytes, so that it fits into a message.
-const PAGE_PATH_BYTES: usize = 1 << 20;
+pub(super) const PAGE_PATH_BYTES: usize = 1 << 20;
 
 pub(super) async fn handle(
     context: &Context,
@@ -38,11 +37,11 @@ pub(super) async fn handle(
             check_name(&name).map_err(invalid)?;
             let directory = resolve_directory(context, leader, &path).await?;
             flush(context, leader, deadline, directory).await?;
-            let id = creation::create(context, NewSnapshot { directory, name, uuid, is_scheduled: false }).await?;
+            let id =
+                creation::create(context, NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None })
+                    .await?;
             tracing::info!(request = request.0, by = peer.name, %directory, snapshot = %id, "created a snapshot");
-            let view = context.group.view();
-            let all = read_state(move || catalog::snapshots_of(&*view, directory)).await?;
-            let created = all.into_iter().find(|snapshot| snapshot.id == id).map(SnapshotReply::Created);
+            let created = catalog::status(&*context.group.view(), id).map_err(broken)?.map(SnapshotReply::Created);
             created.ok_or_else(|| invalid("the snapshot was deleted right after its creation".to_owned()))
         }
         SnapshotRequest::Delete(snapshot) => {
@@ -85,14 +84,10 @@ pub(super) async fn handle(
     }
 }
 
-fn invalid(reason: String) -> ServiceError {
-    ServiceError::Invalid { reason }
-}
-
 /// Makes clients store the changes in a directory that they have acknowledged so far, by recalling their exclusive
 /// leases. The first round makes clients send their operation logs. These logs create further leased files, which the
 /// second round recalls. Any lease after that covers only newer changes, so a busy writer cannot delay the snapshot.
-async fn flush(
+pub(super) async fn flush(
     context: &Context,
     leader: &Arc<Leader>,
     deadline: Instant,
@@ -104,20 +99,7 @@ async fn flush(
         if held.is_empty() {
             break;
         }
-        let needs = Vec::from_iter(held.into_iter().map(|(inode, holder)| Need {
-            inode,
-            change: false,
-            exclusive: Some(holder),
-            last_name: false,
-            suspended: false,
-            open: false,
-        }));
-        let mut fence = MutationFence::without_session(leader, |table, id| {
-            let now = context.clock.monotonic();
-            table.need(id, &needs, now);
-            table.poll(id, now)
-        });
-        fence.ready(context, deadline).await?;
+        recall_all(context, leader, deadline, held).await?;
     }
     Ok(())
 }

@@ -56,15 +56,15 @@ pub(super) async fn query(
 }
 
 /// Performs a linearizable read for a session that has not ended.
-async fn read_for(
+pub(super) async fn read_for<T: Send + 'static>(
     context: &Context,
     session: SessionId,
-    read: impl FnOnce(&dyn ReadView) -> Result<MetadataReply, ServiceError> + Send + 'static,
-) -> Result<MetadataReply, ServiceError> {
+    read: impl FnOnce(&dyn ReadView) -> Result<T, ServiceError> + Send + 'static,
+) -> Result<T, ServiceError> {
     let view = context.fresh_view().await?;
     if cluster::session(&*view, session).map_err(broken)?.is_none() {
         return Err(ServiceError::SessionFenced { session });
     }
     let done = cairn_runtime::blocking::run(move || read(&*view)).await;
-    done.map_err(|error| ServiceError::Internal { reason: format!("cannot read a snapshot: {error}") })?
+    done.map_err(|error| ServiceError::Internal { reason: format!("cannot read the metadata: {error}") })?
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
+use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::{Service, ServiceError};
 use parking_lot::Mutex;
 use rand::Rng;
@@ -395,7 +396,16 @@ impl Network {
             _ => call.payload.concat().into(),
         };
         let Call { service, request, timeout, header, .. } = call;
-        let incoming = Incoming { service, request, timeout, from: None, certificate: None, header, payload };
+        let incoming = Incoming {
+            service,
+            request,
+            timeout,
+            from: None,
+            certificate: None,
+            version: WireVersion::V3,
+            header,
+            payload,
+        };
         let message = Message { from, to, life: None, call: number, body: Body::Request(incoming) };
         // A second session would be made, which a mount never sees: the transport itself doubles nothing.
         let may_double = matches!(service, Service::Metadata | Service::Raft | Service::Chunk);

@@ -13,6 +13,7 @@ use cairn_meta::raft::MetadataGroup;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::codec;
 use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId, SessionId};
+use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::metadata::{
     ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult, Stamp,
 };
@@ -104,6 +105,7 @@ impl PlantedService {
             timeout: TIMEOUT,
             from: None,
             certificate: None,
+            version: WireVersion::V3,
             header,
             payload: Default::default(),
         };

@@ -8,6 +8,7 @@ use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::block::BlockId;
 use cairn_proto::codec;
 use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
 use cairn_proto::protocol::{Role, Service};
 use rand::Rng;
@@ -160,6 +161,7 @@ impl Run {
             timeout: ANSWER_BOUND,
             from: None,
             certificate: None,
+            version: WireVersion::V3,
             header,
             payload: Default::default(),
         };

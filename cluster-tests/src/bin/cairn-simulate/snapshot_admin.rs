@@ -6,6 +6,7 @@ use std::time::Duration;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::codec;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotUuid};
+use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
 use cairn_proto::protocol::{Role, Service};
@@ -37,13 +38,22 @@ pub(crate) struct SnapshotAdmin {
     next: Option<AdminRequest>,
     next_round: u64,
     is_done: bool,
+    /// While a story sets this flag, the administrator creates no snapshots and deletes the existing ones.
+    pub(crate) is_clearing: bool,
 }
 
 impl SnapshotAdmin {
     /// Must be called before the clients start.
     pub(crate) fn new(world: &World, seed: u64) -> Self {
         world.workload.snapshots.lock().is_enabled = true;
-        Self { dice: StdRng::seed_from_u64(seed ^ 0x5a9), pending: None, next: None, next_round: 0, is_done: false }
+        Self {
+            dice: StdRng::seed_from_u64(seed ^ 0x5a9),
+            pending: None,
+            next: None,
+            next_round: 0,
+            is_done: false,
+            is_clearing: false,
+        }
     }
 
     /// Returns whether nothing of any snapshot is left after the programs have stopped working.
@@ -53,7 +63,7 @@ impl SnapshotAdmin {
 
     /// Handles a response, or sends the next request if it is due.
     pub(crate) fn act(&mut self, world: &World) {
-        let is_working = world.workload.phase() == Phase::Work;
+        let is_working = world.workload.phase() == Phase::Work && !self.is_clearing;
         if let Some(mut pending) = self.pending.take() {
             let reply = match pending.response.try_recv() {
                 Ok(Ok(answer)) => codec::decode(&answer.header).ok(),
@@ -76,6 +86,7 @@ impl SnapshotAdmin {
                 timeout: CALL_TIMEOUT,
                 from: None,
                 certificate: None,
+                version: WireVersion::V3,
                 header: codec::encode(&request).expect("a message can be encoded").into(),
                 payload: Default::default(),
             };
@@ -124,7 +135,7 @@ impl SnapshotAdmin {
             }
             (AdminRequest::FeatureLevel { .. }, _) => return Some(directories()),
             (_, Some(AdminReply::Snapshot(SnapshotReply::Directories(listed)))) => {
-                self.is_done = !is_working && listed.is_empty();
+                self.is_done = world.workload.phase() != Phase::Work && listed.is_empty();
                 SnapshotRequest::List(SnapshotsOf::Number(listed.choose(&mut self.dice)?.directory))
             }
             (_, Some(AdminReply::Snapshot(SnapshotReply::Snapshots(_, listed))))

@@ -156,6 +156,12 @@ impl Model {
             MetadataRequest::Snapshots { directory, .. } => self.search(*directory),
             // These trials have no snapshots. The tests in `snapshots.rs` read existing ones.
             MetadataRequest::QueryAt { .. } => Gone,
+            MetadataRequest::SnapshotChanges { .. } | MetadataRequest::Locate { .. } => {
+                only_if(self.is_root()).max(Gone)
+            }
+            MetadataRequest::Usage { inode, .. } => self.about(*inode, |_| true),
+            // No certificate in these trials is a manager.
+            MetadataRequest::Manage { .. } => only_if(false),
             MetadataRequest::OpenSession { .. }
             | MetadataRequest::KeepAlive { .. }
             | MetadataRequest::CloseSession { .. }
@@ -215,6 +221,7 @@ impl Model {
             | Mutation::CommitStored { inode, .. }
             | Mutation::Allocate { inode, .. } => self.write(*inode),
             Mutation::CopyRange { source, inode, .. } => self.read(*source).max(self.write(*inode)),
+            Mutation::CopyFromSnapshot { inode, .. } => self.write(*inode).max(Gone),
             Mutation::SetAttributes { inode, changes } => {
                 let chooses_time = matches!(changes.mtime, Some(TimeChange::At(_))) && changes.ctime.is_none();
                 let ids = [changes.uid, changes.gid];

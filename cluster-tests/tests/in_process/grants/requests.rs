@@ -9,11 +9,14 @@ use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionId, SnapshotId, TableEpoch};
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, MetadataRequest, Mutation, NewNode, OpenMode, Query, Stamp, TakenFor, TimeChange,
     XattrMode,
 };
 use cairn_proto::protocol::programs::Program;
+use cairn_proto::protocol::quotas::Quota;
+use cairn_proto::protocol::snapshot_changes::{ChangeCursor, Comparison};
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use serde::de::DeserializeOwned;
 use serde_reflection::{ContainerFormat, Samples, Tracer, TracerConfig};
@@ -128,6 +131,15 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
         Mutation::Unlock { inode, owners: vec![owner], range: LockRange::WHOLE },
         Mutation::Accessed { accesses: vec![(inode, LATER), (parent, LATER)] },
         Mutation::AccessedStrictly { accesses: vec![(inode, LATER), (parent, LATER)] },
+        Mutation::CopyFromSnapshot {
+            snapshot: SnapshotId(1),
+            source: other.file,
+            source_offset: 0,
+            inode,
+            offset: 0,
+            length: 1,
+            clear_suid_sgid: false,
+        },
         Mutation::ReserveInodes { count: 1 },
         Mutation::Hold { inodes: vec![inode, parent] },
     ];
@@ -194,6 +206,14 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::Grant { session },
         MetadataRequest::Snapshots { session, directory, of_ancestors: true, name: None },
         MetadataRequest::QueryAt { session, snapshot: SnapshotId(1), query: Query::Attributes { inode: file } },
+        MetadataRequest::SnapshotChanges {
+            session,
+            comparison: Comparison { older: SnapshotId(1), newer: SnapshotId(2), top: directory },
+            from: ChangeCursor::default(),
+        },
+        MetadataRequest::Locate { session, snapshot: SnapshotId(1), top: directory, inodes: vec![file] },
+        MetadataRequest::Usage { session, inode: directory },
+        MetadataRequest::Manage { session, request: ManageRequest::SetQuota { directory, quota: Quota::default() } },
         MetadataRequest::MutateInTurn { stamp, mutation: Mutation::AcquireExclusive { inode: file }, covered: vec![] },
         MetadataRequest::CloseSession { session, epoch },
     ]

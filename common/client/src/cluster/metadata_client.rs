@@ -224,6 +224,17 @@ impl MetadataClient {
         }
     }
 
+    /// Sends a request that involves no lease and no request slot, and that can safely be repeated. `what` describes the
+    /// request in error messages, as a phrase that starts with a verb.
+    pub async fn ask(
+        &self,
+        request: RequestId,
+        what: &'static str,
+        message: MetadataRequest,
+    ) -> Result<MetadataReply, ClientError> {
+        self.session.call(what, request, &message, self.session.channel.deadline()).await
+    }
+
     /// Requests shared leases on open files.
     pub async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
         let message = MetadataRequest::Reclaim { session: self.session.id, inodes };

@@ -191,6 +191,10 @@ pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
         MetadataReply::Pool(_) => "Pool",
         MetadataReply::Grant(_) => "Grant",
         MetadataReply::Snapshots(_) => "Snapshots",
+        MetadataReply::Changes(_) => "Changes",
+        MetadataReply::Located(_) => "Located",
+        MetadataReply::Usage(_) => "Usage",
+        MetadataReply::Managed(_) => "Managed",
     };
     ClientError::Protocol { reason: format!("{what}: the server responded with {kind}") }
 }

@@ -25,6 +25,7 @@ pub mod session_recovery;
 mod shared;
 pub mod shutdown;
 pub mod updates;
+pub mod usage;
 pub mod writeback;
 pub mod writes;
 

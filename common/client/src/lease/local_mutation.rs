@@ -95,7 +95,8 @@ impl MutationScope {
             | Mutation::RemoveXattr { inode, .. }
             | Mutation::SetAcl { inode, .. }
             | Mutation::Allocate { inode, .. }
-            | Mutation::CopyRange { inode, .. } => scope.inodes.push(*inode),
+            | Mutation::CopyRange { inode, .. }
+            | Mutation::CopyFromSnapshot { inode, .. } => scope.inodes.push(*inode),
             // These mutations change only registrations, leases and locks, or state that no client can have cached.
             Mutation::CreateUnnamed { .. }
             | Mutation::GiveUpExclusive { .. }
@@ -185,7 +186,8 @@ impl NameEffect {
                 | Mutation::Commit { inode, .. }
                 | Mutation::CommitStored { inode, .. }
                 | Mutation::Allocate { inode, .. }
-                | Mutation::CopyRange { inode, .. },
+                | Mutation::CopyRange { inode, .. }
+                | Mutation::CopyFromSnapshot { inode, .. },
                 _,
             ) => vec![Self::UnknownCapability(*inode)],
             _ => Vec::new(),

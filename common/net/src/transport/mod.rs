@@ -55,6 +55,8 @@ pub struct Incoming {
     pub from: Option<SocketAddr>,
     /// The certificate that the peer presented, or `None` for a guest or a simulated peer.
     pub certificate: Option<Arc<ShownCertificate>>,
+    /// The newest wire version that the caller understands. The response must not use a newer one.
+    pub version: WireVersion,
     /// The encoded message.
     pub header: Bytes,
     /// The raw payload.

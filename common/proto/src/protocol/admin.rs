@@ -25,6 +25,7 @@ use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 use crate::protocol::locks::{HeldLock, LockRequest};
 use crate::protocol::programs::{DataRoom, Member, Program};
+use crate::protocol::quotas::{QuotaReply, QuotaRequest};
 use crate::protocol::redundancy::Redundancy;
 use crate::protocol::repair::RepairOutlook;
 use crate::protocol::revocation::Revocation;
@@ -256,6 +257,16 @@ pub enum AdminRequest {
     },
     /// Creates, deletes, schedules or lists snapshots of directories (leader only). Response: `Snapshot`.
     Snapshot(SnapshotRequest),
+    /// Reports the usage of directories, or sets or lists their quotas (leader only). Response: `Quota`.
+    Quota(QuotaRequest),
+    /// Lets a certificate set quotas and create snapshots below its granted directory (leader only). Every later change
+    /// of the certificate's grant withdraws this right. Response: `Done`.
+    AppointManager {
+        /// The name in the certificate. It needs a writable grant that includes the user root.
+        certificate: String,
+    },
+    /// Lists the certificates that are managers (leader only). Response: `Managers`.
+    Managers,
 }
 
 impl Versioned for AdminRequest {
@@ -301,6 +312,9 @@ impl Versioned for AdminRequest {
             | Self::Workers
             | Self::Defrag { .. }
             | Self::Snapshot(_)
+            | Self::Quota(_)
+            | Self::AppointManager { .. }
+            | Self::Managers
             | Self::AccessStatus => WireVersion::V3,
             _ => WireVersion::V1,
         }
@@ -645,4 +659,8 @@ pub enum AdminReply {
     Defrag(DefragStatus),
     /// The response to a request about snapshots.
     Snapshot(SnapshotReply),
+    /// The response to a request about usage and quotas.
+    Quota(QuotaReply),
+    /// The names in the certificates of the managers.
+    Managers(Vec<String>),
 }

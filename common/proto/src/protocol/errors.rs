@@ -94,6 +94,10 @@ pub enum FsError {
     /// block in the default pool instead, and never returns this error to an application.
     #[error("a block has fewer replicas than its directory requires")]
     TooFewReplicas,
+    // The following variants were added in cairn/3.
+    /// EDQUOT. An older client receives `NoSpace` instead.
+    #[error("quota exceeded")]
+    QuotaExceeded,
 }
 
 /// The reason why a server did not execute a request. Nothing was changed unless the variant says otherwise.

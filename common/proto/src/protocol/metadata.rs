@@ -12,6 +12,7 @@ pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,
     TimeChange, XattrMode,
 };
+pub use super::statfs::Statfs;
 pub use super::xattr_presence::XattrPresence;
 use crate::block::BlockId;
 use crate::clock::Timestamp;
@@ -24,7 +25,10 @@ use crate::name::Name;
 use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
+use crate::protocol::management::{ManageReply, ManageRequest};
 use crate::protocol::programs::Program;
+use crate::protocol::quotas::InodeUsage;
+use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use crate::protocol::snapshots::VisibleSnapshot;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
 use crate::protocol::{FsError, Versioned, WireVersion};
@@ -271,6 +275,43 @@ pub enum MetadataRequest {
         /// The read to perform.
         query: Query,
     },
+    /// Returns a page of the differences between two snapshots. The grant must include the user root. Response:
+    /// `Changes`. The error is `Stale` as for `QueryAt`, or `Invalid` if the snapshots cannot be compared.
+    SnapshotChanges {
+        /// The session.
+        session: SessionId,
+        /// What to compare.
+        comparison: Comparison,
+        /// The position of the page.
+        from: ChangeCursor,
+    },
+    /// Finds inodes in a subtree of a snapshot. The grant must include the user root. Response: `Located`. The error is
+    /// `Stale` as for `QueryAt`.
+    Locate {
+        /// The session.
+        session: SessionId,
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The top of the subtree.
+        top: InodeId,
+        /// The inodes, at most `MAX_LEASES_PER_MESSAGE`.
+        inodes: Vec<InodeId>,
+    },
+    /// Returns the usage of an inode and the quotas that apply to it. The request recalls no lease, so the usage lacks
+    /// what clients have buffered. Response: `Usage`. The error is `Stale` if the leader does not know the inode.
+    Usage {
+        /// The session.
+        session: SessionId,
+        /// The inode.
+        inode: InodeId,
+    },
+    /// Performs a request that only a manager may send. Response: `Managed`.
+    Manage {
+        /// The session.
+        session: SessionId,
+        /// The request.
+        request: ManageRequest,
+    },
 }
 
 /// Identifies the sender of a mutation and the session slot that the mutation uses. The slot ensures that the mutation
@@ -414,17 +455,6 @@ pub struct DirectoryEntry {
     pub cookie: u64,
     /// The attributes, if they were requested.
     pub attributes: Option<Attributes>,
-}
-
-/// The file system's usage of space and inodes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Statfs {
-    /// The usable capacity in bytes, counting the replicas of a block only once.
-    pub total_bytes: u64,
-    /// The usable free space in bytes, counting the replicas of a block only once.
-    pub free_bytes: u64,
-    /// Inodes in use.
-    pub inodes: u64,
 }
 
 impl Query {
@@ -603,6 +633,14 @@ pub enum MetadataReply {
     Grant(KnownGrant),
     /// Snapshots in the order of their IDs. The list is empty if the directory has none or does not exist.
     Snapshots(Vec<VisibleSnapshot>),
+    /// A page of the differences between two snapshots.
+    Changes(Result<ChangePage, FsError>),
+    /// The location of each requested inode, or `None` if the inode does not lie in the subtree.
+    Located(Result<Vec<Option<Location>>, FsError>),
+    /// The usage of an inode.
+    Usage(Result<InodeUsage, FsError>),
+    /// The outcome of a manager's request.
+    Managed(Result<ManageReply, FsError>),
 }
 
 impl MetadataRequest {
@@ -646,6 +684,10 @@ impl MetadataRequest {
             | Self::Grant { session }
             | Self::Snapshots { session, .. }
             | Self::QueryAt { session, .. }
+            | Self::SnapshotChanges { session, .. }
+            | Self::Locate { session, .. }
+            | Self::Usage { session, .. }
+            | Self::Manage { session, .. }
             | Self::PoolOf { session, .. }
             | Self::Describe { session, .. }
             | Self::StillSending { session } => Some(*session),
@@ -674,9 +716,14 @@ impl Versioned for MetadataRequest {
             | Self::WholeTable { .. }
             | Self::PoolOf { .. }
             | Self::Describe { .. } => WireVersion::V2,
-            Self::Grant { .. } | Self::MutateInTurn { .. } | Self::Snapshots { .. } | Self::QueryAt { .. } => {
-                WireVersion::V3
-            }
+            Self::Grant { .. }
+            | Self::MutateInTurn { .. }
+            | Self::Snapshots { .. }
+            | Self::QueryAt { .. }
+            | Self::SnapshotChanges { .. }
+            | Self::Locate { .. }
+            | Self::Usage { .. }
+            | Self::Manage { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Timestamp;
 use crate::extent::{Extent, NewExtent};
-use crate::ids::{Generation, InodeId};
+use crate::ids::{Generation, InodeId, SnapshotId};
 use crate::name::Name;
 use crate::posix_acl::AclKind;
 use crate::protocol::FsError;
@@ -340,6 +340,24 @@ pub enum Mutation {
         /// As in `Accessed`.
         accesses: Vec<(InodeId, Timestamp)>,
     },
+    /// Like `CopyRange`, but the source is a file in a snapshot. The mutation fails with `Stale` if the snapshot has
+    /// been deleted, or if the source is not part of the snapshot within the client's grant.
+    CopyFromSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// As in `CopyRange`.
+        source: InodeId,
+        /// As in `CopyRange`.
+        source_offset: u64,
+        /// As in `CopyRange`.
+        inode: InodeId,
+        /// As in `CopyRange`.
+        offset: u64,
+        /// As in `CopyRange`.
+        length: u64,
+        /// As in `CopyRange`.
+        clear_suid_sgid: bool,
+    },
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -392,7 +410,7 @@ impl Versioned for Mutation {
             Self::CommitStored { .. } | Self::Batch { .. } | Self::ReserveInodes { .. } | Self::Hold { .. } => {
                 WireVersion::V2
             }
-            Self::AccessedStrictly { .. } => WireVersion::V3,
+            Self::AccessedStrictly { .. } | Self::CopyFromSnapshot { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }

@@ -6,7 +6,7 @@ use crate::clock::Timestamp;
 use crate::ids::{InodeId, SnapshotId, SnapshotUuid};
 use crate::limits::NAME_MAX_BYTES;
 use crate::name::Name;
-use crate::protocol::metadata::Attributes;
+use crate::protocol::attributes::Attributes;
 
 /// The name of the hidden directory under which a client shows the snapshots of a directory.
 pub const SNAPSHOTS_DIRECTORY: &str = ".snapshots";
@@ -23,6 +23,8 @@ pub struct VisibleSnapshot {
     pub id: SnapshotId,
     /// The name of the snapshot.
     pub name: Name,
+    /// An ID that is also unique among clusters.
+    pub uuid: SnapshotUuid,
     /// The time at which the snapshot was created.
     pub created: Timestamp,
     /// The attributes that the requested directory has in the snapshot.

@@ -56,6 +56,9 @@ metrics! {
     NAMESPACE_APPLY_SECONDS = "cairn_namespace_apply_seconds", Histogram, Seconds, "Time to apply one batch of log entries.";
     NAMESPACE_SLOWEST_COMMAND_SECONDS = "cairn_namespace_slowest_command_seconds", Gauge, Seconds, "Longest time that applying one command has taken since the server started, by operation.";
     NAMESPACE_INODES = "cairn_namespace_inodes", Gauge, Count, "Inodes in the file system.";
+    QUOTAS = "cairn_quotas", Gauge, Count, "Directories that have a quota.";
+    QUOTAS_NEARLY_FULL = "cairn_quotas_nearly_full", Gauge, Count, "Quotas of which at least 90 % is used.";
+    QUOTAS_FULL = "cairn_quotas_full", Gauge, Count, "Quotas that have reached a limit.";
     SNAPSHOTS = "cairn_snapshots", Gauge, Count, "Snapshots of directories.";
     SNAPSHOT_HISTORY_RECORDS = "cairn_snapshot_history_records", Gauge, Count, "Old versions of metadata records that are stored for snapshots.";
     SNAPSHOT_HISTORY_BYTES = "cairn_snapshot_history_bytes", Gauge, Bytes, "File data that these old versions reference, before replication.";

@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{DiskId, TableEpoch};
+use cairn_proto::protocol::quotas::QuotaSummary;
 use cairn_proto::protocol::snapshots::SnapshotSummary;
 use cairn_runtime::telemetry::metric_names as names;
 
-use crate::leader::context::Context;
+use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::replica_count;
 use crate::leader::sessions::reserve::WriteReserve;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::snapshots::catalog;
+use crate::namespace::usage::reports;
 use crate::raft::MemberRole;
 
 /// Updates the gauges periodically.
@@ -30,6 +32,8 @@ impl Worker for Gauges {
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         set(context, leader);
         set_servers(context, leader, &mut self.counted);
+        let view = context.group.view();
+        set_quotas(&read_state(move || reports::summary(&*view)).await?);
         Ok(Next::Idle)
     }
 }
@@ -67,6 +71,12 @@ fn set_snapshots(summary: &SnapshotSummary) {
     metrics::gauge!(names::SNAPSHOTS).set(summary.snapshots as f64);
     metrics::gauge!(names::SNAPSHOT_HISTORY_RECORDS).set(summary.history.records as f64);
     metrics::gauge!(names::SNAPSHOT_HISTORY_BYTES).set(summary.history.data_bytes as f64);
+}
+
+fn set_quotas(summary: &QuotaSummary) {
+    metrics::gauge!(names::QUOTAS).set(summary.quotas as f64);
+    metrics::gauge!(names::QUOTAS_NEARLY_FULL).set(summary.nearly_full as f64);
+    metrics::gauge!(names::QUOTAS_FULL).set(summary.full as f64);
 }
 
 /// The inputs from which the partition gauges were last computed. There are many partitions, so they are counted again
@@ -130,4 +140,5 @@ pub(crate) fn clear(replicas: u8) {
     metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(0.0);
     metrics::gauge!(names::BLOCKS_DEAD_BYTES).set(0.0);
     set_snapshots(&SnapshotSummary::default());
+    set_quotas(&QuotaSummary::default());
 }

@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod client_releases;
 pub(crate) mod leases;
 pub(crate) mod lock_waits;
+pub(crate) mod mutation_fence;
 pub(crate) mod release_checks;
 pub(crate) mod reserve;
 pub(crate) mod reserve_budget;

@@ -72,7 +72,13 @@ async fn create_if_changed(
             Some(last) => catalog::has_changed_since(&*view, directory, last.id)?,
             None => true,
         };
-        Ok(is_due.then(|| NewSnapshot { directory, name, uuid: SnapshotUuid::random(), is_scheduled: true }))
+        Ok(is_due.then(|| NewSnapshot {
+            directory,
+            name,
+            uuid: SnapshotUuid::random(),
+            is_scheduled: true,
+            manager: None,
+        }))
     });
     if let Some(new) = new.await? {
         creation::create(context, new).await?;

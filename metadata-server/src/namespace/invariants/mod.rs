@@ -10,6 +10,7 @@ mod names;
 mod pools;
 mod sessions;
 mod snapshots;
+mod usage;
 
 use std::ops::ControlFlow;
 
@@ -36,6 +37,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     backups::check(view, &mut findings)?;
     pools::check(view, &mut findings)?;
     snapshots::check(view, &mut findings)?;
+    usage::check(view, &mut findings)?;
     Ok(findings.violations)
 }
 

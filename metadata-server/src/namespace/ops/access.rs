@@ -5,6 +5,7 @@ use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::revocation::Revocation;
 
 use super::key_records::{require_records, revoke_keys};
+use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
@@ -40,10 +41,23 @@ pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation)
 /// Sets what a certificate authorizes. `None` authorizes nothing.
 pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
     if state.features()?.has(Feature::AccessControl) {
-        state.put(keys::granted(certificate), &Granted { grant, at: state.time });
+        state.put(keys::granted(certificate), &Granted { grant, at: state.time, is_manager: false });
     }
     if state.features()?.has(Feature::KeyRecords) {
         state.next(Counter::Revocations, 0)?;
     }
     Ok(())
+}
+
+/// Makes a certificate the manager of its granted directory, until its grant changes.
+pub(crate) fn appoint_manager(state: &mut State<'_, '_>, certificate: &str) -> Result<Outcome, StorageError> {
+    let key = keys::granted(certificate);
+    let may_manage = |granted: &Granted| granted.grant.is_some_and(|grant| grant.has_root() && !grant.read_only);
+    match read::plain::<Granted>(state.view(), &key)?.filter(may_manage) {
+        Some(granted) if state.features()?.has(Feature::Quotas) => {
+            state.put(key, &Granted { is_manager: true, ..granted });
+            Ok(Outcome::Done)
+        }
+        _ => Ok(Outcome::Fenced),
+    }
 }

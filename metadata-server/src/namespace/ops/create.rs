@@ -9,7 +9,7 @@ use cairn_proto::protocol::metadata::{MutationResult, NewNode, NodeKind, OpenMod
 use super::acl;
 use super::directory::{self, NewEntry};
 use super::initialize::new_inode;
-use super::{inode_numbers, opens};
+use super::{inode_numbers, opens, usage};
 use crate::namespace::fault::Fault;
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -65,10 +65,11 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
     } else {
         acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask)?;
     }
+    usage::created(state, id, &mut inode, new.parent)?;
     state.put_inode(id, &inode)?;
     directory::insert(state, new.parent, new.name.as_bytes(), NewEntry { inode: id, kind, cookie: None })?;
     let exclusive = match new.open {
-        Some(mode) => opens::register_made(state, session, id, mode, new.exclusive_lease),
+        Some(mode) => opens::register_made(state, session, id, mode, new.exclusive_lease)?,
         None => kind == NodeKind::Directory && new.exclusive_lease && opens::hold_unopened(state, session, id)?,
     };
     Ok(MutationResult::Node { attributes: inode.attributes(id), created: true, exclusive })
@@ -98,9 +99,10 @@ pub(super) fn create_unnamed(
     inode.links = 0;
     inherit_group(&parent, &mut inode);
     acl::inherit(state, (new.parent, &parent), (id, &mut inode), new.umask)?;
+    usage::created(state, id, &mut inode, new.parent)?;
     state.put_inode(id, &inode)?;
     state.put(keys::orphan(id), &Orphan { may_be_named: new.may_be_named });
-    let exclusive = opens::register_made(state, session, id, new.open, new.exclusive_lease);
+    let exclusive = opens::register_made(state, session, id, new.open, new.exclusive_lease)?;
     Ok(MutationResult::Node { attributes: inode.attributes(id), created: true, exclusive })
 }
 

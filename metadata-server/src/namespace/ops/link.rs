@@ -38,6 +38,7 @@ pub(super) fn link(
             return Err(FsError::NotFound.into());
         }
         state.delete(keys::orphan(id));
+        inode.charged_to = inode.charged_to.map(|_| parent);
     }
     if inode.links >= LINK_MAX {
         return Err(FsError::TooManyLinks.into());

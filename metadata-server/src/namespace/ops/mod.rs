@@ -31,10 +31,11 @@ mod set_attributes;
 mod snapshots;
 mod tokens;
 mod unlink;
+mod usage;
 mod weights;
 mod xattr;
 
-pub(crate) use access::{grant, revoke, revoke_by_date};
+pub(crate) use access::{appoint_manager, grant, revoke, revoke_by_date};
 pub(crate) use backups::{begin as begin_backup, end as end_backup, forget as forget_backup};
 pub(crate) use block_gc::{close as close_condemned, condemn};
 pub(crate) use chunk_servers::register;
@@ -53,5 +54,6 @@ pub(crate) use snapshots::{
     set_schedule as set_snapshot_schedule,
 };
 pub(crate) use tokens::{put_token, use_token};
+pub(crate) use usage::{count as count_usage, set_quota};
 pub(crate) use weights::{remove_chunk_server, set_weight};
 pub(crate) use xattr::check_name as check_xattr_name;

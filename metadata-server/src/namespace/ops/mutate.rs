@@ -87,6 +87,9 @@ pub(crate) fn mutate(
         if needs_mutation_fence(mutation) {
             own.affected.check(own.view(), stamp.session, conditions.keep_open.is_some())?;
         }
+        if !is_exempt_from_quotas(own, stamp.session, mutation)? && own.charges.exceed_a_quota(own.view())? {
+            return Err(FsError::QuotaExceeded.into());
+        }
         Ok((result, own.affected.changed.iter().copied().collect()))
     });
     let (result, changed): (_, Vec<InodeId>) = match performed {
@@ -128,6 +131,19 @@ pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
         // An access time update is not important enough to justify a lease recall.
         Mutation::Accessed { .. } | Mutation::AccessedStrictly { .. } | Mutation::ReserveInodes { .. } => false,
         _ => true,
+    }
+}
+
+/// Returns whether no quota may refuse a mutation. This is true of removals, and of everything that a client may have
+/// acknowledged to an application before it sent the mutation.
+fn is_exempt_from_quotas(state: &State<'_, '_>, session: SessionId, mutation: &Mutation) -> Result<bool, Fault> {
+    match mutation {
+        Mutation::Commit { inode, .. } | Mutation::CommitStored { inode, .. } => opens::holds(state, session, *inode),
+        Mutation::Batch { .. }
+        | Mutation::Unlink { .. }
+        | Mutation::RemoveDirectory { .. }
+        | Mutation::Release { .. } => Ok(true),
+        _ => Ok(false),
     }
 }
 
@@ -206,6 +222,11 @@ pub(crate) fn perform(
             let to = Range { inode: *inode, offset, length, clear_suid_sgid };
             ranges::copy(state, *source, *source_offset, to)
         }
+        Mutation::CopyFromSnapshot { snapshot, source, source_offset, inode, offset, length, clear_suid_sgid } => {
+            let (offset, length, clear_suid_sgid) = (*offset, *length, *clear_suid_sgid);
+            let to = Range { inode: *inode, offset, length, clear_suid_sgid };
+            ranges::copy_from_snapshot(state, (*snapshot, *source), *source_offset, to)
+        }
         Mutation::SetLock { lock, ticket: _, behind } => locks::set(state, session, lock, *behind),
         Mutation::Unlock { inode, owners, range } => locks::unlock(state, session, *inode, owners, *range),
         Mutation::Accessed { accesses } => accessed::accessed(state, accesses, AccessRule::Relative),
@@ -239,6 +260,7 @@ fn batch(
         let mut removals_left = state.removals_left;
         let result = state.atomically(|own| {
             std::mem::swap(&mut own.affected, &mut affected);
+            own.is_in_batch = true;
             own.time = operation.time.min(own.time);
             let result = perform(own, session, &operation.mutation, operation.inode, keep_open);
             std::mem::swap(&mut own.affected, &mut affected);

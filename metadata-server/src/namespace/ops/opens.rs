@@ -9,6 +9,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, OpenMode};
 use cairn_proto::tunables::tunables;
 
+use super::usage;
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::file_map;
@@ -107,12 +108,14 @@ pub(super) fn release_exclusive(
 
 /// Takes the exclusive lease if no other session can hold a lease on the inode. This is the case if the inode is new,
 /// or has a mutation fence (the leader has then recalled all other leases). If a file's lease keeps moving between
-/// clients, the leader deliberately omits the fence, so that this function does not take the lease.
+/// clients, the leader deliberately omits the fence, so that this function does not take the lease. A full quota also prevents the lease.
 fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
         Some(_) => return Err(Fault::OutsideFence(vec![id])),
-        None if state.affected.may_take(id) => state.put(keys::exclusive(id), &Number(session.0)),
+        None if state.affected.may_take(id) && !usage::forbids_lease(state, id)? => {
+            state.put(keys::exclusive(id), &Number(session.0))
+        }
         None => {}
     }
     Ok(())
@@ -160,15 +163,15 @@ pub(super) fn register_made(
     id: InodeId,
     mode: OpenMode,
     exclusive_lease: bool,
-) -> bool {
+) -> Result<bool, StorageError> {
     let is_writer = mode == OpenMode::Write;
     state.put(keys::open(id, session), &Open { readers: u32::from(!is_writer), writers: u32::from(is_writer) });
     state.put(keys::session_open(session, id), &Marker);
-    let holds = exclusive_lease && is_writer;
+    let holds = exclusive_lease && is_writer && !usage::forbids_lease(state, id)?;
     if holds {
         state.put(keys::exclusive(id), &Number(session.0));
     }
-    holds
+    Ok(holds)
 }
 
 /// Registers sessions as readers of a file that is losing its last link. Skips sessions that are already readers or

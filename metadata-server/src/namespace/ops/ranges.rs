@@ -3,7 +3,7 @@
 //! completed.
 
 use cairn_proto::extent::Extent;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, MutationResult};
@@ -15,7 +15,9 @@ use crate::namespace::fault::Fault;
 use crate::namespace::file_map;
 use crate::namespace::read;
 use crate::namespace::records::Inode;
+use crate::namespace::snapshots::SnapshotView;
 use crate::namespace::state::State;
+use crate::storage::ReadView;
 
 /// A range of a file that is changed.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +80,7 @@ pub(super) fn copy(
     to: Range,
 ) -> Result<MutationResult, Fault> {
     let source = read::file(state.view(), source_id)?;
-    let mut inode = read::file(state.view(), to.inode)?;
+    let inode = read::file(state.view(), to.inode)?;
     let source_end = end_of(source_offset, to.length)?;
     let overlap = source_offset < to.end()? && to.offset < source_end;
     if source_id == to.inode && overlap {
@@ -87,13 +89,44 @@ pub(super) fn copy(
     if source_id != to.inode {
         state.affected.returned.insert(source_id);
     }
-    let source_end = source_end.min(source.size);
+    let source = Source::read(state.view(), source_id, &source, (source_offset, source_end))?;
+    paste(state, source, to, inode)
+}
+
+/// Does the same as [`copy`] for a file in a snapshot. The leader has checked that the snapshot contains the file.
+pub(super) fn copy_from_snapshot(
+    state: &mut State<'_, '_>,
+    (snapshot, source_id): (SnapshotId, InodeId),
+    source_offset: u64,
+    to: Range,
+) -> Result<MutationResult, Fault> {
+    let view = SnapshotView::open(state.view(), snapshot)?.ok_or(FsError::Stale)?;
+    let (source, inode) = (read::file(&view, source_id)?, read::file(state.view(), to.inode)?);
+    to.end()?;
+    let source = Source::read(&view, source_id, &source, (source_offset, end_of(source_offset, to.length)?))?;
+    paste(state, source, to, inode)
+}
+
+/// The first part of a range that is copied, and the extents that overlap it.
+struct Source {
+    offset: u64,
+    end: u64,
+    extents: Vec<Extent>,
+}
+
+impl Source {
+    fn read(view: &dyn ReadView, id: InodeId, inode: &Inode, (offset, end): (u64, u64)) -> Result<Self, Fault> {
+        let within = (offset, end.min(inode.size));
+        let (extents, end) = file_map::some_touching(view, id, inode, within, tunables().extents_per_message)?;
+        Ok(Self { offset, end, extents })
+    }
+}
+
+fn paste(state: &mut State<'_, '_>, source: Source, to: Range, mut inode: Inode) -> Result<MutationResult, Fault> {
+    let Source { offset: source_offset, end: source_end, extents } = source;
     if source_offset >= source_end {
         return Ok(MutationResult::Ranged { attributes: inode.attributes(to.inode), done: 0 });
     }
-    let within = (source_offset, source_end);
-    let (extents, source_end) =
-        file_map::some_touching(state.view(), source_id, &source, within, tunables().extents_per_message)?;
     let end = to.offset + (source_end - source_offset);
     let end = file_map::clear(state, to.inode, &mut inode, (to.offset, end), tunables().extents_per_message)?;
     let source_end = source_offset + (end - to.offset);

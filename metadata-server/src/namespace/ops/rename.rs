@@ -7,7 +7,7 @@ use cairn_proto::protocol::metadata::{MutationResult, RenameMode};
 
 use super::directory::{self, NewEntry};
 use super::unlink::drop_name;
-use super::{conversion, names};
+use super::{conversion, names, usage};
 use crate::namespace::ancestry::{self, Search};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::read;
@@ -172,6 +172,7 @@ fn update_moved_inode(
         }
         inode.parent = new_parent;
     }
+    usage::moved(state, entry.inode, &mut inode, (old_parent, new_parent))?;
     state.put_inode(entry.inode, &inode)?;
     conversion::moved(state, entry, old_parent, new_parent)
 }

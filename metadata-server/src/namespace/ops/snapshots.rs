@@ -26,21 +26,31 @@ pub(crate) fn create(state: &mut State<'_, '_>, new: &NewSnapshot) -> Result<Out
 }
 
 fn try_to_create(state: &mut State<'_, '_>, new: &NewSnapshot) -> Result<SnapshotId, Fault> {
-    let NewSnapshot { directory, name, uuid, is_scheduled } = new.clone();
+    let NewSnapshot { directory, name, uuid, is_scheduled, manager } = new.clone();
     // Without the index of directory entries, a change to a file could not find the file's directories.
     if !state.features()?.has(Feature::Snapshots) || !ancestry::names_are_indexed(state.view())? {
         return Err(FsError::NotSupported.into());
     }
     let existing = catalog::snapshots_of(state.view(), directory)?;
-    if let Some(other) = existing.iter().find(|other| other.name == name) {
-        return if other.uuid == uuid { Ok(other.id) } else { Err(FsError::Exists.into()) };
+    let other = existing.iter().find(|other| other.name == name);
+    if let Some(other) = other
+        && catalog::manager_of(state.view(), other.id)? == manager
+        && (manager.is_some() || other.uuid == uuid)
+    {
+        return Ok(other.id);
+    }
+    if !ancestry::is_managed_by(state.view(), directory, manager)? {
+        return Err(FsError::NotFound.into());
+    }
+    if other.is_some() {
+        return Err(FsError::Exists.into());
     }
     read::directory(state.view(), directory)?;
     if existing.len() as u64 >= tunables().snapshots_per_directory {
         return Err(FsError::NoSpace.into());
     }
     let id = SnapshotId(state.use_sequence().0);
-    let record = Snapshot { directory, uuid, created: state.time, is_scheduled, name };
+    let record = Snapshot { directory, uuid, created: state.time, is_scheduled, manager, name };
     for owner in [directory, ALL_SNAPSHOTS] {
         state.put(keys::snapshot(owner, id.0), &record);
         let totals = catalog::totals(state.view(), owner)?;

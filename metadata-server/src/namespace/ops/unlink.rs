@@ -5,7 +5,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::MutationResult;
 
-use super::{conversion, directory, folder_replicas, names, opens, snapshots};
+use super::{conversion, directory, folder_replicas, names, opens, snapshots, usage};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -71,6 +71,7 @@ pub(super) fn drop_name(
 
         folder_replicas::forget(state, id)?;
         snapshots::forget_schedule(state, id)?;
+        usage::directory_removed(state, id)?;
         return removal::remove_inode(state, id, inode);
     }
     inode.links = inode
@@ -94,6 +95,7 @@ pub(super) fn drop_name(
     state.record_departure(id, parent, None)?;
     conversion::queue_for_conversion(state, id, inode.kind)?;
     names::moved(state)?;
+    usage::name_removed(state, id, &mut inode, parent)?;
     state.put_inode(id, &inode)?;
     Ok(())
 }

@@ -23,6 +23,8 @@ pub(crate) struct Granted {
     pub(crate) grant: Option<Grant>,
     /// The time at which the grant was set.
     pub(crate) at: Timestamp,
+    /// Whether the certificate may set quotas and create snapshots below the granted directory.
+    pub(crate) is_manager: bool,
 }
 
 /// A key that the cluster knows.
@@ -76,6 +78,11 @@ pub(super) fn read_grant(input: &mut Reader<'_>) -> Option<Grant> {
 impl Record for Granted {
     const NAME: &'static str = "grant";
 
+    /// Version 2 is written for a manager. It has the fields of version 1, followed by the byte 1.
+    fn version(&self) -> u8 {
+        if self.is_manager { 2 } else { Self::VERSION }
+    }
+
     /// Writes the time of the grant and then one byte. The byte is 1 if a grant follows, and 0 if the certificate
     /// authorizes nothing.
     fn write(&self, out: &mut Writer) {
@@ -84,16 +91,20 @@ impl Record for Granted {
         if let Some(grant) = &self.grant {
             write_grant(grant, out);
         }
+        if self.is_manager {
+            out.u8(1);
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
-        let at = if version == 1 { input.time()? } else { return None };
+        let at = if matches!(version, 1 | 2) { input.time()? } else { return None };
         let grant = match input.u8()? {
             0 => None,
             1 => Some(read_grant(input)?),
             _ => return None,
         };
-        Some(Self { grant, at })
+        let is_manager = version == 2;
+        (!is_manager || input.u8()? == 1).then_some(Self { grant, at, is_manager })
     }
 }
 

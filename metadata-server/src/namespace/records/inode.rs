@@ -52,6 +52,9 @@ pub(crate) struct Inode {
     pub(crate) parent: InodeId,
     /// For a directory, the cookie of the next new entry.
     pub(crate) next_cookie: u64,
+    /// For any other inode, the directory in whose usage it counts. This is `None` until the inode has been counted at
+    /// feature level 6.
+    pub(crate) charged_to: Option<InodeId>,
 }
 
 impl Inode {
@@ -138,14 +141,24 @@ impl Record for Inode {
     const NAME: &'static str = "inode";
     const VERSION: u8 = 2;
 
+    fn version(&self) -> u8 {
+        if self.charged_to.is_some() { 3 } else { Self::VERSION }
+    }
+
+    /// Version 3 has the fields of version 2, followed by `{charged directory u64}`.
     fn write(&self, out: &mut Writer) {
         v2::write(self, out);
+        self.charged_to.into_iter().for_each(|directory| out.u64(directory.0));
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
         match version {
             1 => v1::read(input),
             2 => v2::read(input),
+            3 => {
+                let inode = v2::read(input).filter(|inode| !inode.is_directory())?;
+                Some(Inode { charged_to: Some(InodeId(input.u64()?)), ..inode })
+            }
             _ => None,
         }
     }
@@ -216,6 +229,7 @@ mod v1 {
             trim: None,
             parent: InodeId(0),
             next_cookie: 0,
+            charged_to: None,
         };
         match inode.kind {
             NodeKind::File => {

@@ -17,6 +17,7 @@ mod partition_rows;
 mod session;
 mod snapshot;
 mod token;
+mod usage;
 mod weight;
 mod wire;
 
@@ -33,6 +34,7 @@ pub(crate) use partition_rows::{OwnedRow, PartitionRows};
 pub(crate) use session::{Open, ReservedInodes, Session, Slot};
 pub(crate) use snapshot::{OldVersion, Release, Snapshot, SnapshotTotals, VersionedName};
 pub(crate) use token::Token;
+pub(crate) use usage::{Amount, UsageRow};
 pub(crate) use weight::Weight;
 
 use cairn_proto::ids::CommitSequence;
@@ -47,7 +49,13 @@ pub(crate) trait Record: Sized {
     /// The record version that is written.
     const VERSION: u8 = 1;
 
-    /// Writes the newest version, without the header.
+    /// Returns the record version of this value. It is above `VERSION` only for a value with a field that requires a
+    /// higher feature level, so that older servers can read all other values.
+    fn version(&self) -> u8 {
+        Self::VERSION
+    }
+
+    /// Writes the value in that version, without the header.
     fn write(&self, out: &mut Writer);
 
     /// Reads the given version. Returns `None` if the version is unknown or the value is invalid.
@@ -59,7 +67,7 @@ pub(crate) trait Versioned: Record {}
 
 /// `{version u8}{record}`
 pub(crate) fn encode<R: Record>(record: &R) -> Vec<u8> {
-    let mut out = Writer::with_version(R::VERSION);
+    let mut out = Writer::with_version(record.version());
     record.write(&mut out);
     out.into_bytes()
 }
@@ -73,7 +81,7 @@ pub(crate) fn decode<R: Record>(value: &[u8]) -> Result<R, StorageError> {
 
 /// `{version u8}{commit sequence u64}{record}`
 pub(crate) fn encode_versioned<R: Versioned>(sequence: CommitSequence, record: &R) -> Vec<u8> {
-    let mut out = Writer::with_version(R::VERSION);
+    let mut out = Writer::with_version(record.version());
     out.u64(sequence.0);
     record.write(&mut out);
     out.into_bytes()

@@ -15,6 +15,8 @@ pub(crate) struct Snapshot {
     pub(crate) uuid: SnapshotUuid,
     pub(crate) created: Timestamp,
     pub(crate) is_scheduled: bool,
+    /// The granted directory of the manager that created the snapshot.
+    pub(crate) manager: Option<InodeId>,
     pub(crate) name: String,
 }
 
@@ -48,12 +50,13 @@ pub(crate) struct VersionedName;
 impl Record for Snapshot {
     const NAME: &'static str = "snapshot";
 
-    /// `{directory u64}{uuid u128}{created}{is scheduled u8}{name}`
+    /// `{directory u64}{uuid u128}{created}{is scheduled u8}{manager u64, or 0}{name}`
     fn write(&self, out: &mut Writer) {
         out.u64(self.directory.0);
         out.u128(self.uuid.0);
         out.time(self.created);
         out.u8(u8::from(self.is_scheduled));
+        out.u64(self.manager.map_or(0, |manager| manager.0));
         out.text(&self.name);
     }
 
@@ -64,6 +67,7 @@ impl Record for Snapshot {
             uuid: SnapshotUuid(input.u128()?),
             created: input.time()?,
             is_scheduled: input.u8().filter(|flag| *flag <= 1)? == 1,
+            manager: Some(InodeId(input.u64()?)).filter(|manager| manager.0 != 0),
             name: input.text()?,
         })
     }

@@ -22,11 +22,43 @@ pub fn snapshots_of(view: &dyn ReadView, directory: InodeId) -> Result<Vec<Snaps
     let mut all = Vec::new();
     let range = (keys::snapshot(directory, 0), keys::snapshot(directory, u64::MAX));
     read::scan(view, range, Direction::Forward, &mut |key, value| {
-        let Snapshot { uuid, created, is_scheduled, name, .. } = records::decode(value)?;
-        all.push(SnapshotStatus { id: id_in(key)?, uuid, name, created, is_scheduled });
+        all.push(status_of(id_in(key)?, records::decode(value)?));
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(all)
+}
+
+fn status_of(id: SnapshotId, Snapshot { uuid, created, is_scheduled, name, .. }: Snapshot) -> SnapshotStatus {
+    SnapshotStatus { id, uuid, name, created, is_scheduled }
+}
+
+/// Describes a snapshot, if it exists.
+pub fn status(view: &dyn ReadView, id: SnapshotId) -> Result<Option<SnapshotStatus>, StorageError> {
+    Ok(snapshot(view, id)?.map(|record| status_of(id, record)))
+}
+
+/// Returns the granted directory of the manager that created a snapshot.
+pub fn manager_of(view: &dyn ReadView, id: SnapshotId) -> Result<Option<InodeId>, StorageError> {
+    Ok(snapshot(view, id)?.and_then(|record| record.manager))
+}
+
+/// Returns the first `limit` snapshots after `after` that managers of `granted` have created, with their directories.
+pub fn managed_by(
+    view: &dyn ReadView,
+    granted: InodeId,
+    after: SnapshotId,
+    limit: usize,
+) -> Result<Vec<(InodeId, SnapshotStatus)>, StorageError> {
+    let mut own = Vec::new();
+    let beyond = |id| keys::end_of(&keys::snapshot(ALL_SNAPSHOTS, id));
+    read::scan(view, (beyond(after.0), beyond(u64::MAX)), Direction::Forward, &mut |key, value| {
+        let record: Snapshot = records::decode(value)?;
+        if record.manager == Some(granted) {
+            own.push((record.directory, status_of(id_in(key)?, record)));
+        }
+        Ok(if own.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(own)
 }
 
 /// Returns the newest snapshot of a directory that was created before the command `end`.

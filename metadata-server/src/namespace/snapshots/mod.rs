@@ -4,6 +4,7 @@
 //! The rules are explained in `docs/design/snapshots.md`.
 
 pub mod catalog;
+pub mod changes;
 pub(super) mod coverage;
 pub(super) mod history;
 pub mod reads;

@@ -39,7 +39,13 @@ pub fn visible_in(
                 let mut root = read::named_inode(&view, directory)?.attributes(directory);
                 fix_access_time(&mut root);
                 names.insert(name.clone());
-                visible.push(VisibleSnapshot { id: snapshot.id, name, created: snapshot.created, root });
+                visible.push(VisibleSnapshot {
+                    id: snapshot.id,
+                    name,
+                    uuid: snapshot.uuid,
+                    created: snapshot.created,
+                    root,
+                });
             }
         }
     }
@@ -71,6 +77,6 @@ pub fn answer(
 }
 
 /// Reading a live file makes no history, so it also changes the access time in the records that snapshots share.
-fn fix_access_time(attributes: &mut Attributes) {
+pub(super) fn fix_access_time(attributes: &mut Attributes) {
     attributes.atime = attributes.mtime;
 }

@@ -24,6 +24,7 @@ type Range = (Vec<u8>, Vec<u8>);
 pub struct SnapshotView<'v> {
     live: Unchanged<'v>,
     directory: InodeId,
+    manager: Option<InodeId>,
 }
 
 /// The live versioned records that have not changed since a snapshot.
@@ -36,7 +37,11 @@ impl<'v> SnapshotView<'v> {
     /// Returns the view of a snapshot, or `None` if the snapshot does not exist.
     pub fn open(base: &'v dyn ReadView, snapshot: SnapshotId) -> Result<Option<Self>, StorageError> {
         let record = catalog::snapshot(base, snapshot)?;
-        Ok(record.map(|record| Self { live: Unchanged { base, snapshot }, directory: record.directory }))
+        Ok(record.map(|record| Self {
+            live: Unchanged { base, snapshot },
+            directory: record.directory,
+            manager: record.manager,
+        }))
     }
 
     /// Returns the directory that the snapshot was taken of.
@@ -46,8 +51,10 @@ impl<'v> SnapshotView<'v> {
 
     /// Returns whether the snapshot contains an inode, and a client that is confined to `granted` may see it. That is
     /// the case if the snapshot's directory lies in `granted` now, or if the inode lay in `granted` in the snapshot.
+    /// A manager's snapshot of a removed directory still belongs to the manager's directory.
     pub fn is_visible(&self, inode: InodeId, granted: InodeId) -> Result<bool, StorageError> {
-        if ancestry::lies_within(self.live.base, self.directory, granted, &|_| false)? {
+        let is_left_over = self.manager == Some(granted) && read::inode(self.live.base, self.directory)?.is_none();
+        if is_left_over || ancestry::lies_within(self.live.base, self.directory, granted, &|_| false)? {
             return self.lay_within(inode, self.directory);
         }
         Ok(self.lay_within(granted, self.directory)? && self.lay_within(inode, granted)?)

@@ -96,6 +96,9 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::former_directory(directory, inode), &format!("2c {of} 0102030405060708"));
     assert_golden(&keys::history_release(directory, SnapshotId(3)), &format!("2e {of} 0000000000000003"));
     assert_golden(&keys::snapshot_schedule(directory), &format!("2f {of}"));
+    assert_golden(&keys::usage(directory), &format!("60 {of}"));
+    assert_golden(&keys::quota(directory), &format!("61 {of}"));
+    assert_golden(&keys::unreported_usage(directory), &format!("62 {of}"));
     let (live, old) =
         (keys::backref(&block, inode, 4), keys::history_backref(&block, (inode, 4), directory, CommitSequence(3)));
     assert_golden(old.strip_prefix(&live[..]).unwrap(), "0000000000000002 0000000000000003");

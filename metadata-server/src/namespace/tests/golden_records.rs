@@ -16,14 +16,15 @@ use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
 use proptest::prelude::*;
 
 use crate::namespace::records::{
-    self, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker, Number,
-    OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Release, Repair,
-    ReservedInodes, RevokedCertificates, Session, Slot, Snapshot, SnapshotTotals, StoredExtent, Token, Trim, Versioned,
-    VersionedName, Weight,
+    self, Amount, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker,
+    Number, OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Release,
+    Repair, ReservedInodes, RevokedCertificates, Session, Slot, Snapshot, SnapshotTotals, StoredExtent, Token, Trim,
+    UsageRow, Versioned, VersionedName, Weight,
 };
 
 pub(super) const FROZEN: &str = "feature levels up to 5 are frozen: new keys and records belong in level 6";
@@ -51,7 +52,7 @@ const SEQUENCE: CommitSequence = CommitSequence(0x0707);
 
 fn versioned<R: Versioned + PartialEq + Debug>(record: &R, golden: &str) {
     let bytes = records::encode_versioned(SEQUENCE, record);
-    assert_golden(&bytes, &format!("{:02x} 0000000000000707 {golden}", R::VERSION));
+    assert_golden(&bytes, &format!("{:02x} 0000000000000707 {golden}", record.version()));
     assert_eq!(records::decode_versioned::<R>(&bytes).unwrap(), (SEQUENCE, read_back(&bytes)));
     assert_eq!(&read_back::<R>(&bytes), record);
     refuses(&bytes, |bytes| records::decode_versioned::<R>(bytes).ok());
@@ -96,6 +97,7 @@ fn inode(kind: NodeKind) -> Inode {
         trim: None,
         parent: InodeId(0),
         next_cookie: 0,
+        charged_to: None,
     }
 }
 
@@ -192,9 +194,12 @@ fn sessions_are_what_they_were() {
 fn access_records_are_what_they_were() {
     let at = time(5, 6);
     plain(&RevokedCertificates { valid_from_s: 7, at }, "01 0000000000000007 0000000000000005 00000006");
-    plain(&Granted { grant: None, at }, "01 0000000000000005 00000006 00");
+    plain(&Granted { grant: None, at, is_manager: false }, "01 0000000000000005 00000006 00");
     let grant = Some(Grant { folder: InodeId(7), read_only: true, users: (1, 9) });
-    plain(&Granted { grant, at }, "01 0000000000000005 00000006 01 0000000000000007 01 00000001 00000009");
+    plain(
+        &Granted { grant, at, is_manager: false },
+        "01 0000000000000005 00000006 01 0000000000000007 01 00000001 00000009",
+    );
     plain(&RecordedKey { is_revoked: true, since: at }, "01 01 0000000000000005 00000006");
     plain(&Indexed { parent: InodeId(7), cookie: 8 }, "01 0000000000000007 0000000000000008");
 }
@@ -285,6 +290,7 @@ proptest! {
         let _ = (records::decode_versioned::<Inode>(&bytes), records::decode_versioned::<Entry>(&bytes));
         let _ = (records::decode_versioned::<OrderedEntry>(&bytes), records::decode_versioned::<Opaque>(&bytes));
         let _ = records::decode_versioned::<StoredExtent>(&bytes);
+        let _ = (records::decode::<UsageRow>(&bytes), records::decode::<Snapshot>(&bytes));
     }
 }
 
@@ -292,8 +298,8 @@ proptest! {
 fn the_records_of_snapshots_are_what_they_were() {
     let (directory, uuid, created) = (InodeId(2), SnapshotUuid(3), time(4, 5));
     plain(
-        &Snapshot { directory, uuid, created, is_scheduled: true, name: "a".into() },
-        "01 0000000000000002 00000000000000000000000000000003 0000000000000004 00000005 01 00000001 61",
+        &Snapshot { directory, uuid, created, is_scheduled: true, manager: Some(InodeId(6)), name: "a".into() },
+        "01 0000000000000002 00000000000000000000000000000003 0000000000000004 00000005 01 0000000000000006 00000001 61",
     );
     let totals = SnapshotTotals { snapshots: 1, history: HistorySize { records: 2, data_bytes: 3 } };
     plain(&totals, "01 0000000000000001 0000000000000002 0000000000000003");
@@ -304,4 +310,20 @@ fn the_records_of_snapshots_are_what_they_were() {
     versioned(&VersionedName, "");
     assert_eq!(records::sequence_of(&records::encode_versioned(SEQUENCE, &VersionedName)).unwrap(), SEQUENCE);
     assert_eq!(records::sequence_of(&records::encode(&Marker)).unwrap(), CommitSequence(0));
+}
+
+#[test]
+fn the_records_of_quotas_are_what_they_were() {
+    let charged = Inode { charged_to: Some(InodeId(7)), ..inode(NodeKind::Fifo) };
+    assert_eq!(charged.version(), 3);
+    versioned(&charged, &format!("04 {INODE} 00 0000000000000007"));
+    let (total, reported) = (Amount { bytes: 1 << 64, inodes: 2 }, Amount { bytes: 3, inodes: 4 });
+    let row = UsageRow { total, reported, is_removed: true, ..UsageRow::new(InodeId(5)) };
+    let amounts = "00000000000000010000000000000000 0000000000000002 00000000000000000000000000000003 0000000000000004";
+    plain(&row, &format!("01 0000000000000005 {amounts} 01"));
+    let row = UsageRow { is_removed: false, quota: Quota { bytes: Some(6), inodes: Some(7) }, ..row };
+    plain(&row, &format!("01 0000000000000005 {amounts} 06 0000000000000006 0000000000000007"));
+    let grant = Some(Grant { folder: InodeId(7), read_only: false, users: (0, 9) });
+    let manager = Granted { grant, at: time(5, 6), is_manager: true };
+    plain(&manager, "02 0000000000000005 00000006 01 0000000000000007 00 00000000 00000009 01");
 }

@@ -34,4 +34,6 @@ mod readdir;
 mod returning_time;
 mod snapshots;
 mod transaction_scan;
+mod tree;
+mod usage;
 mod weights;

@@ -255,7 +255,9 @@ impl Model {
                 self.copy_range(time, (*source, *source_offset), (*inode, *offset), *length, *clear_suid_sgid)
             }
             Mutation::Accessed { accesses } => self.accessed(time, accesses),
-            Mutation::AccessedStrictly { .. } => panic!("the model runs below the feature level of this mutation"),
+            Mutation::AccessedStrictly { .. } | Mutation::CopyFromSnapshot { .. } => {
+                panic!("the model runs below the feature level of this mutation")
+            }
             Mutation::SetLock { .. } | Mutation::Unlock { .. } => panic!("locks have a model of their own"),
             Mutation::Batch { .. } | Mutation::ReserveInodes { .. } | Mutation::Hold { .. } => {
                 panic!("mounts make these, and are tested with them")

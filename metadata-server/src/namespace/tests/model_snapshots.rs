@@ -37,7 +37,13 @@ pub(super) struct Copies(BTreeMap<SnapshotId, (InodeId, Tree)>);
 
 /// Returns the command that creates a snapshot with this name.
 pub(super) fn create(directory: InodeId, name: &str) -> Action {
-    Action::CreateSnapshot(NewSnapshot { directory, name: name.into(), uuid: SnapshotUuid(1), is_scheduled: false })
+    Action::CreateSnapshot(NewSnapshot {
+        directory,
+        name: name.into(),
+        uuid: SnapshotUuid(1),
+        is_scheduled: false,
+        manager: None,
+    })
 }
 
 impl Copies {

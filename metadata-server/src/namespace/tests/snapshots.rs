@@ -1,175 +1,23 @@
 //! Snapshots while files and directories move, and the limits of snapshots. The random commands add snapshots to all
 //! other kinds of change.
 
-use bytes::Bytes;
-use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{InodeId, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId, SnapshotUuid, TableEpoch};
+use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{
-    AttributeChanges, LoggedOperation, Mutation, NewNode, NodeKind, OpenMode, RenameMode, Stamp,
-};
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, NodeKind};
 use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::machine::{Machine, named};
-use super::model_snapshots::{Blocks, Copies, assert_no_history, create};
+use super::machine::named;
+use super::model_snapshots::{assert_no_history, create};
+use super::tree::{Files, ROOT, rename, unlink};
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::{catalog, reads};
-use crate::namespace::{access, backups, cluster, condemned, read};
-
-const ROOT: InodeId = InodeId::ROOT;
-
-struct Files {
-    machine: Machine,
-    session: SessionId,
-    sequence: u64,
-    blocks: Blocks,
-    copies: Copies,
-}
-
-impl Files {
-    fn new() -> Self {
-        Self::at_level(Feature::Snapshots.level())
-    }
-
-    fn at_level(level: u32) -> Self {
-        let mut machine = Machine::new();
-        machine.act(Action::RaiseFeatureLevel { level });
-        Self { session: machine.open_session(), machine, sequence: 0, blocks: Blocks::new(), copies: Copies::default() }
-    }
-
-    fn make(&mut self, parent: InodeId, name: &str, node: NewNode) -> InodeId {
-        self.machine.create(self.session, parent, name, node, None).inode
-    }
-
-    fn directory(&mut self, parent: InodeId, name: &str) -> InodeId {
-        self.make(parent, name, NewNode::Directory)
-    }
-
-    /// Creates a file with one block.
-    fn file(&mut self, parent: InodeId, name: &str) -> (InodeId, BlockId) {
-        let file = self.make(parent, name, NewNode::File);
-        (file, self.write(file, 0))
-    }
-
-    fn mutate(&mut self, mutation: Mutation) {
-        self.machine.mutate(self.session, mutation).unwrap();
-    }
-
-    /// Returns a new block of eight bytes, and the commit that writes it.
-    fn commit(&mut self, inode: InodeId, offset: u64) -> (BlockId, Mutation) {
-        let bytes = Bytes::copy_from_slice(&(self.blocks.len() as u64 * 0x0101_0101_0101).to_le_bytes());
-        let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) };
-        self.blocks.insert(block, bytes);
-        let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 8 });
-        let extent =
-            NewExtent { extent: Extent { offset, length: 8, content }, missed: Vec::new(), table: TableEpoch(0) };
-        let (extents, generations) = (vec![extent], vec![condemned::watermark(&self.machine.base).unwrap().generation]);
-        let (append, minimum_size, mtime, clear_suid_sgid) = Default::default();
-        (block, Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid })
-    }
-
-    fn write(&mut self, inode: InodeId, offset: u64) -> BlockId {
-        let (block, commit) = self.commit(inode, offset);
-        self.mutate(commit);
-        block
-    }
-
-    /// Applies mutations as one command. Any of them may fail.
-    fn batch(&mut self, mutations: Vec<Mutation>) {
-        let time = Timestamp { seconds: self.machine.clock, nanos: 0 };
-        let operations =
-            mutations.into_iter().map(|mutation| LoggedOperation { time, inode: None, user: None, mutation });
-        let mutation = Mutation::Batch { operations: operations.collect() };
-        self.sequence += 1;
-        let stamp = Stamp { session: self.session, epoch: SessionEpoch(1), slot: SlotId(1), sequence: self.sequence };
-        let pinned = (0..=access::last_inode(&self.machine.base).unwrap().0).map(InodeId).collect();
-        let action = Action::Mutate { stamp, mutation, pinned, keep_open: Some(Vec::new()), taken_for: Vec::new() };
-        let outcome = self.machine.act(action);
-        assert!(matches!(outcome, Outcome::Mutated { result: Ok(_), .. }), "{outcome:?}");
-    }
-
-    fn try_snapshot(&mut self, directory: InodeId, name: &str) -> Result<SnapshotId, FsError> {
-        let outcome = self.machine.act(create(directory, name));
-        self.copies.add(&self.machine.base, &self.blocks, directory, &outcome);
-        let Outcome::Snapshot(result) = outcome else { panic!("{outcome:?}") };
-        result
-    }
-
-    fn snapshot(&mut self, directory: InodeId) -> SnapshotId {
-        self.try_snapshot(directory, &self.machine.clock.to_string()).unwrap()
-    }
-
-    /// Deletes the snapshot with this index, and releases its history.
-    fn delete(&mut self, index: usize) -> bool {
-        let Some(delete) = self.copies.delete(index) else { return false };
-        self.machine.act(delete);
-        self.machine.act(Action::ReleaseHistory { limit: u32::MAX });
-        true
-    }
-
-    fn check(&self) {
-        self.copies.compare(&self.machine.base, &self.blocks);
-        self.machine.check();
-    }
-
-    fn history(&self) -> HistorySize {
-        catalog::summary(&self.machine.base).unwrap().history
-    }
-
-    fn abandoned(&self) -> u64 {
-        catalog::abandoned_searches(&self.machine.base).unwrap()
-    }
-
-    fn is_retained(&self, block: &BlockId) -> bool {
-        condemned::is_referenced(&self.machine.base, block).unwrap()
-    }
-
-    fn inodes(&self, kind: NodeKind) -> Vec<InodeId> {
-        let all = (1..=access::last_inode(&self.machine.base).unwrap().0).map(InodeId);
-        all.filter(|id| read::inode(&self.machine.base, *id).unwrap().is_some_and(|inode| inode.kind == kind)).collect()
-    }
-
-    /// Returns a change that often moves something across the boundary of a snapshot.
-    fn random_change(&mut self, rng: &mut StdRng) -> Mutation {
-        let (directories, files) = (self.inodes(NodeKind::Directory), self.inodes(NodeKind::File));
-        let [parent, new_parent] = [(); 2].map(|()| *directories.choose(rng).unwrap());
-        let [name, new_name] = [(); 2].map(|()| named(["a", "ab", "b"].choose(rng).unwrap()));
-        let inode = files.choose(rng).copied().unwrap_or(InodeId(0));
-        match rng.random_range(0..24) {
-            0..4 => {
-                let is_file = directories.len() >= 8 || rng.random();
-                let node = if is_file { NewNode::File } else { NewNode::Directory };
-                let (mode, umask, uid, gid, exclusive, open, exclusive_lease) = Default::default();
-                Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease }
-            }
-            4..13 => {
-                let mode = *[RenameMode::Replace, RenameMode::Replace, RenameMode::Exchange].choose(rng).unwrap();
-                Mutation::Rename { parent, name, new_parent, new_name, mode }
-            }
-            13 => Mutation::Link { inode, parent, name },
-            14 | 15 => Mutation::Unlink { parent, name },
-            16 => Mutation::RemoveDirectory { parent, name },
-            17 => Mutation::Open { inode, mode: OpenMode::Read, exclusive_lease: false },
-            18 => Mutation::Release { opens: vec![(inode, OpenMode::Read); 2] },
-            _ => self.commit(inode, rng.random_range(0..40)).1,
-        }
-    }
-}
-
-fn rename(parent: InodeId, name: &str, new_parent: InodeId) -> Mutation {
-    Mutation::Rename { parent, name: named(name), new_parent, new_name: named(name), mode: RenameMode::Replace }
-}
-
-fn unlink(parent: InodeId, name: &str) -> Mutation {
-    Mutation::Unlink { parent, name: named(name) }
-}
+use crate::namespace::{backups, cluster, condemned, read};
 
 #[test]
 fn snapshots_never_change_while_files_and_directories_move() {
@@ -359,7 +207,13 @@ fn a_snapshot_needs_a_free_name_room_and_an_upgraded_cluster() {
     files.machine.act(Action::IndexNames { limit: 9 });
     let first = files.try_snapshot(ROOT, "first").unwrap();
     assert_eq!(files.machine.act(create(ROOT, "first")), Outcome::Snapshot(Ok(first)), "a retry");
-    let other = NewSnapshot { directory: ROOT, name: "first".into(), uuid: SnapshotUuid(2), is_scheduled: false };
+    let other = NewSnapshot {
+        directory: ROOT,
+        name: "first".into(),
+        uuid: SnapshotUuid(2),
+        is_scheduled: false,
+        manager: None,
+    };
     assert_eq!(files.machine.act(Action::CreateSnapshot(other)), Outcome::Snapshot(Err(FsError::Exists)));
     assert_eq!(files.try_snapshot(file, "first"), Err(FsError::NotDirectory));
     files.mutate(rename(ROOT, "file", directory));

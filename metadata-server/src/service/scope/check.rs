@@ -1,12 +1,13 @@
 //! Checks a request's access to an inode against the client's grant, using the current state.
 
 use cairn_proto::grant_rules::{InodeFacts, Need, protects_entries};
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::{InodeId, SessionId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::Attributes;
 
 use crate::leader::access::cache::Locations;
+use crate::namespace::snapshots::SnapshotView;
 use crate::namespace::{self, access};
 use crate::storage::{ReadView, StorageError};
 
@@ -85,6 +86,21 @@ impl<'c> Check<'c> {
             None => self.absent.push(*inode),
         }
         Ok(None)
+    }
+
+    /// Requires the permission to read a file in a snapshot. A file that the client cannot see there is replaced by
+    /// [`NO_INODE`]. This also applies to an unrestricted grant, because a snapshot is incomplete outside its directory.
+    pub(super) fn require_in_snapshot(&self, snapshot: SnapshotId, file: &mut InodeId) -> Result<(), Refusal> {
+        match SnapshotView::open(self.view, snapshot)? {
+            Some(view) if view.is_visible(*file, self.grant.folder)? => {
+                let anywhere = Grant { folder: InodeId::ROOT, ..self.grant };
+                Check::new(&view, self.locations, anywhere, self.session).require(file, Need::Read).map(drop)
+            }
+            _ => {
+                *file = NO_INODE;
+                Ok(())
+            }
+        }
     }
 
     pub(super) fn require_all(&mut self, mut inodes: impl Iterator<Item = InodeId>, need: Need) -> Result<(), Refusal> {

@@ -36,6 +36,13 @@ impl Check<'_> {
             MetadataRequest::Snapshots { directory, .. } => self.require(directory, Need::Search).map(drop),
             // The present state says nothing about a snapshot. The query is checked when the snapshot is read.
             MetadataRequest::QueryAt { .. } => Ok(()),
+            // These requests show names and attributes without regard to permissions.
+            MetadataRequest::SnapshotChanges { .. } | MetadataRequest::Locate { .. } => {
+                self.ensure(self.grant.has_root(), "has no root privileges and cannot compare snapshots")
+            }
+            MetadataRequest::Usage { inode, .. } => self.require(inode, Need::Reach).map(drop),
+            // A manager's right is recorded apart from its grant, and is checked when the request is handled.
+            MetadataRequest::Manage { .. } => self.ensure_writable(),
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),
             MetadataRequest::KeepAlive { reserve, .. } => {
@@ -108,6 +115,10 @@ impl Check<'_> {
             | Mutation::Allocate { inode, clear_suid_sgid, .. } => self.write(inode, clear_suid_sgid),
             Mutation::CopyRange { source, inode, clear_suid_sgid, .. } => {
                 self.require(source, Need::Read)?;
+                self.write(inode, clear_suid_sgid)
+            }
+            Mutation::CopyFromSnapshot { snapshot, source, inode, clear_suid_sgid, .. } => {
+                self.require_in_snapshot(*snapshot, source)?;
                 self.write(inode, clear_suid_sgid)
             }
             Mutation::SetAttributes { inode, changes } => {

@@ -13,6 +13,7 @@ use cairn_meta::raft::{GroupOptions, MetadataGroup};
 use cairn_meta::storage::{MemoryEngine, StorageEngine, StorageError};
 use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_proto::clock::{Clock, SystemClock, Timestamp};
+use cairn_proto::protocol::WireVersion;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -76,6 +77,7 @@ impl Transport for Link {
             timeout,
             from: self.own,
             certificate: None,
+            version: WireVersion::V3,
             header,
             payload: payload.concat().into(),
         };

@@ -1,5 +1,6 @@
 //! Files are defragmented as soon as they rest, so new blocks race with writes, reads and garbage collection, while
-//! leaders are killed. When the programs stop writing, the queue must become empty.
+//! leaders are killed. When the programs stop writing, the queue must become empty. Extents that a snapshot shares
+//! stay in the queue, so the snapshots are deleted at that point.
 
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use rand::Rng;
@@ -22,8 +23,10 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
         }
     }
     run.world.workload.set_activity(Activity::WatchNames);
+    run.snapshot_admin.iter_mut().for_each(|admin| admin.is_clearing = true);
     let is_done = |reply: &AdminReply| matches!(reply, AdminReply::Defrag(now) if now.queued == 0 && !now.scanning);
     let done = until(run, "defragmentation", &AdminRequest::Defrag { enable: None }, is_done);
     run.world.workload.set_activity(Activity::Anything);
+    run.snapshot_admin.iter_mut().for_each(|admin| admin.is_clearing = false);
     done
 }

@@ -106,7 +106,8 @@ impl MutationProperties {
             | Mutation::RemoveXattr { .. }
             | Mutation::SetAcl { .. }
             | Mutation::Allocate { .. }
-            | Mutation::CopyRange { .. } => Self { visible: AtOnce, ..base },
+            | Mutation::CopyRange { .. }
+            | Mutation::CopyFromSnapshot { .. } => Self { visible: AtOnce, ..base },
             Mutation::CommitStored { inode, append: false, .. } => {
                 Self { shortcut: Log(inode), after_timeout: Send, ..flush(inode) }
             }

@@ -237,7 +237,7 @@ fn attributes_of(result: MutationResult) -> Result<Attributes, ClientError> {
 fn sets_mtime(mutation: &Mutation) -> bool {
     match mutation {
         Mutation::SetAttributes { changes, .. } => changes.size.is_some() || changes.mtime.is_some(),
-        Mutation::Allocate { .. } | Mutation::CopyRange { .. } => true,
+        Mutation::Allocate { .. } | Mutation::CopyRange { .. } | Mutation::CopyFromSnapshot { .. } => true,
         _ => false,
     }
 }

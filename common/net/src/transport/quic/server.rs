@@ -14,6 +14,7 @@ use tracing::Instrument;
 use super::admission::{Admission, shown_by};
 use super::batching::BatchingRuntime;
 use super::budget::{Budgets, Member, Taken};
+use super::negotiated;
 use super::refusal::{Refusal, explain};
 use super::reset_key::reset_key;
 use super::socket::{TunedSocket, granted_buffer_bytes};
@@ -25,6 +26,7 @@ use crate::transport::answering::{handle, outgoing};
 use crate::transport::frame::RequestFrame;
 use crate::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::ids::ClusterId;
+use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
 
@@ -216,6 +218,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
     tracing::debug!(%from, peer = %peer.name, role = peer.role.as_str(), "connection accepted");
     let gauge = metrics::gauge!(names::TRANSPORT_CONNECTIONS, "side" => "server", "lane" => peer.role.as_str());
     gauge.increment(1.0);
+    let version = negotiated(&connection);
     let ended = loop {
         let accepted = tokio::select! {
             biased;
@@ -236,7 +239,7 @@ async fn serve_connection(incoming: quinn::Incoming, shared: Arc<Shared>, mut dr
             continue;
         }
         let (from, certificate) = (connection.remote_address(), certificate.clone());
-        let caller = Caller { peer: peer.clone(), certificate, from, member: member.clone() };
+        let caller = Caller { peer: peer.clone(), certificate, from, version, member: member.clone() };
         tokio::spawn(serve_stream(shared.clone(), caller, send, recv, drain.clone()));
     };
     gauge.decrement(1.0);
@@ -274,6 +277,7 @@ struct Caller {
     peer: Arc<PeerIdentity>,
     certificate: Option<Arc<ShownCertificate>>,
     from: SocketAddr,
+    version: WireVersion,
     member: Arc<Member>,
 }
 
@@ -356,7 +360,7 @@ async fn read_request(
     let (header, payload) = reader.body(frame.header_bytes, frame.payload_bytes).await?;
     let RequestFrame { service, request, timeout, .. } = frame;
     let (from, certificate) = (Some(caller.from), caller.certificate.clone());
-    let incoming = Incoming { service, request, timeout, from, certificate, header, payload };
+    let incoming = Incoming { service, request, timeout, from, certificate, version: caller.version, header, payload };
     Ok((frame, Ok((incoming, room))))
 }
 

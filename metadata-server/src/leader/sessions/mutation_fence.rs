@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
-use crate::lease::{LeaseTable, MutationId, Readiness};
+use crate::lease::{LeaseTable, MutationId, Need, Readiness};
 
 /// The fence of one request.
-pub(super) struct MutationFence {
+pub(crate) struct MutationFence {
     leader: Arc<Leader>,
     sender: Option<SessionId>,
     id: MutationId,
@@ -24,7 +24,7 @@ pub(super) struct MutationFence {
 impl MutationFence {
     /// Begins a mutation. `work` must tell the lease table which inodes the mutation needs, and then ask the table
     /// whether the mutation can proceed.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         leader: &Arc<Leader>,
         sender: SessionId,
         work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness,
@@ -38,7 +38,7 @@ impl MutationFence {
     }
 
     /// Like `begin`, but for an administrator's query, which has no session.
-    pub(super) fn without_session(
+    pub(crate) fn without_session(
         leader: &Arc<Leader>,
         work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness,
     ) -> Self {
@@ -49,28 +49,28 @@ impl MutationFence {
         Self { leader: leader.clone(), sender: None, id, readiness, finished: false }
     }
 
-    pub(super) fn leader(&self) -> &Leader {
+    pub(crate) fn leader(&self) -> &Leader {
         &self.leader
     }
 
     /// Returns whether another pending mutation also has a mutation fence on the inode.
-    pub(super) fn is_shared(&self, inode: InodeId) -> bool {
+    pub(crate) fn is_shared(&self, inode: InodeId) -> bool {
         self.leader.leases.with(|table| table.shares_fence(self.id, inode))
     }
 
     /// Returns whether another session has reported that an application has the file open.
-    pub(super) fn is_open_elsewhere(&self, sender: SessionId, inode: InodeId) -> bool {
+    pub(crate) fn is_open_elsewhere(&self, sender: SessionId, inode: InodeId) -> bool {
         self.leader.leases.with(|table| table.is_open_elsewhere(sender, inode))
     }
 
     /// Extends the fence to further inodes that the mutation needs.
-    pub(super) fn extend(&mut self, work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness) {
+    pub(crate) fn extend(&mut self, work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness) {
         self.readiness = self.leader.leases.with(|table| work(table, self.id));
     }
 
     /// Waits until no session holds a conflicting lease, or until the deadline. If the mutation removes the last link
     /// to a file, returns the sessions that have the file open.
-    pub(super) async fn ready(&mut self, context: &Context, deadline: Instant) -> Result<Vec<SessionId>, ServiceError> {
+    pub(crate) async fn ready(&mut self, context: &Context, deadline: Instant) -> Result<Vec<SessionId>, ServiceError> {
         if let Readiness::Ready { keep_open } = &mut self.readiness {
             return Ok(std::mem::take(keep_open));
         }
@@ -99,7 +99,7 @@ impl MutationFence {
     /// Removes the fence after the mutation has been applied. `changed` lists the inodes that the mutation modified.
     /// See `LeaseTable::finish`. `progress` is true for the kinds of mutation that a client sends when it flushes its
     /// buffered changes. Such a mutation shows that the client is working on a lease recall.
-    pub(super) fn finish(
+    pub(crate) fn finish(
         &mut self,
         context: &Context,
         changed: &[InodeId],
@@ -125,7 +125,30 @@ impl Drop for MutationFence {
     }
 }
 
+/// Recalls exclusive leases on behalf of no session, and waits until their holders have released them.
+pub(crate) async fn recall_all(
+    context: &Context,
+    leader: &Arc<Leader>,
+    deadline: Instant,
+    held: Vec<(InodeId, SessionId)>,
+) -> Result<(), ServiceError> {
+    let needs = Vec::from_iter(held.into_iter().map(|(inode, holder)| Need {
+        inode,
+        change: false,
+        exclusive: Some(holder),
+        last_name: false,
+        suspended: false,
+        open: false,
+    }));
+    let mut fence = MutationFence::without_session(leader, |table, id| {
+        let now = context.clock.monotonic();
+        table.need(id, &needs, now);
+        table.poll(id, now)
+    });
+    fence.ready(context, deadline).await.map(drop)
+}
+
 /// Returns the error for a missed deadline. When the deadline passes, the client has already timed out and will retry.
-pub(super) fn deadline_missed() -> ServiceError {
+pub(crate) fn deadline_missed() -> ServiceError {
     ServiceError::Unavailable { reason: "another client did not release its leases in time; try again".into() }
 }

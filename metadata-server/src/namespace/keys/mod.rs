@@ -4,10 +4,14 @@
 //!
 //! Cluster-wide tables use volume 0. Table 0x00 belongs to the storage engine.
 
+mod snapshots;
+
+pub(crate) use snapshots::*;
+
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{
-    BackupId, ChunkNodeId, CommitSequence, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId,
-    SessionId, SlotId, SnapshotId, TokenId, VolumeId,
+    BackupId, ChunkNodeId, DiskId, DiskUuid, Generation, Incarnation, InodeId, KeyId, PoolId, SessionId, SlotId,
+    TokenId, VolumeId,
 };
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::NamedKey;
@@ -26,8 +30,6 @@ pub(crate) const NO_INODE: InodeId = InodeId(0);
 pub(crate) const ALL_SNAPSHOTS: InodeId = InodeId(0);
 /// The roles in the order of their key bytes, which start at 1.
 pub(crate) const ROLES: [Role; 4] = [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin];
-/// The length of the key of a live extent's back-reference: table, volume, pool, hash, volume, inode and offset.
-const LIVE_BACKREF_BYTES: usize = 1 + 4 + 2 + 32 + 4 + 8 + 8;
 /// The number of partition table rows that are stored in one value.
 pub(crate) const ROWS_PER_CHUNK: u32 = 256;
 
@@ -143,11 +145,17 @@ pub(crate) enum Table {
     Token = 0x52,
     /// Cluster-wide: `{role u8}{length u8}{name}{key u128}` → whether the key is admitted.
     Key = 0x53,
+    /// `{directory}` → the bytes and inodes below the directory, and its quota.
+    Usage = 0x60,
+    /// `{directory}`: the directories that have a quota.
+    Quota = 0x61,
+    /// `{directory}`: the directories that may not have reported all of their usage to their parents yet.
+    UnreportedUsage = 0x62,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 50] = [
+    pub(crate) const ALL: [Self; 53] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -198,6 +206,9 @@ impl Table {
         Self::Granted,
         Self::Token,
         Self::Key,
+        Self::Usage,
+        Self::Quota,
+        Self::UnreportedUsage,
     ];
 }
 
@@ -250,6 +261,14 @@ pub(crate) enum Counter {
     NewestSnapshot = 20,
     /// The number of searches for the snapshots of an inode that have reached a limit.
     AbandonedSearches = 21,
+    /// How far the usage of the inodes from before feature level 6 has been counted.
+    UsageStage = 22,
+    /// The inode at which that count continues.
+    UsageCursor = 23,
+    /// The number of directories that have a quota.
+    Quotas = 24,
+    /// The number of quotas that have reached a limit.
+    FullQuotas = 25,
 }
 
 fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
@@ -296,7 +315,11 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::Inodes
         | Counter::Moves
         | Counter::NewestSnapshot
-        | Counter::AbandonedSearches => VOLUME,
+        | Counter::AbandonedSearches
+        | Counter::UsageStage
+        | Counter::UsageCursor
+        | Counter::Quotas
+        | Counter::FullQuotas => VOLUME,
         Counter::CommitSequence
         | Counter::LastSession
         | Counter::LastChunkNode
@@ -587,79 +610,16 @@ pub(crate) fn is_in(table: Table, key: &[u8]) -> bool {
     key.first() == Some(&(table as u8))
 }
 
-/// Returns whether snapshots preserve the record with this key. The key then begins with the inode that owns the record.
-pub(crate) fn is_versioned(key: &[u8]) -> bool {
-    use Table::{Entry, EntryOrder, Extent, Inode, Name, Symlink, Xattr};
-    [Inode, Entry, EntryOrder, Extent, Xattr, Symlink, Name].into_iter().any(|table| is_in(table, key))
+pub(crate) fn usage(directory: InodeId) -> Vec<u8> {
+    key(Table::Usage, VOLUME, &[&directory.0.to_be_bytes()])
 }
 
-pub(crate) fn snapshot(directory: InodeId, sequence: u64) -> Vec<u8> {
-    key(Table::Snapshot, VOLUME, &[&directory.0.to_be_bytes(), &sequence.to_be_bytes()])
+pub(crate) fn quota(directory: InodeId) -> Vec<u8> {
+    key(Table::Quota, VOLUME, &[&directory.0.to_be_bytes()])
 }
 
-pub(crate) fn snapshot_totals(directory: InodeId) -> Vec<u8> {
-    key(Table::SnapshotTotals, VOLUME, &[&directory.0.to_be_bytes()])
-}
-
-pub(crate) fn snapshot_schedule(directory: InodeId) -> Vec<u8> {
-    key(Table::SnapshotSchedule, VOLUME, &[&directory.0.to_be_bytes()])
-}
-
-pub(crate) fn history(directory: InodeId, original: &[u8], written: u64) -> Vec<u8> {
-    key(Table::History, VOLUME, &[&directory.0.to_be_bytes(), original, &[0], &written.to_be_bytes()])
-}
-
-/// Translates a bound of a range of versioned records into the bound of their old versions.
-pub(crate) fn history_bound(directory: InodeId, bound: &[u8]) -> Vec<u8> {
-    key(Table::History, VOLUME, &[&directory.0.to_be_bytes(), bound])
-}
-
-/// Returns the original key of an old version, and the command that wrote the version.
-pub(crate) fn parse_history(stored: &[u8]) -> Result<(&[u8], CommitSequence), StorageError> {
-    let mut fields = KeyFields::of(stored);
-    fields.u64()?;
-    match fields.rest().split_last_chunk() {
-        Some(([original @ .., 0], written)) => Ok((original, CommitSequence(u64::from_be_bytes(*written)))),
-        _ => Err(KeyFields::of(stored).corrupt()),
-    }
-}
-
-pub(crate) fn history_by_end(directory: InodeId, end: u64, original: &[u8]) -> Vec<u8> {
-    key(Table::HistoryByEnd, VOLUME, &[&directory.0.to_be_bytes(), &end.to_be_bytes(), original])
-}
-
-/// Returns the end and the original key in a key of `HistoryByEnd`.
-pub(crate) fn parse_history_by_end(stored: &[u8]) -> Result<(CommitSequence, &[u8]), StorageError> {
-    let mut fields = KeyFields::of(stored);
-    fields.u64()?;
-    Ok((CommitSequence(fields.u64()?), fields.rest()))
-}
-
-pub(crate) fn history_release(directory: InodeId, deleted: SnapshotId) -> Vec<u8> {
-    key(Table::HistoryRelease, VOLUME, &[&directory.0.to_be_bytes(), &deleted.0.to_be_bytes()])
-}
-
-pub(crate) fn history_backref(
-    block: &BlockId,
-    (inode, offset): (InodeId, u64),
-    directory: InodeId,
-    written: CommitSequence,
-) -> Vec<u8> {
-    [&backref(block, inode, offset)[..], &directory.0.to_be_bytes(), &written.0.to_be_bytes()].concat()
-}
-
-/// Returns whether a back-reference belongs to an old version, which makes its key longer.
-pub(crate) fn is_history_backref(key: &[u8]) -> bool {
-    key.len() > LIVE_BACKREF_BYTES
-}
-
-pub(crate) fn former_directory(inode: InodeId, directory: InodeId) -> Vec<u8> {
-    key(Table::FormerDirectory, VOLUME, &[&inode.0.to_be_bytes(), &directory.0.to_be_bytes()])
-}
-
-/// Returns the key range of the directories that an inode has left.
-pub(crate) fn former_directories(inode: InodeId) -> (Vec<u8>, Vec<u8>) {
-    prefix_range(key(Table::FormerDirectory, VOLUME, &[&inode.0.to_be_bytes()]))
+pub(crate) fn unreported_usage(directory: InodeId) -> Vec<u8> {
+    key(Table::UnreportedUsage, VOLUME, &[&directory.0.to_be_bytes()])
 }
 
 /// The first field of the key of a file's range in the table `Defrag`.

@@ -1,0 +1,1 @@
+//! Compares, clones, rolls back, sends and receives snapshots with `cairnctl`.

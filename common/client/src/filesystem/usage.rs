@@ -1,0 +1,1 @@
+//! The usage of directories, and the space that their quotas leave.

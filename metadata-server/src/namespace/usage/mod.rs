@@ -1,0 +1,5 @@
+//! The usage of directories, and their quotas. See `docs/design/quotas.md`.
+
+pub(super) mod charges;
+pub mod reports;
+pub(super) mod rows;

@@ -1,0 +1,104 @@
+//! Reads and writes the usage records of directories, and walks from one record to those of its ancestors.
+
+use std::ops::ControlFlow;
+
+use cairn_proto::ids::InodeId;
+
+use crate::namespace::ancestry::MAX_DEPTH;
+use crate::namespace::fault::corrupt;
+use crate::namespace::keys::{self, Counter};
+use crate::namespace::read;
+use crate::namespace::records::{self, Inode, Marker, Number, UsageRow};
+use crate::storage::{ReadView, StorageError, Transaction};
+
+/// How far the cluster has counted the inodes from before feature level 6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    /// The feature level is too low, and there are no records.
+    Off = 0,
+    /// A scan gives every directory a record. Nothing is charged yet.
+    Directories = 1,
+    /// Every directory has a record, and new inodes are charged. A second scan charges the old ones.
+    Inodes = 2,
+    /// Every inode is charged.
+    Complete = 3,
+}
+
+pub(crate) fn stage(view: &dyn ReadView) -> Result<Stage, StorageError> {
+    let number = read::counter(view, Counter::UsageStage, 0)?;
+    let stages = [Stage::Off, Stage::Directories, Stage::Inodes, Stage::Complete];
+    stages.into_iter().find(|stage| *stage as u64 == number).ok_or_else(|| corrupt("unknown stage of the usage count"))
+}
+
+pub(crate) fn get(view: &dyn ReadView, directory: InodeId) -> Result<Option<UsageRow>, StorageError> {
+    read::plain(view, &keys::usage(directory))
+}
+
+/// Replaces the record `before` with `after`, and updates the index and the counters of quotas.
+pub(crate) fn replace(
+    tx: &mut Transaction<'_>,
+    directory: InodeId,
+    before: Option<UsageRow>,
+    after: Option<UsageRow>,
+) -> Result<(), StorageError> {
+    match &after {
+        _ if after == before => return Ok(()),
+        Some(row) => tx.put(keys::usage(directory), records::encode(row)),
+        None => tx.delete(keys::usage(directory)),
+    }
+    let [had_quota, has_quota] = [before, after].map(|row| row.is_some_and(|row| row.quota.is_set()));
+    if had_quota != has_quota {
+        count(tx, Counter::Quotas, has_quota)?;
+        match has_quota {
+            true => tx.put(keys::quota(directory), records::encode(&Marker)),
+            false => tx.delete(keys::quota(directory)),
+        }
+    }
+    let [was_full, is_full] = [before, after].map(|row| row.is_some_and(|row| row.is_full()));
+    if was_full == is_full { Ok(()) } else { count(tx, Counter::FullQuotas, is_full) }
+}
+
+fn count(tx: &mut Transaction<'_>, counter: Counter, is_up: bool) -> Result<(), StorageError> {
+    let next = read::counter(tx, counter, 0)?.checked_add_signed(if is_up { 1 } else { -1 });
+    let next = next.ok_or_else(|| corrupt(format!("the counter {counter:?} is out of range")))?;
+    tx.put(keys::counter(counter), records::encode(&Number(next)));
+    Ok(())
+}
+
+/// Visits the directories with a quota among `directory` and its ancestors, nearest first. Returns whether the visitor
+/// ended the walk.
+pub(crate) fn quotas_above(
+    view: &dyn ReadView,
+    mut directory: InodeId,
+    mut visit: impl FnMut(InodeId, &UsageRow) -> ControlFlow<()>,
+) -> Result<bool, StorageError> {
+    for _ in 0..MAX_DEPTH {
+        let Some(row) = get(view, directory)? else { break };
+        if row.quota.is_set() && visit(directory, &row).is_break() {
+            return Ok(true);
+        }
+        if directory == InodeId::ROOT {
+            break;
+        }
+        directory = row.parent;
+    }
+    Ok(false)
+}
+
+/// Returns the nearest directory whose quota applies to what an inode grows by.
+pub(crate) fn payer(id: InodeId, inode: &Inode) -> Option<InodeId> {
+    if inode.is_directory() { Some(id) } else { inode.charged_to }
+}
+
+pub(crate) fn is_any_quota_full(view: &dyn ReadView) -> Result<bool, StorageError> {
+    Ok(read::counter(view, Counter::FullQuotas, 0)? > 0)
+}
+
+/// Returns whether a quota at or above `payer` rules out the exclusive lease on an inode. The holder of a file could
+/// buffer more bytes. The holder of a directory could also create more inodes.
+pub(crate) fn forbids_lease(view: &dyn ReadView, payer: InodeId, is_directory: bool) -> Result<bool, StorageError> {
+    quotas_above(view, payer, |_, row| match if is_directory { row.is_full() } else { row.lacks_bytes() } {
+        true => ControlFlow::Break(()),
+        false => ControlFlow::Continue(()),
+    })
+}

@@ -30,7 +30,7 @@ use super::dispatch::finish;
 use super::locks::KernelLockRequest;
 use super::replies::{reply_attr, reply_cached, reply_empty, reply_lookup, reply_made, reply_written, reply_xattr};
 use super::snapshot_names::check_is_live;
-use super::space::reply_space;
+use super::space::{reply_space, reported_inode};
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, fuse_errno, meters};
 use cairn_client::detached_call::end_within;
@@ -548,10 +548,10 @@ impl fuser::Filesystem for FuseAdapter {
         self.run_on_runtime("fsyncdir", caller.request, work, |result| reply_empty(reply, result));
     }
 
-    fn statfs(&self, req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
-        let begun = self.begun(req);
+    fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let (begun, of) = (self.begun(req), reported_inode(inode(ino)));
         let stores_first = self.unmount_guard.applies(&self.core(), req.pid());
-        if !stores_first && let Some(known) = self.space.fresh(begun) {
+        if !stores_first && let Some(known) = self.space.fresh(of, begun) {
             return reply_space(reply, known);
         }
         let (serving, caller, pid, guard) = (self.serving.clone(), caller(req), req.pid(), self.unmount_guard.clone());
@@ -559,12 +559,12 @@ impl fuser::Filesystem for FuseAdapter {
             if stores_first {
                 guard.store(&serving.core(), pid).await?;
             }
-            bounded_for_unmount(pid, "space", async { serving.ready().await.statfs(caller).await }).await
+            bounded_for_unmount(pid, "space", async { serving.ready().await.space(caller, of).await }).await
         };
         let (space, guard) = (self.space.clone(), self.unmount_guard.clone());
         self.run("statfs", caller.request, work, move |result| match result {
             Ok(answer) => {
-                space.answered(begun, answer);
+                space.answered(of, begun, answer);
                 reply_space(reply, answer);
             }
             // EBUSY tells the helper program of `umount` that the pending changes could not be stored.

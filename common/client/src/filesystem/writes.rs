@@ -1,6 +1,7 @@
 //! Implements writes and appends. The client buffers a write until the next flush if it holds the exclusive lease and
 //! the write fits into the space reservation. The reservation guarantees disk space for the data. Otherwise the write
-//! is uploaded and committed before it returns, and fails with ENOSPC if there is no free space.
+//! is uploaded and committed before it returns. It then fails with ENOSPC if there is no free space, and with EDQUOT if
+//! it exceeds a quota.
 
 use std::sync::Arc;
 
@@ -137,8 +138,8 @@ impl Writer {
     /// Buffers a write, waiting for buffer space if necessary, or commits it directly.
     ///
     /// # Errors
-    /// After `NoSpace`, nothing was changed. After `TimedOut`, the write may still be in flight and may be applied
-    /// later, at most once.
+    /// After `NoSpace` or `QuotaExceeded`, nothing was changed. After `TimedOut`, the write may still be in flight and
+    /// may be applied later, at most once.
     pub async fn write(
         &self,
         caller: Caller,

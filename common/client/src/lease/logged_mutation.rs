@@ -24,6 +24,10 @@ use super::delegations::DelegatedInodes;
 use super::lease_cache::LeaseCache;
 use super::local_mutation::{MutationScope, NameEffect};
 
+/// The largest allocated size of a file that the client moves to another directory locally. No quota can refuse a
+/// logged rename, so the leader has to decide about larger files.
+pub const MAX_LOCALLY_MOVED_BYTES: u64 = 1 << 20;
+
 /// A file that applications are using. The state of such a file is more recent than the lease cache.
 #[derive(Clone, Copy, Debug)]
 pub struct InUse {
@@ -323,7 +327,8 @@ impl Draft<'_> {
         }
         // If a file has several hard links, the client renames it locally only within the same directory. The client
         // relies on all names of such a file being in one directory.
-        let mut settled = self.known(moved).filter(|known| parent == new_parent || known.links == 1)?;
+        let may_leave = |known: &Attributes| known.links == 1 && known.allocated <= MAX_LOCALLY_MOVED_BYTES;
+        let mut settled = self.known(moved).filter(|known| parent == new_parent || may_leave(known))?;
         self.removed(parent, kind)?;
         self.added(new_parent, kind)?;
         settled.ctime = name_rules::changed_at(self.given.now, settled.ctime);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::DelegationPolicy;
 use crate::cluster::ClientError;
 use crate::filesystem::access_pattern::AccessPattern;
-use crate::lease::{DelegatedInodes, ListingEntry};
+use crate::lease::{DelegatedInodes, ListingEntry, MAX_LOCALLY_MOVED_BYTES};
 
 /// For this long after a successful request for leases, the client may send the next request immediately. It does not
 /// wait for a new burst of removals or renames. The next request may also ask for more leases.
@@ -162,9 +162,10 @@ impl DelegationPolicy {
             (known(parent, name), to.and_then(|(parent, name)| known(parent, name)))
         };
         let Some(named) = named else { return false };
-        let moves_directory = named.kind == NodeKind::Directory && to.is_some_and(|(to, _)| to != parent);
+        let needs_leader = (named.kind == NodeKind::Directory || named.allocated > MAX_LOCALLY_MOVED_BYTES)
+            && to.is_some_and(|(to, _)| to != parent);
         let has_others = [Some(named), replaced].into_iter().flatten();
-        if moves_directory || has_others.clone().any(|known| known.kind != NodeKind::Directory && known.links > 1) {
+        if needs_leader || has_others.clone().any(|known| known.kind != NodeKind::Directory && known.links > 1) {
             return false;
         }
         if has_others.clone().any(|known| self.shared.files.get(known.inode).is_some()) {

@@ -11,6 +11,7 @@ use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, Query, QueryResult, Statfs};
+use cairn_proto::protocol::quotas::TightestLimits;
 
 use self::attribute_prefetch::AttributePrefetch;
 use super::Caller;
@@ -18,6 +19,7 @@ use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::router::Router;
 use super::shared::Shared;
+use super::usage::{Space, UsageAttribute};
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::xattr_names::{check_name, join_names};
@@ -112,6 +114,10 @@ impl Lookups {
 
     /// Returns the value of an extended attribute.
     pub async fn xattr(&self, caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
+        if let Some(attribute) = UsageAttribute::named(&name) {
+            let used = Box::pin(self.router.usage(caller.request, inode)).await?.used;
+            return Ok(attribute.value(used.ok_or(FsError::NoAttribute)?));
+        }
         check_name(&name)?;
         if let Some(answer) = self.cache.try_xattr(inode, &name) {
             return answer;
@@ -145,7 +151,30 @@ impl Lookups {
         Ok(join_names(&names, shows_trusted))
     }
 
-    /// Returns the usage of space and inodes.
+    /// Returns the space and the inodes that are left for an inode, within the quotas above it.
+    pub async fn space(&self, caller: Caller, inode: InodeId) -> Result<Space, ClientError> {
+        let (cluster, limits) = futures::join!(self.statfs(caller), self.limits(caller, inode));
+        Ok(Space::within(cluster?, limits?))
+    }
+
+    /// Returns whether a quota leaves at most `free` bytes for an inode. The leader then refuses a larger allocation.
+    pub(super) async fn is_limited_to(&self, caller: Caller, inode: InodeId, free: u64) -> Result<bool, ClientError> {
+        Ok(self.limits(caller, inode).await?.bytes.is_some_and(|bytes| bytes.free() <= free))
+    }
+
+    /// Returns the limits that apply to an inode. There are none if the leader predates quotas, or if the inode has
+    /// been removed or has left the granted directory.
+    async fn limits(&self, caller: Caller, inode: InodeId) -> Result<TightestLimits, ClientError> {
+        match self.router.usage(caller.request, inode).await {
+            Ok(usage) => Ok(usage.tightest),
+            Err(ClientError::TooOld { .. } | ClientError::Fs(FsError::Stale) | ClientError::Refused { .. }) => {
+                Ok(TightestLimits::default())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the usage of space and inodes, within the byte quota of the granted directory.
     pub async fn statfs(&self, caller: Caller) -> Result<Statfs, ClientError> {
         match self.router.query(caller.request, Query::Statfs).await? {
             QueryResult::Statfs(statfs) => Ok(statfs),

@@ -10,7 +10,11 @@ use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{
+    MetadataReply, MetadataRequest, Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor,
+};
+use cairn_proto::protocol::quotas::InodeUsage;
 use cairn_proto::tunables::tunables;
 
 use self::mutation_properties::{AfterTimeout, Follows, MutationProperties, Shortcut, Visible, WritesBack};
@@ -18,6 +22,7 @@ use self::suspended_entries::{Before, SuspendedEntries};
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
+use crate::backend::unexpected;
 use crate::cluster::{Changed, ClientError};
 use crate::detached_call::check_deadline;
 use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
@@ -53,6 +58,23 @@ impl Router {
                 }
             }
         }
+    }
+
+    /// Returns the usage of an inode and the quotas that apply to it. The usage lacks what clients have buffered, so
+    /// the operation log is stored first only if the leader does not know the inode yet.
+    pub(super) async fn usage(&self, request: RequestId, inode: InodeId) -> Result<InodeUsage, ClientError> {
+        let ask = || async {
+            let message = MetadataRequest::Usage { session: self.shared.backend.session(), inode };
+            match self.shared.backend.ask(request, "read the usage", message).await? {
+                MetadataReply::Usage(usage) => Ok(usage?),
+                _ => Err(unexpected("a request for the usage")),
+            }
+        };
+        match ask().await {
+            Err(ClientError::Fs(FsError::Stale)) => self.delegations.store_log_of(inode).await?,
+            result => return result,
+        }
+        ask().await
     }
 
     /// Fetches the entries around a name if the directory is delegated and those entries are not cached. The client

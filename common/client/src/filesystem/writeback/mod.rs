@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cairn_proto::extent::{Extent, NewExtent};
 use cairn_proto::ids::{DataVersion, Generation, InodeId, PoolId, RequestId};
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult};
 use cairn_proto::tunables::tunables;
@@ -164,7 +165,9 @@ impl Writeback {
     /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
     fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
         match error {
-            ClientError::TimedOut { .. } | ClientError::NoSpace { .. } => {
+            // A quota can refuse only data that outlasted its lease, because the write reserve was exhausted at the
+            // time of the recall.
+            ClientError::TimedOut { .. } | ClientError::NoSpace { .. } | ClientError::Fs(FsError::QuotaExceeded) => {
                 // Nothing is lost, because the data stays buffered for the next attempt.
                 if matches!(error, ClientError::NoSpace { .. }) {
                     self.reservation.mark_full(self.shared.leases.time().now);

@@ -284,6 +284,7 @@ forward! { lookups: Lookups {
     async fn xattr_names(caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes>;
     async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;
     async fn statfs(caller: Caller) -> Result<Statfs>;
+    async fn space(caller: Caller, inode: InodeId) -> Result<usage::Space>;
     async fn lookup(caller: Caller, parent: InodeId, name: Name) -> Result<Attributes>;
     async fn read_link(caller: Caller, inode: InodeId) -> Result<Bytes>;
 }}

@@ -40,7 +40,7 @@ impl Updates {
         }
         if mode != AllocateMode::Punch {
             let free = self.lookups.statfs(caller).await?.free_bytes;
-            if length > free {
+            if length > free && !self.lookups.is_limited_to(caller, handle.file().inode, free).await? {
                 let reason = format!("cannot allocate {length} bytes because only {free} bytes are free");
                 return Err(ClientError::NoSpace { reason });
             }

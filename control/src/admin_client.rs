@@ -298,7 +298,7 @@ impl AdminClient {
         let started = Instant::now();
         loop {
             let (leader, _) = self.status(STATUS_TIMEOUT).await?;
-            match self.change(leader, what, message).await {
+            match self.request_if_supported(leader, what, message).await {
                 Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. })
                     if started.elapsed() < ELECTION_TIMEOUT =>
                 {

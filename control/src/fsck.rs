@@ -6,12 +6,14 @@ use std::fmt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cairn_admin::cluster_report::{bytes, counted, json_text};
+use cairn_admin::cluster_report::{QuotasView, SnapshotsView, bytes, counted, json_text};
 use cairn_proto::ids::{DiskId, InodeId};
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus};
 use cairn_proto::protocol::block_report::{CheckedPage, MAX_FINDINGS};
+use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
 use cairn_proto::protocol::redundancy::Redundancy;
+use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest};
 use clap::Args;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::Serialize;
@@ -64,6 +66,10 @@ struct Findings {
     may_affect_snapshots: bool,
     /// Whether missing and damaged replicas are being repaired.
     repairing: bool,
+    /// The snapshots, whose blocks are checked like those of files, or null if the leader did not report them.
+    snapshots: Option<SnapshotsView>,
+    /// The quotas, or null if the leader did not report them.
+    quotas: Option<QuotasView>,
 }
 
 /// The result of checking one disk.
@@ -129,6 +135,8 @@ impl fmt::Display for DiskFindings {
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.disks.iter().try_for_each(|disk| writeln!(f, "{disk}"))?;
+        self.snapshots.iter().try_for_each(|snapshots| write!(f, "{snapshots}"))?;
+        self.quotas.iter().try_for_each(|quotas| write!(f, "{quotas}"))?;
         if self.lost_blocks > 0 {
             writeln!(
                 f,
@@ -202,11 +210,23 @@ async fn check(client: &AdminClient, repair: bool) -> Result<Findings, ControlEr
         findings.may_affect_snapshots = !matches!(snapshots::count(client).await, Ok(0));
     }
     progress.finish();
+    add_summaries(client, &mut findings).await;
     // The disk checks skip replicas that are in the repair queue, so they can miss a lost block. The result is
     // therefore sound only if the leader has also finished counting all blocks.
     findings.sound =
         findings.counted && findings.lost_blocks == 0 && findings.disks.iter().all(DiskFindings::is_intact);
     Ok(findings)
+}
+
+/// Adds the totals of snapshots and quotas. They do not affect the result of the check, so errors are ignored.
+async fn add_summaries(client: &AdminClient, findings: &mut Findings) {
+    for message in [AdminRequest::Snapshot(SnapshotRequest::Summary), AdminRequest::Quota(QuotaRequest::Summary)] {
+        match client.request_from_leader("report snapshots and quotas", &message).await {
+            Ok(AdminReply::Snapshot(SnapshotReply::Summary(all))) => findings.snapshots = Some(SnapshotsView::of(all)),
+            Ok(AdminReply::Quota(QuotaReply::Summary(all))) => findings.quotas = Some(QuotasView::of(&all)),
+            _ => {}
+        }
+    }
 }
 
 /// Returns the leader's count of replicas. A new leader is given time to receive reports from all servers.

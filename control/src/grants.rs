@@ -11,9 +11,11 @@ use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::admin_client::AdminClient;
 use crate::error::ControlError;
 use crate::known_names::NameCheck;
 use crate::output;
+use crate::quotas;
 use crate::target::Target;
 
 /// `cairnctl grant …`
@@ -26,6 +28,10 @@ pub(crate) enum GrantCommand {
     #[command(after_help = examples(&[
         ("Restrict a client to one directory", "cairnctl grant add laptop-mount --folder /teams/one"),
         ("Let a client read the whole file system but change nothing", "cairnctl grant add laptop-mount --read-only"),
+        (
+            "Let a client set quotas and create snapshots below a directory",
+            "cairnctl grant add provisioner-mount --folder /volumes --manage",
+        ),
     ]))]
     Add(AddArguments),
     /// List the grants, which are the access rules of client certificates.
@@ -70,6 +76,10 @@ pub(crate) struct AddArguments {
     /// The range of user and group IDs that the client may use. All other IDs are mapped to `nobody` [default: all IDs]
     #[arg(long, value_name = "FIRST-LAST", value_parser = parse_users, help_heading = "Restrictions")]
     users: Option<(u32, u32)>,
+    /// Let the client set quotas and create snapshots on the directories below its root, but not on the root itself. A
+    /// later grant without this option withdraws the right.
+    #[arg(long, conflicts_with_all = ["read_only", "squash_root", "users"])]
+    manage: bool,
     #[command(flatten)]
     check: NameCheck,
 }
@@ -82,12 +92,15 @@ struct GrantView {
     read_only: bool,
     first_user: u32,
     last_user: u32,
+    /// Whether the certificate may set quotas and create snapshots below its directory.
+    manager: bool,
 }
 
 impl GrantView {
-    fn of(status: GrantStatus) -> Self {
+    fn of(status: GrantStatus, managers: &[String]) -> Self {
         let grant = status.grant;
         Self {
+            manager: managers.contains(&status.certificate),
             certificate: status.certificate,
             folder: status.path.as_deref().map(output::directory_text),
             read_only: grant.is_some_and(|grant| grant.read_only),
@@ -101,6 +114,9 @@ impl GrantView {
         let mut text = format!("{}  {}", self.certificate, Printable(folder));
         if self.read_only {
             text.push_str("  read-only");
+        }
+        if self.manager {
+            text.push_str("  manages quotas and snapshots");
         }
         match (self.first_user, self.last_user) {
             (0, u32::MAX) => {}
@@ -123,6 +139,11 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             };
             let client = arguments.target.client()?;
             arguments.check.check(&client, Role::Mount, &arguments.certificate).await?;
+            let appoint = "make the certificate a manager";
+            if arguments.manage {
+                // The grant must stay unchanged if the cluster does not support managers yet.
+                quotas::usage(&client, appoint, &arguments.folder).await?;
+            }
             client.execute("change the grant", &message).await?;
             let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
             output::line(format!(
@@ -130,6 +151,10 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
                 sessions",
                 Printable(&folder)
             ));
+            if arguments.manage {
+                client.execute(appoint, &AdminRequest::AppointManager { certificate: name.clone() }).await?;
+                output::line("it may set quotas and create snapshots below that directory");
+            }
             Ok(())
         }
         GrantCommand::Remove { target, certificate, check } => {
@@ -142,15 +167,26 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             Ok(())
         }
         GrantCommand::List { target, json } => {
-            let what = "list grants";
-            let AdminReply::Grants(grants) = target.client()?.request_from_leader(what, &AdminRequest::Grants).await?
-            else {
+            let (client, what) = (target.client()?, "list grants");
+            let AdminReply::Grants(grants) = client.request_from_leader(what, &AdminRequest::Grants).await? else {
                 return Err(ControlError::UnexpectedResponse { what });
             };
-            let grants: Vec<GrantView> = grants.into_iter().map(GrantView::of).collect();
+            let managers = managers(&client).await?;
+            let grants: Vec<GrantView> = grants.into_iter().map(|grant| GrantView::of(grant, &managers)).collect();
             output::write_list(&grants, *json, GrantView::text);
             Ok(())
         }
+    }
+}
+
+/// Returns the names of the managers. A cluster whose leader predates managers has none.
+async fn managers(client: &AdminClient) -> Result<Vec<String>, ControlError> {
+    let what = "list the managers";
+    match client.request_from_leader(what, &AdminRequest::Managers).await {
+        Ok(AdminReply::Managers(names)) => Ok(names),
+        Ok(_) => Err(ControlError::UnexpectedResponse { what }),
+        Err(ControlError::OldLeader { .. }) => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
 }
 
@@ -174,12 +210,18 @@ mod tests {
     #[test]
     fn a_grant_is_said_in_words() {
         let view = |grant: Option<Grant>, path: Option<&[u8]>| {
-            GrantView::of(GrantStatus { certificate: "laptop".into(), grant, path: path.map(<[u8]>::to_vec) }).text()
+            let status = GrantStatus { certificate: "laptop".into(), grant, path: path.map(<[u8]>::to_vec) };
+            GrantView::of(status, &[]).text()
         };
         let grant = Grant { folder: InodeId(7), read_only: true, users: (1, u32::MAX) };
         assert_eq!(view(Some(grant), Some(b"/a\nb")), "laptop  /a\\nb  read-only  root is mapped to nobody");
         assert_eq!(view(Some(Grant { users: (5, 6), ..Grant::ALL }), Some(b"")), "laptop  /  users 5-6");
         assert_eq!(view(None, None), "laptop  no access");
+    }
+
+    #[tokio::test]
+    async fn an_older_leader_has_no_managers() {
+        assert!(managers(&crate::admin_client::client_of_old_leader()).await.unwrap().is_empty());
     }
 
     #[test]

@@ -42,6 +42,7 @@ mod output;
 mod pending;
 mod preflight;
 mod progress;
+mod quotas;
 mod repair;
 mod replicas;
 mod server_address;
@@ -133,6 +134,18 @@ enum Command {
     /// Create, list, delete and schedule snapshots of directories.
     #[command(subcommand)]
     Snapshot(snapshots::SnapshotCommand),
+    /// Set, list and remove the quotas of directories.
+    #[command(subcommand)]
+    Quota(quotas::QuotaCommand),
+    /// Show the bytes and the inodes below a directory.
+    ///
+    /// The cluster keeps these totals, so the command takes the same time for any number of files. The totals do not
+    /// include snapshots, replicas, or changes that clients have not stored yet.
+    #[command(after_help = examples(&[
+        ("Show the usage of a directory", "cairnctl du /home/ann"),
+        ("Show the usage of each directory in /home", "cairnctl du /home --subdirectories"),
+    ]))]
+    Du(quotas::DuArguments),
     /// Show the progress of defragmentation, or switch it on or off.
     ///
     /// The cluster merges small extents and rewrites partly unused blocks in the background.
@@ -245,6 +258,8 @@ async fn execute(command: Command) -> Result<ExitCode, ControlError> {
         Command::Repair(arguments) => repair::run(&arguments).await,
         Command::Replicas(command) => replicas::run(&command).await,
         Command::Snapshot(command) => snapshots::run(&command).await,
+        Command::Quota(command) => quotas::run(&command).await,
+        Command::Du(arguments) => quotas::du(&arguments).await,
         Command::Defrag(arguments) => defrag::run(&arguments).await,
         Command::Dev(command) => dev::run(command).await,
         Command::Cluster(command) => cluster::run(command).await,

@@ -7,6 +7,7 @@ use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::SpaceReport;
 use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::programs::Member;
+use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest, QuotaSummary};
 use cairn_proto::protocol::redundancy::Redundancy;
 use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
@@ -37,6 +38,8 @@ pub struct Details {
     pub repair: Option<RepairOutlook>,
     /// The snapshots of directories, and what they retain.
     pub snapshots: Option<SnapshotSummary>,
+    /// The quotas of directories.
+    pub quotas: Option<QuotaSummary>,
 }
 
 impl Details {
@@ -44,7 +47,19 @@ impl Details {
     /// response.
     pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
         let all = AdminRequest::Availability { without: Vec::new() };
-        let replies = tokio::join!(
+        let (
+            redundancy,
+            certificates,
+            space,
+            slow_disks,
+            availability,
+            members,
+            weights,
+            access,
+            repair,
+            snapshots,
+            quotas,
+        ) = tokio::join!(
             ask(AdminRequest::Redundancy),
             ask(AdminRequest::Certificates),
             ask(AdminRequest::Space),
@@ -54,10 +69,9 @@ impl Details {
             ask(AdminRequest::Weights),
             ask(AdminRequest::AccessStatus),
             ask(AdminRequest::RepairOutlook),
-            ask(AdminRequest::Snapshot(SnapshotRequest::Summary))
+            ask(AdminRequest::Snapshot(SnapshotRequest::Summary)),
+            ask(AdminRequest::Quota(QuotaRequest::Summary))
         );
-        let (redundancy, certificates, space, slow_disks, availability, members, weights, access, repair, snapshots) =
-            replies;
         Self {
             redundancy: match redundancy {
                 Some(AdminReply::Redundancy(redundancy)) => Some(*redundancy),
@@ -97,6 +111,10 @@ impl Details {
             },
             snapshots: match snapshots {
                 Some(AdminReply::Snapshot(SnapshotReply::Summary(summary))) => Some(summary),
+                _ => None,
+            },
+            quotas: match quotas {
+                Some(AdminReply::Quota(QuotaReply::Summary(summary))) => Some(summary),
                 _ => None,
             },
         }

@@ -8,6 +8,7 @@ pub mod details;
 mod drains;
 pub mod health;
 mod programs;
+mod quotas;
 mod repair;
 pub mod report;
 mod slow_disks;
@@ -17,5 +18,7 @@ pub mod text;
 
 pub use details::Details;
 pub use health::{Assessed, Health, assess};
+pub use quotas::{QuotasView, UsageView};
 pub use report::{MountReport, NodeReport, Report};
+pub use snapshots::SnapshotsView;
 pub use text::{bytes, counted, json_text, some_of};

@@ -19,6 +19,7 @@ use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::programs::{ProgramView, Programs};
+use crate::cluster_report::quotas::QuotasView;
 use crate::cluster_report::repair::RepairView;
 use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::snapshots::SnapshotsView;
@@ -64,6 +65,8 @@ pub struct Report {
     pub space: Option<SpaceView>,
     /// The snapshots of directories, or null if the leader is too old to report them.
     pub snapshots: Option<SnapshotsView>,
+    /// The quotas of directories, or null if the leader is too old to report them.
+    pub quotas: Option<QuotasView>,
     /// The disks that are much slower than the others, or null if the leader is too old to report them.
     pub slow_disks: Option<Vec<SlowDiskView>>,
     /// All servers.
@@ -246,6 +249,7 @@ impl Report {
             write_reserve: Some(ReserveView::of(status.write_reserve)),
             space: details.space.map(SpaceView::of),
             snapshots: details.snapshots.map(SnapshotsView::of),
+            quotas: details.quotas.as_ref().map(QuotasView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
             nodes,
             mounts: None,
@@ -359,6 +363,9 @@ impl fmt::Display for Report {
         }
         if let Some(snapshots) = &self.snapshots {
             write!(f, "{snapshots}")?;
+        }
+        if let Some(quotas) = &self.quotas {
+            write!(f, "{quotas}")?;
         }
         if let Some(reserve) = &self.write_reserve {
             reserve.write(f)?;

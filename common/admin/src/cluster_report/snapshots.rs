@@ -26,6 +26,7 @@ pub struct SnapshotsView {
 }
 
 impl SnapshotsView {
+    /// Converts the leader's summary.
     pub fn of(summary: SnapshotSummary) -> Self {
         let SnapshotSummary { snapshots, directories, schedules, history, is_releasing } = summary;
         let (retained_records, retained_bytes) = (history.records, history.data_bytes);

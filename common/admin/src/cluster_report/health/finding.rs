@@ -33,7 +33,8 @@ pub struct Finding {
     pub id: &'static str,
     /// The urgency of the problem.
     pub severity: Severity,
-    /// The names of the affected servers, clients or certificates. Empty if the problem concerns the whole cluster.
+    /// The names of the affected servers, clients, certificates or directories. Empty if the problem concerns the whole
+    /// cluster.
     pub subjects: Vec<String>,
     /// What is wrong, as a sentence.
     pub text: String,

@@ -5,6 +5,7 @@ mod advice;
 mod data;
 mod finding;
 mod members;
+mod quotas;
 mod servers;
 
 use std::fmt;
@@ -41,6 +42,7 @@ pub fn assess(report: &Report) -> Health {
     members::add_certificates(report, &mut findings);
     members::add_mounts(report, &mut findings);
     data::add_full_disks(report, &mut findings);
+    quotas::add_full(report, &mut findings);
     data::add_notices(report, &mut findings);
     Health::of(findings)
 }

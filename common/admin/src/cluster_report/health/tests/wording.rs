@@ -1,6 +1,7 @@
 //! Advice fits the state of the cluster, and every wait says how long it takes.
 
 use super::*;
+use crate::cluster_report::quotas::{QuotasView, UsageView};
 use crate::cluster_report::repair::RepairView;
 use cairn_proto::protocol::repair::{AbsentServer, RepairOutlook};
 
@@ -133,4 +134,23 @@ fn other_waits_say_how_long_they_take() {
     assert_says(&report, "metadata-server-down", &["a few seconds"], &["systemctl start"]);
     assert_says(&report, "disk-opening", &["10 minutes"], &[]);
     assert_says(&report, "writes-wait", &["disks do not work"], &["start"]);
+}
+
+#[test]
+fn full_quotas_are_notices_that_name_the_fullest_directories() {
+    let directory = |(inode, percent): (u64, u64)| UsageView {
+        inode,
+        path: Some(format!("/d{inode}")),
+        used_bytes: percent,
+        used_inodes: 0,
+        limit_bytes: Some(100),
+        limit_inodes: None,
+        used_percent: Some(percent),
+    };
+    let fullest = (1..).zip([100, 99, 95, 92, 90]).map(directory).collect();
+    let quotas = QuotasView { count: 9, nearly_full: 5, full: 1, fullest, counting: false };
+    let report = Report { quotas: Some(quotas), ..well() };
+    assert_says(&report, "quota-full", &["1 quota is full", ": /d1.", "cairnctl quota set"], &["/d2"]);
+    assert_says(&report, "quota-nearly-full", &["4 quotas are at least 90% used: /d2, /d3, /d4 and 1 more."], &["/d1"]);
+    assert_eq!(assess(&report).state, "ok");
 }

@@ -1,0 +1,160 @@
+//! `cairnctl quota …` and `cairnctl du`: set and list the quotas of directories, and show their usage. The JSON field
+//! names are a stable interface: fields may be added, but are never renamed.
+
+mod limit;
+mod requests;
+
+use std::fmt;
+use std::path::PathBuf;
+
+use cairn_admin::cluster_report::UsageView;
+use cairn_proto::protocol::quotas::{DirectoryUsage, Quota, QuotaRequest};
+use cairn_runtime::help_text::examples;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use self::limit::Limit;
+pub(crate) use self::requests::usage;
+use crate::error::ControlError;
+use crate::output;
+use crate::target::Target;
+
+/// `cairnctl quota …`
+#[derive(Subcommand)]
+pub(crate) enum QuotaCommand {
+    /// Limit the bytes or the inodes below a directory.
+    ///
+    /// A limit that is not given keeps its value. A limit may be lower than the current usage. The existing files then
+    /// remain, but applications cannot add more.
+    #[command(after_help = examples(&[
+        ("Limit a directory to 100 GiB and a million inodes", "cairnctl quota set /home/ann --bytes 100G --inodes 1M"),
+        ("Remove the limit on inodes, and keep the limit on bytes", "cairnctl quota set /home/ann --inodes none"),
+    ]))]
+    Set(SetArguments),
+    /// List the directories that have a quota, with their usage.
+    #[command(after_help = examples(&[("Show how full each quota is", "cairnctl quota list")]))]
+    List {
+        #[command(flatten)]
+        target: Target,
+        /// Print the output as JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove both limits of a directory.
+    ///
+    /// The quotas of the directories above and below it remain.
+    #[command(after_help = examples(&[("Remove a quota", "cairnctl quota remove /home/ann")]))]
+    Remove(DirectoryArguments),
+}
+
+/// The arguments of all commands that concern one directory.
+#[derive(Args)]
+pub(crate) struct DirectoryArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The directory, given as a path from the root of the Cairn file system.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Print the output as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// `cairnctl quota set`
+#[derive(Args)]
+pub(crate) struct SetArguments {
+    #[command(flatten)]
+    common: DirectoryArguments,
+    /// The limit on bytes, or `none`. The units K, M, G, T and P are powers of 1024. Required unless `--inodes` is
+    /// given.
+    #[arg(long, value_name = "SIZE", value_parser = limit::bytes, required_unless_present = "inodes")]
+    bytes: Option<Limit>,
+    /// The limit on files, directories and other inodes, or `none`. The units K, M and G are powers of 1000. Required
+    /// unless `--bytes` is given.
+    #[arg(long, value_name = "COUNT", value_parser = limit::inodes, required_unless_present = "bytes")]
+    inodes: Option<Limit>,
+}
+
+/// `cairnctl du`
+#[derive(Args)]
+pub(crate) struct DuArguments {
+    #[command(flatten)]
+    common: DirectoryArguments,
+    /// Also show each directory that lies directly in this one.
+    #[arg(long)]
+    subdirectories: bool,
+}
+
+/// The output of a command that concerns one directory.
+#[derive(Serialize)]
+struct DirectoryView {
+    #[serde(flatten)]
+    usage: UsageView,
+    /// Whether the cluster is still counting its files after an upgrade. The usage is too low until then.
+    counting: bool,
+    /// The subdirectories, or null if they were not requested.
+    subdirectories: Option<Vec<UsageView>>,
+}
+
+impl fmt::Display for DirectoryView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.subdirectories.iter().flatten().chain([&self.usage]).try_for_each(|usage| writeln!(f, "{usage}"))?;
+        if self.counting {
+            writeln!(f, "the cluster is still counting its files after an upgrade, so the real usage may be higher")?;
+        }
+        Ok(())
+    }
+}
+
+/// Runs a `quota` command.
+pub(crate) async fn run(command: &QuotaCommand) -> Result<(), ControlError> {
+    match command {
+        QuotaCommand::Set(SetArguments { common, bytes, inodes }) => {
+            change("set the quota", common, *bytes, *inodes).await
+        }
+        QuotaCommand::Remove(common) => change("remove the quota", common, Some(Limit(None)), Some(Limit(None))).await,
+        QuotaCommand::List { target, json } => {
+            let all =
+                requests::all_pages(&target.client()?, "list quotas", |after| QuotaRequest::List { after }).await?;
+            if all.is_empty() && !json {
+                output::line("there are no quotas");
+            }
+            output::write_list(&Vec::from_iter(all.iter().map(UsageView::of)), *json, UsageView::to_string);
+            Ok(())
+        }
+    }
+}
+
+/// Changes the given limits, and prints the resulting quota.
+async fn change(
+    what: &'static str,
+    DirectoryArguments { target, directory, json }: &DirectoryArguments,
+    bytes: Option<Limit>,
+    inodes: Option<Limit>,
+) -> Result<(), ControlError> {
+    let client = target.client()?;
+    let (before, counting) = usage(&client, what, directory).await?;
+    let changed = |given: Option<Limit>, old| given.map_or(old, |Limit(new)| new);
+    let quota = Quota { bytes: changed(bytes, before.quota.bytes), inodes: changed(inodes, before.quota.inodes) };
+    requests::set(&client, what, directory, quota).await?;
+    let usage = UsageView::of(&DirectoryUsage { quota, ..before });
+    output::show(&DirectoryView { usage, counting, subdirectories: None }, *json);
+    if !quota.is_set() && !json {
+        output::line("the directory has no quota now");
+    }
+    Ok(())
+}
+
+/// Runs `cairnctl du`.
+pub(crate) async fn du(DuArguments { common, subdirectories }: &DuArguments) -> Result<(), ControlError> {
+    let (client, what) = (common.target.client()?, "report the usage");
+    let (found, counting) = usage(&client, what, &common.directory).await?;
+    let mut view = DirectoryView { usage: UsageView::of(&found), counting, subdirectories: None };
+    if *subdirectories {
+        let page_after = |after| QuotaRequest::Subdirectories { directory: found.directory, after };
+        let all = requests::all_pages(&client, what, page_after).await?;
+        view.subdirectories = Some(all.iter().map(UsageView::of).collect());
+    }
+    output::show(&view, common.json);
+    Ok(())
+}

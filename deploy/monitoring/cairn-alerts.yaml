@@ -96,6 +96,22 @@ groups:
           summary: The disks are full, or too few of them report. Writes are slow and may fail with ENOSPC.
           action: Delete files, or add disks or chunk servers.
 
+      - alert: CairnQuotaNearlyFull
+        expr: max by (cluster) (cairn_quotas_nearly_full - cairn_quotas_full) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Number of directories that use at least 90% of their quota: {{ $value }}."
+          action: Find them with `cairnctl quota list`. Remove files, or raise the limit with `cairnctl quota set`.
+
+      - alert: CairnQuotaFull
+        expr: max by (cluster) (cairn_quotas_full) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Applications cannot add data or files. Number of directories whose quota is full: {{ $value }}."
+          action: Find them with `cairnctl quota list`. Remove files, or raise the limit with `cairnctl quota set`.
+
       - alert: CairnBlocksLost
         expr: max by (cluster) (cairn_blocks_by_copies{copies="0"}) > 0
         for: 2m

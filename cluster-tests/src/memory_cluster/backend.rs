@@ -153,6 +153,7 @@ impl Backend for MemoryBackend {
     }
 
     async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
+        self.cluster.discards.fetch_add(blocks.len() as u32, Ordering::SeqCst);
         self.metadata.discard(blocks).await
     }
 

@@ -86,6 +86,8 @@ pub struct MemoryCluster {
     pub speaks_only_v2: AtomicBool,
     /// Blocks that were put.
     pub puts: AtomicU32,
+    /// The number of blocks that clients have reported as never committed.
+    pub discards: AtomicU32,
     /// Answers have no more entries of a directory than this. At first a few, so that those make several pages.
     pub listed_at_once: AtomicU32,
     /// The maximum number of extents in an answer. It is small at first, so that few extents fill several pages.
@@ -121,6 +123,7 @@ impl MemoryCluster {
             no_leases: AtomicBool::new(false),
             speaks_only_v2: AtomicBool::new(false),
             puts: AtomicU32::new(0),
+            discards: AtomicU32::new(0),
             listed_at_once: AtomicU32::new(3),
             extents_at_once: AtomicU32::new(3),
         })
@@ -146,6 +149,11 @@ impl MemoryCluster {
     /// Sends any request under the name of a certificate, as a modified client could.
     pub async fn ask(&self, certificate: &str, message: &MetadataRequest) -> Result<MetadataReply, ServiceError> {
         self.server.ask(certificate, Service::Metadata, message).await
+    }
+
+    /// Sends any request as an administrator.
+    pub async fn administer(&self, message: &AdminRequest) -> Result<AdminReply, ServiceError> {
+        self.server.ask("admin", Service::Admin, message).await
     }
 
     /// Gives a certificate a grant, as `cairnctl grant add` does.

@@ -32,6 +32,7 @@ mod next_authority;
 mod old_processor;
 mod program_version;
 mod quiet_logs;
+mod quotas;
 mod raw_text;
 mod released;
 mod repair;

@@ -125,6 +125,7 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
     same("what was not changed", &stored, &after, |path| touched.contains(path));
     assert!(!mount.join(REMOVED).exists() && !mount.join(RENAMED).exists());
     assert_eq!(feature_level(&cluster, false), release.feature_level, "stored data waits for its administrator");
+    cluster.assert_refused(&["du", "/"], "cairnctl feature-level --raise");
     assert_eq!(feature_level(&cluster, true), NEWEST);
 
     // The new mount has nothing cached.
@@ -133,6 +134,7 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
     changed.check("after a restart");
     same("after a restart", &after, &list(), |_| false);
     assert_eq!(feature_level(&cluster, false), NEWEST);
+    administration::check_usage(&cluster);
     cluster.wait_healthy();
     cluster
 }

@@ -3,12 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{PauseMeter, drop_cached_pages, is_alive, program, release_directory, wait_for};
 use serde_json::Value;
+
+use crate::quotas::{df, write_until_refused};
 
 /// Longest time for a step.
 const BOUND: Duration = Duration::from_secs(90);
@@ -100,6 +103,17 @@ impl Upgraded {
         assert!(pauses.longest < PAUSE, "{pauses:?}");
     }
 
+    /// The old mount gets ENOSPC in a full directory, and sees the quota of its granted directory in `df`.
+    fn check_quota_of_old_mount(&self) {
+        let (mount, limited) = (self.path("mount1"), self.path("mount1/limited"));
+        fs::create_dir(&limited).and_then(|()| fs::File::open(&limited)?.sync_all()).expect("mkdir");
+        self.now(&["quota", "set", "/limited", "--bytes", "1M"]);
+        assert_eq!(write_until_refused(&limited.join("stream")), ErrorKind::StorageFull);
+        // The granted directory of an unrestricted client is the root.
+        self.now(&["quota", "set", "/", "--bytes", "1T"]);
+        wait_for("`df` to show the quota", BOUND, || (df(&mount)[0] == 1 << 40).then_some(()));
+    }
+
     /// Updates the old mount, and checks that its successor sees everything that it wrote.
     fn update_mount(&self) {
         let [first, second] = ["mount1", "mount2"].map(|name| self.path(name));
@@ -175,5 +189,6 @@ fn a_cluster_is_updated_from_0_2_0_while_it_is_used() {
     let file = cluster.path("mount1/from-before");
     drop_cached_pages(&file);
     assert!(fs::read(file).expect("read") == vec![3; 5_000_000]);
+    cluster.check_quota_of_old_mount();
     cluster.update_mount();
 }

@@ -34,6 +34,9 @@ fn every_metadata_server_shows_the_cluster() {
     let _mount = OwnMount::nearby(&cluster, &name, &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);
     cluster.wait_healthy();
     cluster.administer(&["snapshot", "create", "/"]);
+    let limited = cluster.mount(1).join(&name);
+    std::fs::create_dir(&limited).and_then(|()| std::fs::File::open(&limited)?.sync_all()).expect("mkdir");
+    cluster.administer(&["quota", "set", &format!("/{name}"), "--inodes", "0"]);
     let follower = cluster.follower();
     for server in [cluster.leader(), follower.clone()] {
         let page = seen(&cluster, &server);
@@ -41,6 +44,7 @@ fn every_metadata_server_shows_the_cluster() {
             assert!(page.contains(part), "{part} is not on the page of {server}: {page}");
         }
         assert!(page.contains("<dt>Snapshots</dt><dd>1</dd>"), "{page}");
+        assert!(page.contains("<dt>Quotas full</dt><dd>1</dd>") && page.contains("there: /&lt;img"), "{page}");
         assert!(page.contains("&lt;img src=x") && !page.contains("<img"), "a name is text: {page}");
         assert!(page.contains("<title>Cairn") || page.contains("<title>⚠ Cairn"), "{page}");
     }

@@ -14,6 +14,7 @@ mod locks;
 mod logged_mutations;
 mod neighbours;
 mod opens;
+mod quotas;
 mod removed_directories;
 mod slow_reads;
 mod streaming_writers;

@@ -1,7 +1,9 @@
 //! Checks of what an administrator had set up in the stored clusters of release 0.2.0.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -121,6 +123,25 @@ pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
     assert_eq!(json_of(cluster, &["replicas", "list"])["folders"][0]["folder"], "/t/kinds");
     assert_eq!(json_of(cluster, &["grant", "list"])[0]["certificate"], "guest");
     assert_eq!(json_of(cluster, &["certificate", "revoked"])[0]["name"], "stolen");
+}
+
+/// After the upgrade, `du` agrees with a walk over the files that the release has stored.
+pub(super) fn check_usage(cluster: &DevCluster) {
+    let (mut bytes_of, mut directories) = (BTreeMap::new(), vec![cluster.mount(1)]);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).expect("list").map(|entry| entry.expect("an entry")) {
+            let metadata = entry.metadata().expect("stat");
+            bytes_of.insert(metadata.ino(), if metadata.is_dir() { 0 } else { metadata.blocks() * 512 });
+            directories.extend(metadata.is_dir().then(|| entry.path()));
+        }
+    }
+    let walked = json!([bytes_of.values().sum::<u64>(), bytes_of.len()]);
+    // Unlinked files count until the sessions that had them open have ended.
+    wait_for(&format!("`du` to show {walked}"), BOUND, || {
+        let usage = json_of(cluster, &["du", "/"]);
+        eprintln!("du: {usage}");
+        (usage["counting"] == false && json!([usage["used_bytes"], usage["used_inodes"]]) == walked).then_some(())
+    });
 }
 
 /// A snapshot preserves a file that the release has stored.

@@ -1,0 +1,138 @@
+//! An administrator sets quotas and watches them, and applications run into them.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, said, wait_for};
+use serde_json::{Value, json};
+
+/// Turns a hang into a failure.
+const BOUND: Duration = Duration::from_secs(120);
+const MIB: u64 = 1 << 20;
+
+fn json_of(cluster: &DevCluster, command: &str) -> Value {
+    let output = cluster.command(&Vec::from_iter(command.split(' '))).arg("--json").output().expect("cairnctl starts");
+    assert!(output.status.success(), "{command}: {output:?}");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+fn assert_prints(cluster: &DevCluster, command: &str, part: &str) {
+    let printed = cluster.administer(&Vec::from_iter(command.split(' ')));
+    assert!(printed.contains(part), "{command} did not print {part:?}: {printed}");
+}
+
+fn sync(directory: &Path) {
+    File::open(directory).and_then(|directory| directory.sync_all()).expect("fsync");
+}
+
+/// Returns the total bytes, the used bytes, the total inodes and the used inodes that `df` shows.
+pub(crate) fn df(path: &Path) -> Vec<u64> {
+    let (code, text) = said(Command::new("df").args(["-B1", "--output=size,used,itotal,iused"]).arg(path));
+    assert_eq!(code, 0, "{text}");
+    text.split_whitespace().filter_map(|word| word.parse().ok()).collect()
+}
+
+fn attribute(path: &Path, name: &str) -> String {
+    let mut value = [0; 32];
+    let length = rustix::fs::getxattr(path, name, &mut value).expect("getxattr");
+    String::from_utf8_lossy(&value[..length]).into_owned()
+}
+
+/// Writes to a new file until a write fails, and checks that the file has exactly the acknowledged bytes. Returns the
+/// error.
+pub(crate) fn write_until_refused(path: &Path) -> ErrorKind {
+    let (mut file, piece, mut written) = (File::create(path).expect("create"), vec![7; 128 << 10], 0);
+    let error = wait_for("a write to fail", BOUND, || {
+        (0..8).find_map(|_| file.write(&piece).map(|count| written += count).err())
+    });
+    file.sync_all().expect("no acknowledged write is refused");
+    assert_eq!(file.metadata().expect("stat").len(), written as u64);
+    assert!(fs::read(path).expect("read") == vec![7; written]);
+    error.kind()
+}
+
+fn check_bad_input(cluster: &DevCluster) {
+    for (command, reason) in [
+        ("quota set /home", "--bytes"),
+        ("quota set /home --bytes 1GB", "such as 100G"),
+        ("quota set /home --inodes many", "such as 5000"),
+        ("quota set /missing --bytes 1G", "did not set the quota"),
+        ("quota remove /missing", "did not remove the quota"),
+        ("du /home/ann/thesis", "is not a directory"),
+        ("grant add provisioner --manage --read-only", "cannot be used with"),
+    ] {
+        cluster.assert_refused(&Vec::from_iter(command.split(' ')), reason);
+    }
+}
+
+fn check_managers(cluster: &DevCluster) {
+    assert_prints(cluster, "grant add provisioner --unused --folder /home --manage", "may set quotas");
+    assert_prints(cluster, "grant list", "provisioner  /home  manages quotas and snapshots");
+    assert_eq!(json_of(cluster, "grant list")[0]["manager"], true);
+    assert_prints(cluster, "grant add provisioner --unused --folder /home", "now authorizes");
+    assert_eq!(json_of(cluster, "grant list")[0]["manager"], false);
+}
+
+#[test]
+fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let home = cluster.mount(1).join("home");
+    let (ann, bob) = (home.join("ann"), home.join("bob\x1b"));
+    [&ann, &bob].into_iter().for_each(|directory| fs::create_dir_all(directory).expect("mkdir"));
+    fs::write(ann.join("thesis"), vec![1; MIB as usize]).expect("write");
+    sync(&home);
+    assert_prints(&cluster, "quota list", "there are no quotas");
+    assert!(!cluster.administer(&["status"]).lines().any(|line| line.starts_with("quotas")));
+    check_bad_input(&cluster);
+    check_managers(&cluster);
+
+    assert_prints(&cluster, "quota set /home/ann --bytes 4M", "/home/ann: 1.0 MiB of 4.0 MiB, 1 inode (25% used)");
+    assert_prints(&cluster, "quota set /home/ann --inodes 1K", "1.0 MiB of 4.0 MiB, 1 of 1000 inodes");
+    let expected = json!([{
+        "inode": fs::metadata(&ann).expect("stat").ino(), "path": "/home/ann", "used_bytes": MIB, "used_inodes": 1,
+        "limit_bytes": 4 * MIB, "limit_inodes": 1000, "used_percent": 25,
+    }]);
+    assert_eq!(json_of(&cluster, "quota list"), expected);
+    assert_eq!(json_of(&cluster, "du /home --subdirectories")["subdirectories"][0], expected[0]);
+    assert_prints(&cluster, "du /home --subdirectories", "\n/home/bob\\u{1b}: 0 B, 0 inodes\n/home: 1.0 MiB, 3 inodes");
+    assert_eq!(df(&ann.join("thesis")), [4 * MIB, MIB, 1000, 1]);
+    assert!(df(&bob)[0] > 4 * MIB);
+    assert_eq!([attribute(&home, "cairn.rbytes"), attribute(&home, "cairn.rinodes")], [MIB.to_string(), "3".into()]);
+
+    assert_prints(&cluster, "quota set /home --bytes 1100K", "(93% used)");
+    assert_prints(&cluster, "status", "1 quota is at least 90% used: /home.");
+    assert_prints(&cluster, "quota set /home --bytes none --inodes 5", "/home: 1.0 MiB, 3 of 5 inodes (60% used)");
+    assert_prints(&cluster, "quota remove /home", "no quota now");
+
+    assert_eq!(write_until_refused(&ann.join("stream")), ErrorKind::QuotaExceeded);
+    assert_prints(&cluster, "quota set /home/ann --bytes 1M", "(full)");
+    assert_prints(&cluster, "status", "\nquotas    1, 1 full\n          /home/ann: ");
+    assert_prints(&cluster, "fsck", "\nquotas    1, 1 full\n");
+    let status = json_of(&cluster, "status");
+    let findings = status["health"]["findings"].as_array().expect("findings");
+    assert!(findings.iter().any(|found| found["id"] == "quota-full" && found["subjects"] == json!(["/home/ann"])));
+    assert_eq!(status["quotas"], json_of(&cluster, "fsck")["quotas"]);
+    for gauge in ["cairn_quotas", "cairn_quotas_nearly_full", "cairn_quotas_full"] {
+        let is_one = |line: &str| line.split(['{', ' ']).next() == Some(gauge) && line.ends_with(" 1");
+        wait_for(gauge, BOUND, || cluster.metrics("meta1").lines().any(is_one).then_some(()));
+    }
+
+    let (backup, before) = (cluster.outside().join("metadata"), json_of(&cluster, "quota list"));
+    cluster.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
+    cluster.administer(&["quota", "remove", "/home/ann"]);
+    fs::write(ann.join("later"), "there is room again").expect("write");
+    sync(&home);
+    cluster.kill9("meta1");
+    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
+    run(Command::new(program("cairnctl"))
+        .args(["meta", "restore", "--config"])
+        .arg(cluster.config("meta1"))
+        .arg(backup));
+    cluster.prepare_start("meta1").go();
+    wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
+    assert_eq!(json_of(&cluster, "quota list"), before);
+}

@@ -314,10 +314,11 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("common/runtime", &["proto", "commit-id"]),
     ("common/net", &["proto", "runtime"]),
     ("common/client", &["proto", "runtime", "net"]),
+    ("common/transfer", &["proto", "client"]),
     ("metadata-server", &["proto", "runtime", "net", "admin"]),
     ("chunk-server", &["proto", "runtime", "net"]),
     ("fuse-client", &["proto", "runtime", "net", "client"]),
-    ("control", &["proto", "runtime", "net", "admin"]),
+    ("control", &["proto", "runtime", "net", "admin", "client", "transfer"]),
 ];
 
 #[test]

@@ -12,4 +12,5 @@ mod grants;
 mod house_rules;
 mod models;
 mod simulation;
+mod snapshot_copies;
 mod snapshots;

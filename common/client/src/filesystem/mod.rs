@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
@@ -171,6 +171,12 @@ impl Filesystem {
     /// Returns the reader of snapshots, which shares only the session and the block cache with the live files.
     pub fn snapshots(&self) -> &SnapshotReader {
         &self.snapshots
+    }
+
+    /// Returns the backend, for requests that involve no lease. A mutation must not be sent this way, because it would
+    /// bypass the caches.
+    pub fn backend(&self) -> &dyn Backend {
+        &*self.shared.backend
     }
 
     /// Returns the client's settings.
@@ -314,6 +320,8 @@ forward! { updates: Updates {
     async fn allocate(caller: Caller, handle: &FileHandle, range: (u64, u64), mode: AllocateMode, keep_size: bool)
         -> Result<()>;
     async fn copy_range(caller: Caller, source: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64>;
+    async fn copy_from_snapshot(caller: Caller, source: (SnapshotId, InodeId, u64), to: (&FileHandle, u64), length: u64)
+        -> Result<u64>;
     async fn leaves_copy_to_kernel(source: &FileHandle, to: &FileHandle) -> bool;
     async fn set_xattr(caller: Caller, inode: InodeId, name: Bytes, value: Bytes, mode: XattrMode) -> Result<()>;
     async fn remove_xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<()>;

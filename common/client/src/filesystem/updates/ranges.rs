@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cairn_proto::ids::RequestId;
+use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AllocateMode, Mutation, MutationResult};
@@ -78,6 +78,23 @@ impl Updates {
         let (source, inode, clear_suid_sgid) = (source.inode, file.inode, !caller.keeps_suid_sgid);
         let mutation = Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid };
         self.change_range(caller.request, file, mutation).await
+    }
+
+    /// Works like [`Self::copy_range`], but the source is a file in a snapshot. Its inode number has no tag.
+    ///
+    /// # Errors
+    /// Returns `Stale` if the snapshot has been deleted, or if it does not contain the source.
+    pub async fn copy_from_snapshot(
+        &self,
+        caller: Caller,
+        (snapshot, source, source_offset): (SnapshotId, InodeId, u64),
+        (to, offset): (&FileHandle, u64),
+        length: u64,
+    ) -> Result<u64, ClientError> {
+        let (inode, clear_suid_sgid) = (to.file().inode, !caller.keeps_suid_sgid);
+        let mutation =
+            Mutation::CopyFromSnapshot { snapshot, source, source_offset, inode, offset, length, clear_suid_sgid };
+        self.change_range(caller.request, to.file(), mutation).await
     }
 
     /// Returns whether the kernel should copy the data by reading and writing it, which is faster for small files.

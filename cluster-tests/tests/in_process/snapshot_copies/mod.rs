@@ -1,0 +1,8 @@
+//! Compares, clones, rolls back, sends and receives snapshots on clusters in memory.
+
+mod costs;
+mod model;
+mod random_changes;
+mod refusals;
+mod site;
+mod walk;

@@ -1,0 +1,100 @@
+//! The changes that turn one tree into another. They identify inodes by the numbers that these have at the source.
+//!
+//! All removals come before all additions, and the last change finishes the top directory. These types are part of the
+//! format of a send file, so a change to them needs a new version of that format.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use cairn_proto::block::BlockHash;
+use cairn_proto::ids::{InodeId, SnapshotId};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{NewNode, NodeKind};
+use serde::{Deserialize, Serialize};
+
+use crate::error::Result;
+use crate::metadata::Metadata;
+
+/// A name in a directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Place {
+    pub(crate) parent: InodeId,
+    pub(crate) name: Name,
+}
+
+/// A change to one inode.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Change {
+    pub(crate) inode: InodeId,
+    pub(crate) action: Action,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// Tells where the inode is in the old tree, before another change refers to it.
+    Identify(Place),
+    /// Removes a name. `is_kept` means that the inode is also in the new tree.
+    Remove { place: Place, kind: NodeKind, is_kept: bool },
+    /// Gives a name to an inode that exists.
+    Link { place: Place, kind: NodeKind },
+    /// Creates the inode. `has_links` means that later changes may link it.
+    Create { place: Place, node: NewNode, has_links: bool },
+    /// Replaces a range of a file. The ranges of one file are in ascending order.
+    Write { offset: u64, length: u64, content: Content },
+    /// Sets the size and the other attributes, after all changes to the inode's data or entries.
+    Finish(Metadata),
+}
+
+/// The contents of a range of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Content {
+    Hole,
+    /// Zeros that were allocated with fallocate(2).
+    Allocated,
+    Bytes(Bytes),
+    /// Data that has not been read from the source yet. The hash is known if the range is exactly one block.
+    Unread(Option<BlockHash>),
+    /// The same range of a file in a snapshot of the destination's cluster.
+    Shared(SnapshotId, InodeId),
+    /// Data with this hash, which is enough for a check.
+    Hashed(BlockHash),
+}
+
+impl Change {
+    /// Returns the directory whose entries the change concerns.
+    pub(crate) fn parent(&self) -> Option<InodeId> {
+        match &self.action {
+            Action::Identify(place)
+            | Action::Remove { place, .. }
+            | Action::Link { place, .. }
+            | Action::Create { place, .. } => Some(place.parent),
+            Action::Write { .. } | Action::Finish(_) => None,
+        }
+    }
+
+    /// Returns the number of bytes of file data that processing the change may keep in memory.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        match self.action {
+            Action::Write { length, content: Content::Bytes(_) | Content::Unread(_) | Content::Hashed(_), .. } => {
+                length
+            }
+            _ => 0,
+        }
+    }
+}
+
+/// A consumer of changes.
+#[async_trait]
+pub(crate) trait Sink: Send {
+    /// Takes the next change. The sink may still be processing it after the call has returned.
+    async fn push(&mut self, change: Change) -> Result<()>;
+}
+
+/// A sink that calls a function.
+pub(crate) struct Each<F>(pub(crate) F);
+
+#[async_trait]
+impl<F: FnMut(Change) -> Result<()> + Send> Sink for Each<F> {
+    async fn push(&mut self, change: Change) -> Result<()> {
+        (self.0)(change)
+    }
+}

@@ -1,0 +1,37 @@
+//! Compares, clones, rolls back, sends and receives snapshots of directories (`docs/design/snapshot-copies.md`).
+//!
+//! Every operation is built from the same parts. `producer` lists the changes that turn one tree into another, `applier`
+//! performs them in a live directory, and `checker` proves that a snapshot has exactly these changes. `send_file`
+//! stores them. All operations need a client whose grant includes the user root.
+
+mod applier;
+mod change;
+mod checker;
+mod delta;
+mod diff;
+mod directory;
+mod error;
+mod loader;
+mod local;
+mod metadata;
+mod producer;
+mod progress;
+mod ranges;
+mod receive;
+mod scheduler;
+mod send;
+mod send_file;
+mod snapshot_admin;
+mod target;
+mod tree;
+mod window;
+
+pub use diff::{Difference, diff};
+pub use directory::Directory;
+pub use error::Error;
+pub use local::{clone, roll_back};
+pub use progress::{Amount, Progress, Stage, Status};
+pub use receive::Received;
+pub use send::{check_file, receive_file, send, send_to_file, verify};
+pub use snapshot_admin::{Manager, SnapshotAdmin};
+pub use tree::Tree;

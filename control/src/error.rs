@@ -469,6 +469,12 @@ pub(crate) enum ControlError {
     /// The transport could not be set up.
     #[error("cannot open the administrator's connection: {0}")]
     Transport(#[from] QuicError),
+    /// A client's session could not be opened.
+    #[error(transparent)]
+    Client(#[from] cairn_client::startup::StartError),
+    /// A snapshot could not be compared or copied.
+    #[error(transparent)]
+    Transfer(#[from] cairn_transfer::Error),
 }
 
 impl ControlError {

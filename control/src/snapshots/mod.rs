@@ -1,5 +1,6 @@
-//! `cairnctl snapshot …`: creates, lists, deletes and schedules snapshots of directories.
+//! `cairnctl snapshot …`: creates, lists, deletes, schedules and copies snapshots of directories.
 
+mod copies;
 mod interval;
 mod requests;
 mod view;
@@ -62,6 +63,8 @@ pub(crate) enum SnapshotCommand {
         ("Remove the schedule, and keep its snapshots", "cairnctl snapshot schedule /home --off"),
     ]))]
     Schedule(ScheduleArguments),
+    #[command(flatten)]
+    Copy(copies::CopyCommand),
 }
 
 /// `cairnctl snapshot create`
@@ -150,6 +153,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), ControlError> {
         SnapshotCommand::List(arguments) => list(arguments).await,
         SnapshotCommand::Delete(arguments) => delete(arguments).await,
         SnapshotCommand::Schedule(arguments) => schedule(arguments).await,
+        SnapshotCommand::Copy(command) => Box::pin(copies::run(command)).await,
     }
 }
 

@@ -1,0 +1,152 @@
+//! `cairnctl snapshot diff`, `clone` and `rollback`, which stay within one cluster.
+
+use std::path::PathBuf;
+
+use cairn_proto::ids::SnapshotId;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_transfer::{Difference, Directory};
+use clap::Args;
+use serde::Serialize;
+
+use super::configs::Selection;
+use super::display::{CopyView, path_text, with_progress};
+use super::site::Site;
+use crate::error::ControlError;
+use crate::output;
+
+/// `cairnctl snapshot diff`
+#[derive(Args)]
+pub(crate) struct DiffArguments {
+    /// The directory, given as a path from the client's root.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// The name of the snapshot to compare from.
+    old: String,
+    /// The name of the snapshot to compare to.
+    new: String,
+    /// Print the output as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+/// `cairnctl snapshot clone`
+#[derive(Args)]
+pub(crate) struct CloneArguments {
+    /// The directory, given as a path from the client's root. Required unless `--id` is given.
+    #[arg(value_name = "DIR", required_unless_present = "id")]
+    directory: Option<PathBuf>,
+    /// The name of the snapshot. Required unless `--id` is given.
+    #[arg(required_unless_present = "id")]
+    name: Option<String>,
+    /// The directory that becomes the copy. Required unless `--to` is given.
+    #[arg(required_unless_present = "to")]
+    destination: Option<PathBuf>,
+    /// The ID that `cairnctl snapshot list` shows. Required unless a directory and a name are given.
+    #[arg(long, conflicts_with_all = ["directory", "name"], requires = "to")]
+    id: Option<u64>,
+    /// The directory that becomes the copy. Required unless it follows the name of the snapshot.
+    #[arg(long, value_name = "DIR", conflicts_with = "destination")]
+    to: Option<PathBuf>,
+    /// The directory to copy, given as a path within the snapshot.
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    path: PathBuf,
+    /// Print the output as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+/// `cairnctl snapshot rollback`
+#[derive(Args)]
+pub(crate) struct RollbackArguments {
+    /// The directory, given as a path from the client's root.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// The name of the snapshot.
+    name: String,
+    /// Print the output as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+/// A difference as it is printed.
+#[derive(Serialize)]
+struct DifferenceView {
+    /// One of "added", "removed", "renamed" and "modified".
+    change: &'static str,
+    path: String,
+    /// The former path of a renamed file.
+    from: Option<String>,
+    directory: bool,
+}
+
+impl DifferenceView {
+    fn of(Difference { old, new, kind, is_modified }: Difference) -> Self {
+        let (change, path, from) = match (old, new) {
+            (old, None) => ("removed", old.unwrap_or_default(), None),
+            (None, Some(new)) => (if is_modified { "modified" } else { "added" }, new, None),
+            (Some(old), Some(new)) => ("renamed", new, Some(path_text(&old))),
+        };
+        Self { change, path: path_text(&path), from, directory: kind == NodeKind::Directory }
+    }
+
+    fn text(&self) -> String {
+        let shown = |path| format!("{}{}", Printable(path), if self.directory { "/" } else { "" });
+        match (self.change, &self.from) {
+            (_, Some(from)) => format!("R {} -> {}", shown(from), shown(&self.path)),
+            ("added", _) => format!("+ {}", shown(&self.path)),
+            ("removed", _) => format!("- {}", shown(&self.path)),
+            _ => format!("M {}", shown(&self.path)),
+        }
+    }
+}
+
+pub(super) async fn diff(arguments: &DiffArguments) -> Result<(), ControlError> {
+    let differences = Site::with(arguments.selection.load()?, None, async |site| {
+        let directory = Directory::open(&site.core, &arguments.directory).await?;
+        let (old, new) = (directory.snapshot(&arguments.old).await?, directory.snapshot(&arguments.new).await?);
+        Ok(cairn_transfer::diff(&directory.at(old.id), &directory.at(new.id)).await?)
+    })
+    .await?;
+    let views = Vec::from_iter(differences.into_iter().map(DifferenceView::of));
+    output::write_list(&views, arguments.json, DifferenceView::text);
+    Ok(())
+}
+
+pub(super) async fn clone(arguments: &CloneArguments) -> Result<(), ControlError> {
+    let CloneArguments { directory, name, destination, id, to, path, json, selection } = arguments;
+    let destination = destination.as_ref().or(to.as_ref()).expect("the parser requires a destination");
+    let amount = Site::with(selection.load()?, None, async |site| {
+        let whole = if let (Some(directory), Some(name)) = (directory, name) {
+            let directory = Directory::open(&site.core, directory).await?;
+            directory.at(directory.snapshot(name).await?.id)
+        } else {
+            site.tree_by_id(SnapshotId(id.expect("the parser requires an ID if there is no name"))).await?
+        };
+        let source = whole.subtree(path).await?;
+        let destination = Directory::open_or_create(&site.core, destination).await?;
+        Ok(with_progress(async |progress| cairn_transfer::clone(&source, &destination, progress).await).await?)
+    })
+    .await?;
+    CopyView::new(name.clone(), amount).show("cloned", *json);
+    Ok(())
+}
+
+pub(super) async fn roll_back(arguments: &RollbackArguments) -> Result<(), ControlError> {
+    let (preserved, amount) = Site::with(arguments.selection.load()?, None, async |site| {
+        let directory = Directory::open(&site.core, &arguments.directory).await?;
+        let (id, admin) = (directory.snapshot(&arguments.name).await?.id, site.admin());
+        Ok(with_progress(async |progress| cairn_transfer::roll_back(&directory, id, admin, progress).await).await?)
+    })
+    .await?;
+    let mut view = CopyView::new(Some(arguments.name.clone()), amount);
+    view.preserved = Some(preserved);
+    view.show("rolled back to", arguments.json);
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! A client's session with one cluster, and the connection through which snapshots are created there.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::{MountSettings, Relatime};
+use cairn_client::startup::Connector;
+use cairn_proto::ids::SnapshotId;
+use cairn_transfer::{Manager, SnapshotAdmin, Tree};
+use uuid::Uuid;
+
+use super::admin::Administrator;
+use super::configs::Configs;
+use crate::connect::connect;
+use crate::error::ControlError;
+
+/// An open session.
+pub(super) struct Site {
+    pub(super) core: Arc<Filesystem>,
+    administrator: Option<Administrator>,
+    manager: Manager,
+}
+
+impl Site {
+    /// Opens a session, runs `work`, and closes the session.
+    ///
+    /// `receives_into` is the destination of a transfer. The session then ends any earlier session of this machine that
+    /// had the same destination, so the leases of an interrupted transfer do not delay the next one.
+    pub(super) async fn with<T>(
+        configs: Configs,
+        receives_into: Option<&Path>,
+        work: impl AsyncFnOnce(&Self) -> Result<T, ControlError>,
+    ) -> Result<T, ControlError> {
+        let label = match receives_into {
+            Some(path) => {
+                let hash = cairn_proto::block::BlockHash::of(path.as_os_str().as_encoded_bytes());
+                format!("cairnctl-receive-{}", &format!("{hash:?}")[..16])
+            }
+            None => format!("cairnctl-{}", Uuid::new_v4().simple()),
+        };
+        let admin = configs.admin.map(|admin| connect(&admin.identity, admin.metadata)).transpose()?;
+        let settings = MountSettings { relatime: Relatime::NEVER, delays_names: true, ..MountSettings::default() };
+        let connector = Connector::new(&configs.client, Path::new("/"), Path::new(&label), settings)?;
+        let core = connector.connect().await?;
+        let is_client_confined = core.settings().grant.is_subdirectory;
+        let administrator = admin.map(|client| Administrator { client, is_client_confined });
+        let site = Self { manager: Manager(core.clone()), administrator, core };
+        let outcome = work(&site).await;
+        // An operation that has succeeded has already made its changes durable.
+        let _ = site.core.shut_down().await;
+        outcome
+    }
+
+    pub(super) fn admin(&self) -> &dyn SnapshotAdmin {
+        match &self.administrator {
+            Some(administrator) => administrator,
+            None => &self.manager,
+        }
+    }
+
+    /// Returns the whole tree of a snapshot, even if its directory has been removed.
+    pub(super) async fn tree_by_id(&self, id: SnapshotId) -> Result<Tree, ControlError> {
+        let directory = match &self.administrator {
+            Some(administrator) => administrator.directory_of(id).await?,
+            None => self.manager.directory_of(id).await?.map(|(directory, _)| directory),
+        };
+        let directory = directory.ok_or_else(|| ControlError::NoSnapshot { wanted: format!("with the ID {id}") })?;
+        Ok(Tree::new(&self.core, id, directory)?)
+    }
+}

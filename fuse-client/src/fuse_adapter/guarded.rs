@@ -2,7 +2,8 @@
 //! would terminate the thread that read the request, and the mount would fail once all such threads had terminated.
 //!
 //! Every request passes through the table in this module. The table therefore also diverts the requests about
-//! snapshots, so that the handlers for live files never see an inode number of a snapshot.
+//! snapshots, so that the handlers for live files never see an inode number of a snapshot. The only exception is
+//! the source of a copy.
 
 use std::ffi::OsStr;
 use std::io;
@@ -179,13 +180,10 @@ impl fuser::Filesystem for Guarded {
             if in_snapshot(ino) => reply.error(Errno::EROFS);
         lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek)
             if in_snapshot(ino) => adapter.seek_in_snapshot_file(fh, offset, whence, reply);
-        // After EOPNOTSUPP, the kernel copies the data by reading and writing.
         copy_file_range(
             ino_in: INodeNo, fh_in: FileHandle, offset_in: u64, ino_out: INodeNo, fh_out: FileHandle,
             offset_out: u64, length: u64, flags: CopyFileRangeFlags, reply: ReplyWrite
-        )
-            if in_snapshot(ino_in) || in_snapshot(ino_out)
-            => reply.error(if in_snapshot(ino_out) { Errno::EROFS } else { Errno::EOPNOTSUPP });
+        ) if in_snapshot(ino_out) => reply.error(Errno::EROFS);
         tmpfile(
             parent: INodeNo, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner, reply: ReplyCreate
         ) if in_snapshot(parent) => reply.error(Errno::EROFS);

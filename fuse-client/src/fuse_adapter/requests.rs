@@ -39,6 +39,7 @@ use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::on_behalf_of::on_behalf_of;
+use cairn_client::snapshots::is_tagged;
 
 /// The maximum number of bytes that one copy_file_range request copies. The value is below 4 GiB, and is a multiple of
 /// every block size.
@@ -720,7 +721,7 @@ impl fuser::Filesystem for FuseAdapter {
     fn copy_file_range(
         &self,
         req: &Request,
-        _ino_in: INodeNo,
+        ino_in: INodeNo,
         fh_in: FileHandle,
         offset_in: u64,
         ino_out: INodeNo,
@@ -734,14 +735,21 @@ impl fuser::Filesystem for FuseAdapter {
         // The length is limited because the response cannot express a larger byte count. After a short copy,
         // applications request the remainder.
         let length = len.min(u64::from(MAX_COPY_BYTES));
+        let in_snapshot = is_tagged(inode(ino_in)).then(|| self.snapshots.file(fh_in.0));
         let work = async move {
             let filesystem = serving.ready().await;
-            let (source, to) = (filesystem.handle(fh_in.0)?, filesystem.handle(fh_out.0)?);
-            if filesystem.leaves_copy_to_kernel(&source, &to).await {
-                // The application does not see this error, because the kernel falls back to reading and writing.
-                return Err(FsError::NotSupported.into());
-            }
-            let copied = filesystem.copy_range(caller, (&source, offset_in), (&to, offset_out), length).await?;
+            let to = filesystem.handle(fh_out.0)?;
+            let copied = if let Some(file) = in_snapshot {
+                let (snapshot, source) = file?.origin();
+                filesystem.copy_from_snapshot(caller, (snapshot, source, offset_in), (&to, offset_out), length).await?
+            } else {
+                let source = filesystem.handle(fh_in.0)?;
+                if filesystem.leaves_copy_to_kernel(&source, &to).await {
+                    // The application does not see this error, because the kernel falls back to reading and writing.
+                    return Err(FsError::NotSupported.into());
+                }
+                filesystem.copy_range(caller, (&source, offset_in), (&to, offset_out), length).await?
+            };
             filesystem.clear_setgid_after_change(caller, to.file().inode, groups_of(task)).await?;
             Ok(copied)
         };

@@ -54,6 +54,11 @@ impl SnapshotFile {
         Ok(Self { snapshot, inode, size, version, extents: Mutex::new(extents), pattern: Mutex::default() })
     }
 
+    /// Returns the snapshot, and the number of the file without a tag.
+    pub fn origin(&self) -> (SnapshotId, InodeId) {
+        (self.snapshot, self.inode)
+    }
+
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
     pub async fn read(&self, reader: &SnapshotReader, request: RequestId, offset: u64, length: u32) -> Result<Vec<u8>> {
         let end = self.size.min(offset.saturating_add(length.into()));

@@ -46,6 +46,6 @@ install_default_tools() {
 }
 
 install_release_tools() {
-    packages chromium
+    packages chromium postgresql
     { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus
 }

@@ -1,12 +1,14 @@
-//! A database whose program, mount or servers are killed: SQLite in both of its journal modes finds itself
-//! whole afterwards, with every transaction that it had said to be committed.
+//! A database recovers with every committed transaction after its program, mount or servers were killed, and from a
+//! clone of any snapshot that was created while it was being written.
 
 use std::fs::{self, File};
-use std::path::Path;
-use std::process::{Child, Command};
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, require_sqlite, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, require_sqlite, run, size, wait_for};
 use rand::Rng;
 
 /// Adds rows with the numbers that follow, a transaction each, and prints each once it is committed. With a rollback
@@ -48,9 +50,14 @@ fn python(script: &str, path: &Path, arguments: &[&str]) -> Command {
     command
 }
 
+/// Returns the number of transactions that the writer has reported in the file `printed`.
+fn committed(printed: &Path) -> usize {
+    fs::read_to_string(printed).expect("the writer's output").lines().filter(|line| !line.is_empty()).count()
+}
+
 /// Waits until the writer has reported `count` more transactions in the file `printed`.
 fn wait_for_transactions(printed: &Path, count: usize) {
-    let reported = || fs::read_to_string(printed).expect("the writer's output").lines().count();
+    let reported = || committed(printed);
     let target = reported() + count;
     wait_for(&format!("{count} transactions"), Duration::from_secs(180), || (reported() >= target).then_some(()));
 }
@@ -100,4 +107,125 @@ fn sqlite_keeps_every_transaction_when_anything_is_killed() {
             assert!(found == committed || found == committed + 1, "{what}: {committed} committed, {found} found");
         }
     }
+}
+
+/// Creates snapshots of `/db` while a writer runs. Returns how many transactions were committed before each of them.
+fn snapshots_under_load(cluster: &DevCluster, printed: &Path, seed: &Seed) -> Vec<usize> {
+    let mut dice = seed.rng(0);
+    let snapshot = |number: usize| {
+        wait_for_transactions(printed, dice.random_range(1..40));
+        let before = committed(printed);
+        cluster.administer(&["snapshot", "create", "/db", &number.to_string()]);
+        before
+    };
+    (0..size("CAIRN_DATABASE_SNAPSHOTS", (4, 50, 50))).map(snapshot).collect()
+}
+
+/// Clones each snapshot, and checks the number of rows that `recover` finds in the clone.
+fn check_clones(cluster: &DevCluster, committed: &[usize], recover: impl Fn(&Path) -> usize) {
+    for (number, committed) in committed.iter().enumerate() {
+        cluster.administer(&["snapshot", "clone", "/db", &number.to_string(), "/clone"]);
+        let clone = cluster.mount(1).join("clone");
+        let found = recover(&clone);
+        assert!(found >= *committed, "snapshot {number}: {committed} committed before it, {found} found");
+        fs::remove_dir_all(clone).expect("remove the clone");
+        cluster.administer(&["snapshot", "delete", "/db", &number.to_string()]);
+    }
+}
+
+fn output_of(command: &mut Command) -> String {
+    let output = command.output().expect("the program starts");
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn sqlite_recovers_from_a_clone_of_every_snapshot() {
+    require_sqlite();
+    let (seed, cluster) = (Seed::new("databases"), DevCluster::with_shape(Shape::of(1)));
+    let (directory, printed) = (cluster.mount(1).join("db"), cluster.outside().join("printed"));
+    for mode in ["delete", "wal"] {
+        fs::create_dir(&directory).expect("mkdir");
+        let output = File::create(&printed).expect("a file");
+        let writer = python(WRITER, &directory.join("t.db"), &[mode]).stdout(output).spawn().expect("python");
+        let committed = snapshots_under_load(&cluster, &printed, &seed);
+        end(writer);
+        check_clones(&cluster, &committed, |clone| {
+            output_of(&mut python(CHECK, &clone.join("t.db"), &[])).trim().parse().expect("a number")
+        });
+        fs::remove_dir_all(&directory).expect("remove the database");
+    }
+}
+
+/// PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65_534;
+
+/// A PostgreSQL server that listens only on a Unix socket. Dropping the value stops it without a checkpoint.
+struct Postgres {
+    data: PathBuf,
+    sockets: PathBuf,
+}
+
+impl Postgres {
+    fn command(program: &str) -> Command {
+        let versions =
+            fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed (Debian package postgresql)");
+        let newest = versions.map(|version| version.expect("an entry").path()).max().expect("a version");
+        let mut command = Command::new(newest.join("bin").join(program));
+        command.uid(NOBODY).gid(NOBODY).current_dir("/").env_clear();
+        command
+    }
+
+    fn start(data: &Path, sockets: &Path) -> Self {
+        let server = Self { data: data.to_owned(), sockets: sockets.to_owned() };
+        let options = format!("-k {} -c listen_addresses='' -c max_wal_size=32MB", sockets.display());
+        let mut start = Self::command("pg_ctl");
+        start.args(["start", "--timeout", "600", "-o", &options, "-D"]).arg(data).arg("-l").arg(sockets.join("log"));
+        let is_started = start.stdout(Stdio::null()).status().expect("pg_ctl starts").success();
+        assert!(is_started, "{}", fs::read_to_string(sockets.join("log")).unwrap_or_default());
+        server
+    }
+
+    fn client(&self) -> Command {
+        let mut command = Self::command("psql");
+        command.args(["-qAtX", "-v", "ON_ERROR_STOP=1", "-d", "postgres", "-h"]).arg(&self.sockets);
+        command
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        let mut stop = Self::command("pg_ctl");
+        let _ = stop.args(["stop", "--timeout", "600", "-m", "immediate", "-D"]).arg(&self.data).output();
+    }
+}
+
+#[test]
+fn postgresql_recovers_from_a_clone_of_every_snapshot() {
+    const SCHEMA: &str = "create extension amcheck; create table t(n serial primary key, b text)";
+    const LOAD: &str = "insert into t(b) select string_agg(md5(random()::text), '') from generate_series(1, 900) \
+                        returning n \\watch 0.001\n";
+    const COUNT: &str = "select count(*) from t, bt_index_check('t_pkey', true) where length(b) = 28800 \
+                         having count(*) = max(n)";
+    let (seed, cluster) = (Seed::new("databases"), DevCluster::with_shape(Shape::of(1)));
+    let (data, outside) = (cluster.mount(1).join("db"), cluster.outside());
+    let (sockets, printed, script) = (outside.join("sockets"), outside.join("printed"), outside.join("load.sql"));
+    for directory in [&data, &sockets] {
+        fs::create_dir(directory).and_then(|()| chown(directory, Some(NOBODY), Some(NOBODY))).expect("a directory");
+    }
+    run(Postgres::command("initdb").args(["--data-checksums", "--auth", "trust", "-D"]).arg(&data));
+    let server = Postgres::start(&data, &sockets);
+    run(server.client().args(["-c", SCHEMA]));
+    fs::write(&script, LOAD).expect("write");
+    let (input, output) = (File::open(&script).expect("open"), File::create(&printed).expect("a file"));
+    let writer = server.client().stdin(input).stdout(output).spawn().expect("psql");
+    let committed = snapshots_under_load(&cluster, &printed, &seed);
+    end(writer);
+    drop(server);
+    check_clones(&cluster, &committed, |clone| {
+        // The file names the process of the original server, whose number may be in use again.
+        fs::remove_file(clone.join("postmaster.pid")).expect("the lock file");
+        let recovered = Postgres::start(clone, &sockets);
+        output_of(recovered.client().args(["-c", COUNT])).trim().parse().expect("rows without a gap")
+    });
 }

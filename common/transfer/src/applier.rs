@@ -25,8 +25,8 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// `top` is the number that the directory has at the source. `start` is a snapshot of the directory's present state,
-    /// which is needed unless the directory is empty.
+    /// `top` is the number that the directory has at the source. `start` is a snapshot of the directory's present
+    /// state, which is needed unless the directory is empty.
     pub(crate) fn new(directory: &Directory, top: InodeId, start: Option<Tree>) -> Self {
         let target = Arc::new(Target::new(directory.core.clone(), directory.inode, top, start));
         Self { target, scheduler: Scheduler::new(), top, is_removing: true }

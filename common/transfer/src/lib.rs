@@ -1,8 +1,8 @@
 //! Compares, clones, rolls back, sends and receives snapshots of directories (`docs/design/snapshot-copies.md`).
 //!
-//! Every operation is built from the same parts. `producer` lists the changes that turn one tree into another, `applier`
-//! performs them in a live directory, and `checker` proves that a snapshot has exactly these changes. `send_file`
-//! stores them. All operations need a client whose grant includes the user root.
+//! Every operation is built from the same parts. `producer` lists the changes that turn one tree into another,
+//! `applier` performs them in a live directory, and `checker` proves that a snapshot has exactly these changes.
+//! `send_file` stores them. All operations need a client whose grant includes the user root.
 
 mod applier;
 mod change;

@@ -48,7 +48,7 @@ pub struct Received {
 /// The origin of the changes.
 #[async_trait]
 pub(crate) trait Feed: Send {
-    /// Pushes all changes. `attempts` are the states in which earlier transfers from `base` may have left the directory.
+    /// Pushes all changes. `attempts` are the states that earlier transfers from `base` may have left.
     async fn feed(&mut self, base: &Tree, attempts: &[Tree], sink: &mut dyn Sink) -> Result<()>;
 }
 
@@ -75,6 +75,14 @@ impl<'a> Receiver<'a> {
     }
 
     pub(crate) async fn receive(&self, header: &Header, feed: &mut dyn Feed) -> Result<Received> {
+        let received = self.receive_if_absent(header, feed).await?;
+        for empty in self.directory.own_snapshots().await?.iter().filter(|one| name_of(one) == EMPTY) {
+            self.admin.delete(empty.id).await?;
+        }
+        Ok(received)
+    }
+
+    async fn receive_if_absent(&self, header: &Header, feed: &mut dyn Feed) -> Result<Received> {
         if let Some(present) = self.snapshots.iter().find(|one| one.uuid == header.uuid) {
             let (snapshot, name, amount) = (present.id, name_of(present), Amount::default());
             return Ok(Received { snapshot, name, base: None, was_present: true, preserved: None, amount });
@@ -85,12 +93,7 @@ impl<'a> Receiver<'a> {
         let base = self.base(header).await?;
         let outcome = self.transfer(header, &base, feed).await;
         let cleaned = self.clean_up().await;
-        let received = outcome?;
-        cleaned?;
-        for empty in self.directory.own_snapshots().await?.iter().filter(|one| name_of(one) == EMPTY) {
-            self.admin.delete(empty.id).await?;
-        }
-        Ok(received)
+        outcome.and_then(|received| cleaned.map(|()| received))
     }
 
     /// Returns the tree to which the changes apply.

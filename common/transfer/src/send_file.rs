@@ -18,8 +18,6 @@ use crate::metadata::Metadata;
 
 const MAGIC: &[u8; 8] = b"CAIRNSND";
 const VERSION: u32 = 1;
-/// The limit for decoding a frame. It exceeds the size of all the extended attributes that one inode can have.
-const DECODED_BYTES: usize = 1 << 30;
 const DAMAGED: Error = Error::BadFile { reason: "it is damaged; copy or create it again" };
 const TRUNCATED: Error = Error::BadFile { reason: "it is truncated; copy or create it again" };
 
@@ -44,6 +42,16 @@ pub(crate) struct Base {
 
 fn checksum(previous: &[u8; 32], bytes: &[u8]) -> [u8; 32] {
     blake3::Hasher::new().update(previous).update(bytes).finalize().into()
+}
+
+/// Decodes a frame. The decoder allocates any length that a value claims up to its limit, so the limit follows the size
+/// of the frame. The largest limit exceeds the size of all the extended attributes that one inode can have.
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    match bytes.len() {
+        ..0x1000 => codec::decode_within::<0x2_0000, T>(bytes).ok(),
+        0x1000..0x50_0000 => codec::decode_within::<0x80_0000, T>(bytes).ok(),
+        _ => codec::decode_within::<0x4000_0000, T>(bytes).ok(),
+    }
 }
 
 /// Writes frames.
@@ -118,7 +126,7 @@ impl<R: Read> Reader<R> {
         }
         match length {
             0 if self.up_to(1)?.is_empty() => Ok(None),
-            _ => codec::decode_within::<DECODED_BYTES, T>(&bytes).map(Some).map_err(|_| DAMAGED),
+            _ => decode(&bytes).map(Some).ok_or(DAMAGED),
         }
     }
 

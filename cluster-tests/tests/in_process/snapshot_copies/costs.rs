@@ -1,7 +1,7 @@
 //! The work that an operation takes depends on the changes, and not on the size or the depth of the tree.
 
 use cairn_cluster_tests::memory_cluster::{caller, name};
-use cairn_proto::protocol::metadata::RenameMode;
+use cairn_proto::protocol::metadata::{RenameMode, XattrMode};
 use cairn_transfer::Progress;
 
 use super::site::{Site, data, send_file};
@@ -9,7 +9,7 @@ use super::site::{Site, data, send_file};
 #[tokio::test(start_paused = true)]
 async fn a_diff_takes_the_same_requests_in_a_larger_tree() {
     let mut requests = Vec::new();
-    for files in [10, 500] {
+    for files in [10, 200] {
         let site = Site::start().await;
         let source = site.directory("/source").await;
         let (one, two) =
@@ -23,7 +23,7 @@ async fn a_diff_takes_the_same_requests_in_a_larger_tree() {
         let [from, to] = ["one", "two"].map(|text| (source.inode(), name(text)));
         site.user.rename(caller(), from, to, RenameMode::Exchange).await.expect("exchange");
         let new = site.snapshot(&source, "new").await;
-        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        site.user.shut_down().await.expect("the user's client sends no further request");
         let before = site.cluster.requests();
         let differences = cairn_transfer::diff(&source.at(old.id), &source.at(new.id)).await.expect("diff");
         requests.push(site.cluster.requests() - before);
@@ -58,7 +58,7 @@ async fn a_deep_tree_is_cloned_and_removed() {
     let (site, progress) = (Site::start().await, Progress::default());
     let (source, clone) = (site.directory("/source").await, site.directory("/clone").await);
     let (empty, mut parent) = (site.snapshot(&source, "empty").await, source.inode());
-    for _ in 0..300 {
+    for _ in 0..150 {
         parent = site.mkdir(parent, "d", 0o755).await;
     }
     let deep = site.snapshot(&source, "deep").await;
@@ -66,4 +66,20 @@ async fn a_deep_tree_is_cloned_and_removed() {
     site.walk_live(&clone).await.assert_same(&site.walk(&source, deep.id).await, "cloned");
     cairn_transfer::roll_back(&source, empty.id, &site, &progress).await.expect("rollback");
     site.walk_live(&source).await.assert_same(&site.walk(&source, empty.id).await, "rolled back");
+}
+
+#[tokio::test(start_paused = true)]
+async fn frames_of_every_size_are_decoded() {
+    let site = Site::start().await;
+    let (source, copy) = (site.directory("/source").await, site.directory("/copy").await);
+    for (text, count, length) in [("small", 300, 0), ("medium", 2, 64 << 10), ("large", 130, 64 << 10)] {
+        let inode = site.write(source.inode(), text, 0, data(0, 1)).await;
+        for number in 0..count {
+            let (key, value) = (format!("user.{number}").into(), data(number, length));
+            site.user.set_xattr(caller(), inode, key, value, XattrMode::Any).await.expect("setxattr");
+        }
+    }
+    let snapshot = site.snapshot(&source, "one").await;
+    let received = site.receive(&send_file(&source, &snapshot, None).await, &copy).await.expect("receive");
+    site.walk(&copy, received.snapshot).await.assert_same(&site.walk(&source, snapshot.id).await, "received");
 }

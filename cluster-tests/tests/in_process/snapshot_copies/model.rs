@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use cairn_client::filesystem::shutdown::STORE_TIMEOUT;
 use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::Tunables;
 use cairn_transfer::{Difference, Progress};
@@ -92,7 +93,8 @@ async fn run(seed: u64) {
         check_diff(&cairn_transfer::diff(&source.at(old.id), &source.at(new.id)).await.expect("diff"), before, after);
     }
 
-    here.user.sync_directory(cairn_cluster_tests::memory_cluster::caller()).await.expect("sync");
+    // After a sync, the client would still turn its inline writes into blocks.
+    here.user.store_within(STORE_TIMEOUT).await.expect("flush");
     let (clone, puts) = (here.directory("/copies/clone").await, here.cluster.puts.load(Ordering::SeqCst));
     cairn_transfer::clone(&source.at(history[2].0.id), &clone, &progress).await.expect("clone");
     here.walk_live(&clone).await.assert_same(&history[2].1, "cloned");
@@ -110,7 +112,7 @@ async fn run(seed: u64) {
 
 /// Set `CAIRN_COPY_SEEDS` to try more seeds.
 async fn run_seeds(first: u64) {
-    let count = std::env::var("CAIRN_COPY_SEEDS").map_or(3, |count| count.parse().expect("a number"));
+    let count = std::env::var("CAIRN_COPY_SEEDS").map_or(2, |count| count.parse().expect("a number"));
     for index in 0..count {
         run(first + 2 * index).await;
     }

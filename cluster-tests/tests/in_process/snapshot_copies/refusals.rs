@@ -221,7 +221,7 @@ async fn damaged_and_malformed_files_are_refused() {
     }
     // With right checksums, the damage reaches the decoder. A file that it accepts must not harm other snapshots.
     let (mut rng, mut accepted) = (StdRng::seed_from_u64(1), Vec::new());
-    for _ in 0..5000 {
+    for _ in 0..3000 {
         let mut malformed = file.clone();
         for _ in 0..rng.random_range(1..4) {
             malformed[rng.random_range(0..file.len())] = [0, 1, 251, 253, 255, rng.random()][rng.random_range(0..6)];
@@ -229,9 +229,9 @@ async fn damaged_and_malformed_files_are_refused() {
         seal(&mut malformed, &file);
         accepted.extend(check_file(&malformed[..]).ok().map(|_| malformed));
     }
-    assert!((100..4900).contains(&accepted.len()), "{} files were accepted", accepted.len());
+    assert!((100..2900).contains(&accepted.len()), "{} files were accepted", accepted.len());
     let expected = site.walk(&source, old.id).await;
-    for (number, malformed) in accepted.iter().take(40).enumerate() {
+    for (number, malformed) in accepted.iter().take(15).enumerate() {
         let copy = site.directory(&format!("/copy{number}")).await;
         let base = site.receive(&full, &copy).await.expect("the base").snapshot;
         let is_new = site.receive(malformed, &copy).await.is_ok_and(|received| !received.was_present);

@@ -1,1 +1,5 @@
 //! Compares, clones, rolls back, sends and receives snapshots with `cairnctl`.
+
+mod clones;
+mod transfers;
+mod trees;

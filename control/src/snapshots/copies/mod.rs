@@ -51,7 +51,7 @@ pub(crate) enum CopyCommand {
     #[command(after_help = examples(&[
         ("Send a snapshot to another cluster", "cairnctl snapshot send /home monday --to offsite:/home"),
         ("Pull the newest snapshot from another cluster", "cairnctl snapshot send main:/home --to /home"),
-        ("Write the changes of one day to a file", "cairnctl snapshot send /home tuesday --base monday --file tue.send"),
+        ("Write one day's changes to a file", "cairnctl snapshot send /home tuesday --base monday --file tue.send"),
     ]))]
     Send(transfer::SendArguments),
     /// Create a snapshot from a file that `cairnctl snapshot send` has written.

@@ -68,6 +68,15 @@ pub enum Error {
         /// The part that differs.
         what: String,
     },
+    /// A snapshot that has already been received is not equal to its source.
+    #[error(
+        "the snapshot at the destination differs from its source in {what}; delete it, and send it to an empty \
+        directory"
+    )]
+    BadCopy {
+        /// The part that differs.
+        what: String,
+    },
     /// A send file cannot be used.
     #[error("the send file is refused because {reason}")]
     BadFile {

@@ -83,7 +83,10 @@ pub async fn verify(source: &Tree, copy: &Tree, progress: &Progress) -> Result<(
     progress.begin(Stage::Verifying, None);
     let mut checker = Checker::new(None, copy.clone(), source.top);
     let pushed = produce_loaded(None, source, Skip::All, &mut progress.counting(&mut checker)).await;
-    checker.finish(pushed).await
+    match checker.finish(pushed).await {
+        Err(Error::Differs { what }) => Err(Error::BadCopy { what }),
+        outcome => outcome,
+    }
 }
 
 async fn header(source: &Directory, snapshot: &VisibleSnapshot, base: Option<&VisibleSnapshot>) -> Result<Header> {

@@ -175,7 +175,8 @@ impl Tree {
     /// Returns the locations of those inodes that lie in the tree.
     pub(crate) async fn locate(&self, inodes: BTreeSet<InodeId>) -> Result<HashMap<InodeId, Location>> {
         let inodes = Vec::from_iter(inodes);
-        let groups = inodes.chunks(tunables().first_page_entries as usize).map(<[InodeId]>::to_vec).collect();
+        let group_size = tunables().leases_per_message.min(tunables().first_page_entries as usize);
+        let groups = inodes.chunks(group_size).map(<[InodeId]>::to_vec).collect();
         let found = for_all(groups, |group| self.clone().locate_group(group)).await?;
         let located = inodes.into_iter().zip(found.into_iter().flatten());
         Ok(located.filter_map(|(inode, location)| Some((inode, location?))).collect())

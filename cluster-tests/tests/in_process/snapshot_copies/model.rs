@@ -125,5 +125,5 @@ async fn copies_equal_their_sources() {
 
 #[tokio::test(start_paused = true)]
 async fn copies_equal_their_sources_with_small_limits() {
-    run_seeds(1).await;
+    run_seeds(5).await;
 }

@@ -148,7 +148,7 @@ async fn a_concurrent_writer_never_yields_a_received_snapshot() {
             site.walk(&copy, preserved).await.assert_same(&tampered, "preserved");
             let (source, progress) = (setup.source.at(setup.new.id), Progress::default());
             let verified = cairn_transfer::verify(&source, &copy.at(preserved), &progress).await;
-            assert!(matches!(verified, Err(Error::Differs { .. })), "change {kind}: {verified:?}");
+            assert!(matches!(verified, Err(Error::BadCopy { .. })), "change {kind}: {verified:?}");
         }
     }
 }

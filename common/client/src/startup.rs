@@ -90,8 +90,8 @@ impl Connector {
         let identity = Identity::load(&config.identity)?;
         identity.watch(Arc::new(SystemClock));
         let transport: Arc<dyn Transport> = Arc::new(QuicTransport::new(&identity)?);
-        // The client can renew its certificate itself, because it does not share the certificate files with other
-        // processes.
+        // Other processes may use the same files. A renewal keeps the key and replaces the file atomically, so it does
+        // not matter which of them renews the certificate.
         let (file, clock) = (config.identity.certificate.clone(), Arc::new(SystemClock));
         let servers = KnownServers::kept_beside(&file, config.metadata.clone());
         let known = servers.clone();

@@ -3,7 +3,7 @@
 //! has been written to its file ([`Identity::watch`]).
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use cairn_proto::clock::Clock;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::Service;
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
-use cairn_runtime::durable_file;
+use cairn_runtime::durable_file::{self, DurableFileError};
 
 /// The file name of a server's renewed certificate. The file is in the data directory, because a server may not write
 /// anywhere else.
@@ -45,7 +45,7 @@ pub fn keep_renewed(
             if let Some(own) = identity.renewable().filter(|own| clock.wall().seconds >= own.due_s()) {
                 let servers = servers();
                 match renew(&*transport, &servers, &own).await {
-                    Ok(certificate) => match durable_file::write(&file, certificate.as_bytes()) {
+                    Ok(certificate) => match save(&file, &certificate) {
                         Ok(()) => {
                             tracing::info!(file = %file.display(), "renewed the certificate");
                             pause = MAX_DELAY;
@@ -59,6 +59,13 @@ pub fn keep_renewed(
             pause = (pause * 2).min(MAX_DELAY);
         }
     }))
+}
+
+/// Replaces the certificate file. A mount and `cairnctl` may share the file, so a writer first locks the old file if
+/// there is one.
+fn save(file: &Path, certificate: &str) -> Result<(), DurableFileError> {
+    let _lock = std::fs::File::open(file).and_then(|old| old.lock().map(|()| old));
+    durable_file::write(file, certificate.as_bytes())
 }
 
 async fn renew(transport: &dyn Transport, servers: &[SocketAddr], own: &Renewable) -> Result<String, String> {

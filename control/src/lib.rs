@@ -131,7 +131,7 @@ enum Command {
     /// Show or set the replication factor of directories.
     #[command(subcommand)]
     Replicas(replicas::ReplicasCommand),
-    /// Create, list, delete and schedule snapshots of directories.
+    /// Create, schedule, compare, copy and send snapshots of directories.
     #[command(subcommand)]
     Snapshot(snapshots::SnapshotCommand),
     /// Set, list and remove the quotas of directories.

@@ -7,7 +7,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::Filesystem;
 use cairn_proto::clock::{Clock, SystemClock};
-use cairn_proto::ids::{InodeId, RequestId, SnapshotId, SnapshotUuid};
+use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, NewNode, NodeKind};
 use cairn_proto::protocol::snapshots::{VisibleSnapshot, name_for_time};
@@ -72,8 +72,7 @@ impl Directory {
     /// The snapshots of a transfer that has not been completed are omitted.
     pub async fn snapshots(&self) -> Result<Vec<VisibleSnapshot>> {
         let mut all = self.core.snapshots().snapshots(RequestId::random(), self.inode, None).await?;
-        let temporary = Vec::from_iter(all.iter().map(name_of).filter(|name| name.starts_with(TEMPORARY)));
-        all.retain(|one| !temporary.contains(&name_of(one)) && !temporary.contains(&candidate_name(one.uuid)));
+        all.retain(|one| !name_of(one).starts_with(TEMPORARY));
         Ok(all)
     }
 
@@ -113,10 +112,4 @@ impl Directory {
 
 pub(crate) fn name_of(snapshot: &VisibleSnapshot) -> String {
     String::from_utf8_lossy(snapshot.name.as_bytes()).into_owned()
-}
-
-/// Returns the name of the temporary snapshot that is verified before the snapshot with this UUID is created. For as
-/// long as both exist, the latter is not known to be equal to the former.
-pub(crate) fn candidate_name(uuid: SnapshotUuid) -> String {
-    format!("{TEMPORARY}{uuid}")
 }

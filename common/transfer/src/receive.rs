@@ -1,7 +1,7 @@
 //! Turns changes into a snapshot of the destination that is equal to the source's snapshot.
 //!
 //! The directory is first returned to the base. The changes are then applied, and a temporary snapshot of the result is
-//! verified. The real snapshot is created last, and is kept only if it equals the temporary one.
+//! verified. That snapshot gets its real name and UUID last, so an unverified snapshot never has them.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek};
@@ -14,7 +14,7 @@ use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use crate::applier::Applier;
 use crate::change::{Action, Change, Content, Sink};
 use crate::checker::{Checker, require_unchanged};
-use crate::directory::{Directory, TEMPORARY, candidate_name, name_of};
+use crate::directory::{Directory, TEMPORARY, name_of};
 use crate::error::{Error, Result};
 use crate::producer::{Data, produce};
 use crate::progress::{Amount, Progress, Stage};
@@ -139,9 +139,8 @@ impl<'a> Receiver<'a> {
         let mut recorder = Recorder::new(self.directory, header.top, &start)?;
         let pushed = feed.feed(base, &attempts, &mut self.progress.counting(&mut recorder)).await;
         let amount = self.progress.status().done;
-        let candidate = self.verified(recorder, pushed, &candidate_name(header.uuid)).await?;
-        let snapshot = self.admin.create(self.directory.inode, &header.name, header.uuid).await?;
-        self.confirm(&candidate, snapshot).await?;
+        let snapshot = self.verified(recorder, pushed, &format!("{TEMPORARY}result")).await?.snapshot;
+        self.admin.rename(snapshot, &header.name, header.uuid).await?;
         let (name, base) = (header.name.clone(), header.base.as_ref().map(|base| base.name.clone()));
         Ok(Received { snapshot, name, base, was_present: false, preserved, amount })
     }
@@ -163,30 +162,13 @@ impl<'a> Receiver<'a> {
         checker.finish(pushed).await.map(|()| result)
     }
 
-    /// Deletes a received snapshot unless it is known to equal its verified candidate.
-    async fn confirm(&self, candidate: &Tree, snapshot: SnapshotId) -> Result<()> {
-        let outcome = require_unchanged(candidate, &self.directory.at(snapshot)).await;
-        if outcome.is_err() {
-            self.admin.delete(snapshot).await?;
-        }
-        outcome
-    }
-
-    /// Deletes the temporary snapshots. A received snapshot whose candidate still exists is confirmed first.
+    /// Deletes the temporary snapshots.
     async fn clean_up(&self) -> Result<()> {
-        let all = self.directory.own_snapshots().await?;
-        for temporary in &all {
-            let name = name_of(temporary);
-            if !name.starts_with(TEMPORARY) || name == EMPTY {
-                continue;
+        for snapshot in self.directory.own_snapshots().await? {
+            let name = name_of(&snapshot);
+            if name.starts_with(TEMPORARY) && name != EMPTY {
+                self.admin.delete(snapshot.id).await?;
             }
-            if let Some(received) = all.iter().find(|one| one.id > temporary.id && candidate_name(one.uuid) == name) {
-                match self.confirm(&self.directory.at(temporary.id), received.id).await {
-                    Err(Error::Differs { .. }) => {}
-                    outcome => outcome?,
-                }
-            }
-            self.admin.delete(temporary.id).await?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Creates and deletes the snapshots that a rollback or a transfer needs. An ordinary client is not allowed to do that.
+//! Creates, renames and deletes the snapshots that a rollback or a transfer needs. An ordinary client may not do that.
 
 use std::sync::Arc;
 
@@ -17,6 +17,8 @@ use crate::error::{Error, Result};
 pub trait SnapshotAdmin: Send + Sync {
     /// Creates a snapshot with this UUID, or fails.
     async fn create(&self, directory: InodeId, name: &str, uuid: SnapshotUuid) -> Result<SnapshotId>;
+    /// Gives a snapshot a new name and UUID in one step.
+    async fn rename(&self, snapshot: SnapshotId, name: &str, uuid: SnapshotUuid) -> Result<()>;
     /// Deletes a snapshot, if it exists.
     async fn delete(&self, snapshot: SnapshotId) -> Result<()>;
 }
@@ -44,6 +46,7 @@ impl Manager {
             }
             MetadataReply::Managed(Err(FsError::Exists)) => "its name is in use; delete the other snapshot".to_owned(),
             MetadataReply::Managed(Err(FsError::NoSpace)) => "the directory has too many; delete some".to_owned(),
+            MetadataReply::Managed(Err(FsError::Stale)) => "it has been deleted; run the command again".to_owned(),
             MetadataReply::Managed(Err(error)) => error.to_string(),
             _ => return Err(Error::unexpected("a manager's request")),
         };
@@ -60,6 +63,11 @@ impl SnapshotAdmin for Manager {
             ManageReply::Snapshot(_) => Err(Error::NameTaken { name: name.to_owned() }),
             _ => Err(Error::unexpected("the creation of a snapshot")),
         }
+    }
+
+    async fn rename(&self, snapshot: SnapshotId, name: &str, uuid: SnapshotUuid) -> Result<()> {
+        let request = ManageRequest::RenameSnapshot { snapshot, name: name.to_owned(), uuid };
+        self.ask("name the received snapshot", request).await.map(drop)
     }
 
     async fn delete(&self, snapshot: SnapshotId) -> Result<()> {

@@ -281,6 +281,15 @@ pub enum Action {
         /// The snapshot.
         snapshot: SnapshotId,
     },
+    /// Gives a snapshot a new name and UUID. Outcome: `Snapshot`, with the error `Stale` if the snapshot does not exist.
+    RenameSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The new name.
+        name: String,
+        /// The new ID.
+        uuid: SnapshotUuid,
+    },
     /// Removes old versions that only deleted snapshots needed. The leader proposes this action while
     /// `catalog::is_releasing` is true. Outcome: `Done`.
     ReleaseHistory {

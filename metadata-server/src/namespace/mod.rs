@@ -116,6 +116,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::Defragment(step) => ops::defragment(state, step).map(|()| Outcome::Done),
         Action::CreateSnapshot(new) => ops::create_snapshot(state, new),
         Action::DeleteSnapshot { snapshot } => ops::delete_snapshot(state, *snapshot).map(|()| Outcome::Done),
+        Action::RenameSnapshot { snapshot, name, uuid } => ops::rename_snapshot(state, *snapshot, name, *uuid),
         Action::ReleaseHistory { limit } => ops::release_history(state, *limit as usize).map(|()| Outcome::Done),
         Action::SetSnapshotSchedule { directory, schedule } => {
             ops::set_snapshot_schedule(state, *directory, *schedule).map(|()| Outcome::Done)

@@ -79,6 +79,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::Defragment(_) => "defragment",
         Action::CreateSnapshot(_) => "create_snapshot",
         Action::DeleteSnapshot { .. } => "delete_snapshot",
+        Action::RenameSnapshot { .. } => "rename_snapshot",
         Action::ReleaseHistory { .. } => "release_history",
         Action::SetSnapshotSchedule { .. } => "set_snapshot_schedule",
         Action::SetQuota { .. } => "set_quota",

@@ -50,6 +50,17 @@ pub(super) async fn handle(
             }
             Ok(Ok(ManageReply::Done))
         }
+        ManageRequest::RenameSnapshot { snapshot, name, uuid } => {
+            check_name(&name).map_err(invalid)?;
+            if catalog::manager_of(&*view, snapshot).map_err(broken)? != manager {
+                return Ok(Err(FsError::Stale));
+            }
+            tracing::info!(request = request.0, by = peer.name, %snapshot, name, "renaming a snapshot");
+            match context.group.propose(request, Action::RenameSnapshot { snapshot, name, uuid }).await? {
+                Outcome::Snapshot(result) => Ok(result.map(|_| ManageReply::Done)),
+                other => Err(unexpected(&other)),
+            }
+        }
         ManageRequest::Snapshots { after } => {
             let limit = tunables().server_page_entries as usize;
             let own = read_state(move || catalog::managed_by(&*view, granted, after, limit)).await?;

@@ -50,6 +50,12 @@ pub(super) async fn handle(
             context.group.propose(request, Action::DeleteSnapshot { snapshot }).await?;
             Ok(SnapshotReply::Done)
         }
+        SnapshotRequest::Rename { snapshot, name, uuid } => {
+            context.require(Feature::Snapshots)?;
+            check_name(&name).map_err(invalid)?;
+            tracing::info!(request = request.0, by = peer.name, %snapshot, name, "renaming a snapshot");
+            creation::rename(context, snapshot, name, uuid).await.map(|()| SnapshotReply::Done)
+        }
         SnapshotRequest::SetSchedule { path, schedule } => {
             context.require(Feature::Snapshots)?;
             schedule.iter().try_for_each(|schedule| schedule.check()).map_err(invalid)?;

@@ -59,6 +59,8 @@ impl Setup {
     }
 }
 
+/// The name of the received snapshot until it has been verified.
+const RESULT: &str = "receiving-result";
 /// The number of different changes that [`tamper`] makes.
 const TAMPERINGS: usize = 10;
 
@@ -90,7 +92,7 @@ async fn tamper(site: &Site, top: InodeId, kind: usize) {
     }
 }
 
-/// An administrator that lets something happen when the snapshot with a name is created.
+/// An administrator that lets something happen when the snapshot with a name is created or gets that name.
 struct Disturbed<'a> {
     site: &'a Site,
     name: String,
@@ -122,6 +124,15 @@ impl SnapshotAdmin for Disturbed<'_> {
         self.check_alive().map(|()| id)
     }
 
+    async fn rename(&self, snapshot: SnapshotId, name: &str, uuid: SnapshotUuid) -> Result<(), Error> {
+        if let Some(kind) = self.tampering.filter(|_| name == self.name) {
+            tamper(self.site, self.site.directory("/copy").await.inode(), kind).await;
+        }
+        self.site.rename(snapshot, name, uuid).await?;
+        self.has_crashed.store(self.crashes && name == self.name, Ordering::SeqCst);
+        self.check_alive()
+    }
+
     async fn delete(&self, snapshot: SnapshotId) -> Result<(), Error> {
         self.check_alive()?;
         self.site.delete(snapshot).await
@@ -131,17 +142,16 @@ impl SnapshotAdmin for Disturbed<'_> {
 #[tokio::test(start_paused = true)]
 async fn a_concurrent_writer_never_yields_a_received_snapshot() {
     let setup = Setup::new(20_000).await;
-    let (site, candidate) = (&setup.site, format!("receiving-{}", setup.new.uuid));
+    let site = &setup.site;
     for kind in 0..TAMPERINGS {
-        for (number, (moment, has_base)) in [(&*candidate, true), (&candidate, false), ("new", true)].iter().enumerate()
-        {
-            let copy = site.directory(&format!("/copy-{kind}-{number}")).await;
-            if *has_base {
+        for has_base in [true, false] {
+            let copy = site.directory(&format!("/copy-{kind}-{has_base}")).await;
+            if has_base {
                 setup.send(&setup.old, &copy, site).await.expect("the base");
             }
-            let outcome = setup.send(&setup.new, &copy, &Disturbed::new(site, moment, Some(kind), false)).await;
-            assert!(matches!(outcome, Err(Error::Differs { .. })), "change {kind} before {moment}: {outcome:?}");
-            assert_eq!(site.names(&copy).await, [if *has_base { "old" } else { "receiving-empty" }]);
+            let outcome = setup.send(&setup.new, &copy, &Disturbed::new(site, RESULT, Some(kind), false)).await;
+            assert!(matches!(outcome, Err(Error::Differs { .. })), "change {kind}: {outcome:?}");
+            assert_eq!(site.names(&copy).await, [if has_base { "old" } else { "receiving-empty" }]);
             let tampered = site.walk_live(&copy).await;
             let preserved = setup.assert_arrives(&copy).await.preserved.expect("the change is preserved");
             let preserved = copy.snapshot(&preserved).await.expect("listed").id;
@@ -154,21 +164,21 @@ async fn a_concurrent_writer_never_yields_a_received_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_was_not_confirmed_is_checked_by_the_next_transfer() {
+async fn a_change_after_the_verification_and_a_crash_leave_the_right_snapshot() {
     let setup = Setup::new(100).await;
-    for (path, tampering) in [("/intact", None), ("/changed", Some(0))] {
-        let copy = setup.site.directory(path).await;
-        setup.send(&setup.new, &copy, &Disturbed::new(&setup.site, "new", tampering, true)).await.expect_err("a crash");
-        assert!(matches!(copy.snapshot("new").await, Err(Error::NoSnapshot { .. })));
-        assert_eq!(setup.assert_arrives(&copy).await.was_present, tampering.is_none());
-    }
+    let (site, copy) = (&setup.site, setup.site.directory("/copy").await);
+    setup.send(&setup.new, &copy, &Disturbed::new(site, "new", Some(0), true)).await.expect_err("a crash");
+    let received = copy.snapshot("new").await.expect("the snapshot has its name");
+    assert_eq!(received.uuid, setup.new.uuid);
+    site.walk(&copy, received.id).await.assert_same(&site.walk(&setup.source, setup.new.id).await, "received");
+    assert!(setup.assert_arrives(&copy).await.was_present);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_resumed_transfer_does_not_read_the_blocks_that_have_arrived() {
     let setup = Setup::new(5 << 20).await;
-    let (copy, candidate) = (setup.site.directory("/copy").await, format!("receiving-{}", setup.old.uuid));
-    setup.send(&setup.old, &copy, &Disturbed::new(&setup.site, &candidate, None, true)).await.expect_err("a crash");
+    let copy = setup.site.directory("/copy").await;
+    setup.send(&setup.old, &copy, &Disturbed::new(&setup.site, RESULT, None, true)).await.expect_err("a crash");
     let resumed = setup.send(&setup.old, &copy, &setup.site).await.expect("send").amount;
     assert_eq!((resumed.bytes, resumed.shared_bytes), (0, 10 << 20));
     assert_eq!(setup.assert_arrives(&copy).await.amount.bytes, (10 << 20) + 10);
@@ -264,6 +274,14 @@ async fn a_manager_pulls_with_a_read_only_grant() {
         there.walk(&to, received.snapshot).await.assert_same(&site.walk(&source, id).await, "pulled");
         let found = manager.directory_of(received.snapshot).await.expect("list").expect("an own snapshot");
         assert_eq!((found.0, found.1.uuid), (to.inode(), snapshot.uuid));
+    }
+    let (own, uuid) = (to.snapshot("old").await.expect("listed").id, SnapshotUuid(1));
+    let foreign = there.snapshot(&there.directory("/vault/other").await, "foreign").await.id;
+    for (snapshot, name, reason) in
+        [(own, "new", "is in use"), (own, "a/b", "cannot be the name"), (foreign, "x", "deleted")]
+    {
+        let refused = manager.rename(snapshot, name, uuid).await.expect_err("a refusal").to_string();
+        assert!(refused.contains(reason), "{refused}");
     }
     assert_eq!(there.names(&to).await, ["old", "new"]);
 }

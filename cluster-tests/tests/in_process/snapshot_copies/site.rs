@@ -102,6 +102,11 @@ impl SnapshotAdmin for Site {
         }
     }
 
+    async fn rename(&self, snapshot: SnapshotId, name: &str, uuid: SnapshotUuid) -> Result<(), Error> {
+        assert_eq!(self.ask(SnapshotRequest::Rename { snapshot, name: name.into(), uuid }).await, SnapshotReply::Done);
+        Ok(())
+    }
+
     async fn delete(&self, snapshot: SnapshotId) -> Result<(), Error> {
         self.cluster.delete_snapshot(snapshot).await;
         Ok(())

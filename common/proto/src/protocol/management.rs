@@ -24,6 +24,16 @@ pub enum ManageRequest {
     },
     /// Deletes an own snapshot. Any other snapshot is treated as if it did not exist. Response: `Done`.
     DeleteSnapshot(SnapshotId),
+    /// Gives an own snapshot a new name and UUID. Response: `Done`. The error is `Exists` if another snapshot has the
+    /// name, and `Stale` if there is no such own snapshot.
+    RenameSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The new name.
+        name: String,
+        /// The new ID.
+        uuid: SnapshotUuid,
+    },
     /// Lists a page of the own snapshots, including those of removed directories. Response: `Snapshots`, which is empty
     /// after the last page.
     Snapshots {

@@ -139,6 +139,16 @@ pub enum SnapshotRequest {
     },
     /// Deletes a snapshot. Response: `Done`, even if the snapshot does not exist.
     Delete(SnapshotId),
+    /// Gives a snapshot a new name and UUID. A transfer uses this to publish a snapshot after it has verified it.
+    /// Response: `Done`, or `Invalid` with the reason.
+    Rename {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The new name.
+        name: String,
+        /// The new ID.
+        uuid: SnapshotUuid,
+    },
     /// Lists the snapshots of one directory. Response: `Snapshots`.
     List(SnapshotsOf),
     /// Lists a page of the directories that follow the given inode number, which is 0 at first. Response:

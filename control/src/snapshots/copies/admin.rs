@@ -46,6 +46,12 @@ impl SnapshotAdmin for Administrator {
         self.create_in(directory, name, uuid).await.map_err(failed)
     }
 
+    async fn rename(&self, snapshot: SnapshotId, name: &str, uuid: SnapshotUuid) -> Result<(), Error> {
+        let mut leader = Leader::find(&self.client).await.map_err(failed)?;
+        let request = SnapshotRequest::Rename { snapshot, name: name.to_owned(), uuid };
+        leader.execute("name the received snapshot", request).await.map_err(failed)
+    }
+
     async fn delete(&self, snapshot: SnapshotId) -> Result<(), Error> {
         let mut leader = Leader::find(&self.client).await.map_err(failed)?;
         leader.execute("delete a temporary snapshot", SnapshotRequest::Delete(snapshot)).await.map_err(failed)

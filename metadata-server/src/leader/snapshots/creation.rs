@@ -1,6 +1,6 @@
-//! Proposes a new snapshot, and explains why the state machine has refused it.
+//! Proposes a new snapshot or a new name for one, and explains why the state machine has refused it.
 
-use cairn_proto::ids::SnapshotId;
+use cairn_proto::ids::{SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::tunables;
 
@@ -9,8 +9,21 @@ use crate::namespace::command::{Action, NewSnapshot, Outcome};
 
 /// Creates a snapshot of what the cluster has stored.
 pub(crate) async fn create(context: &Context, new: NewSnapshot) -> Result<SnapshotId, ServiceError> {
-    let name = new.name.clone();
-    let reason = match context.propose(Action::CreateSnapshot(new)).await? {
+    propose(context, new.name.clone(), Action::CreateSnapshot(new)).await
+}
+
+/// Gives a snapshot a new name and UUID.
+pub(crate) async fn rename(
+    context: &Context,
+    snapshot: SnapshotId,
+    name: String,
+    uuid: SnapshotUuid,
+) -> Result<(), ServiceError> {
+    propose(context, name.clone(), Action::RenameSnapshot { snapshot, name, uuid }).await.map(drop)
+}
+
+async fn propose(context: &Context, name: String, action: Action) -> Result<SnapshotId, ServiceError> {
+    let reason = match context.propose(action).await? {
         Outcome::Snapshot(Ok(id)) => return Ok(id),
         Outcome::Snapshot(Err(FsError::Exists)) => {
             format!("the directory already has a snapshot named {name:?}; choose another name or delete that snapshot")
@@ -20,6 +33,7 @@ pub(crate) async fn create(context: &Context, new: NewSnapshot) -> Result<Snapsh
             tunables().snapshots_per_directory
         ),
         Outcome::Snapshot(Err(FsError::NotFound)) => "the directory has been removed in the meantime".to_owned(),
+        Outcome::Snapshot(Err(FsError::Stale)) => "the snapshot has been deleted in the meantime".to_owned(),
         other => return Err(unexpected(&other)),
     };
     Err(ServiceError::Invalid { reason })

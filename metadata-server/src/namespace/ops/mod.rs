@@ -50,7 +50,7 @@ pub(crate) use partition_rows::{chunk as partition_chunk, install_rows};
 pub(crate) use repair::{record_damage, record_repair, record_repaired};
 pub(crate) use sessions::{end_session, open_session};
 pub(crate) use snapshots::{
-    create as create_snapshot, delete as delete_snapshot, release as release_history,
+    create as create_snapshot, delete as delete_snapshot, release as release_history, rename as rename_snapshot,
     set_schedule as set_snapshot_schedule,
 };
 pub(crate) use tokens::{put_token, use_token};

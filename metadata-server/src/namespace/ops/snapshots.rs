@@ -1,10 +1,10 @@
-//! Creates, schedules and deletes snapshots, and releases the history that no snapshot needs. None of these operations
-//! changes a versioned record, so none can harm a live file.
+//! Creates, renames, schedules and deletes snapshots, and releases the history that no snapshot needs. None of these
+//! operations changes a versioned record, so none can harm a live file.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use cairn_proto::ids::{CommitSequence, InodeId, SnapshotId};
+use cairn_proto::ids::{CommitSequence, InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::snapshots::Schedule;
 use cairn_proto::tunables::tunables;
@@ -58,6 +58,23 @@ fn try_to_create(state: &mut State<'_, '_>, new: &NewSnapshot) -> Result<Snapsho
     }
     state.set_counter(Counter::NewestSnapshot, id.0);
     Ok(id)
+}
+
+pub(crate) fn rename(
+    state: &mut State<'_, '_>,
+    id: SnapshotId,
+    name: &str,
+    uuid: SnapshotUuid,
+) -> Result<Outcome, StorageError> {
+    let Some(old) = catalog::snapshot(state.view(), id)? else { return Ok(Outcome::Snapshot(Err(FsError::Stale))) };
+    if catalog::snapshots_of(state.view(), old.directory)?.iter().any(|other| other.name == name && other.id != id) {
+        return Ok(Outcome::Snapshot(Err(FsError::Exists)));
+    }
+    let new = Snapshot { name: name.to_owned(), uuid, ..old };
+    for owner in [new.directory, ALL_SNAPSHOTS] {
+        state.put(keys::snapshot(owner, id.0), &new);
+    }
+    Ok(Outcome::Snapshot(Ok(id)))
 }
 
 /// Deletes a snapshot, and queues the old versions that ended between this snapshot and the next one. Any version that

@@ -89,6 +89,13 @@ impl AdminClient {
         }
     }
 
+    /// Returns the leader's address. Unlike [`Self::status`], this does not wait for the chunk servers' heartbeats. It
+    /// asks for the summary of leases, which only a confirmed leader provides, and which every version supports.
+    pub(crate) async fn leader(&self) -> Result<SocketAddr, ControlError> {
+        let message = AdminRequest::Leases(LeasesOf::Cluster);
+        Ok(self.send_to_leader("find the leader", &message, STATUS_TIMEOUT).await?.0)
+    }
+
     /// Returns a server's own status, or `None` if the server does not respond.
     pub(crate) async fn local(&self, address: SocketAddr, timeout: Duration) -> Option<LocalStatus> {
         match self.send(address, &AdminRequest::Local, timeout).await {
@@ -297,7 +304,7 @@ impl AdminClient {
     ) -> Result<AdminReply, ControlError> {
         let started = Instant::now();
         loop {
-            let (leader, _) = self.status(STATUS_TIMEOUT).await?;
+            let leader = self.leader().await?;
             match self.request_if_supported(leader, what, message).await {
                 Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. })
                     if started.elapsed() < ELECTION_TIMEOUT =>
@@ -505,7 +512,7 @@ mod tests {
             }
             let is_elected = Instant::now() >= self.elected;
             let reply = match codec::decode(&call.header).unwrap() {
-                AdminRequest::Status if is_elected || self.flaps => AdminReply::Status(Box::new(empty_status())),
+                AdminRequest::Leases(_) if is_elected || self.flaps => AdminReply::Leases(Box::default()),
                 _ if is_elected => AdminReply::Done,
                 _ => {
                     return Err(TransportError::Refused {

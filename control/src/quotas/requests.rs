@@ -5,7 +5,7 @@ use std::path::Path;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::quotas::{DirectoryUsage, Quota, QuotaReply, QuotaRequest};
 
-use crate::admin_client::{AdminClient, STATUS_TIMEOUT};
+use crate::admin_client::AdminClient;
 use crate::error::ControlError;
 
 /// Returns the usage of a directory, and whether the cluster is still counting its files. The request fails if the
@@ -41,7 +41,7 @@ pub(super) async fn all_pages(
     what: &'static str,
     page_after: impl Fn(u64) -> QuotaRequest,
 ) -> Result<Vec<DirectoryUsage>, ControlError> {
-    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
+    let leader = client.leader().await?;
     let (mut all, mut position) = (Vec::new(), Some(0));
     while let Some(after) = position {
         let reply = client.request_if_supported(leader, what, &AdminRequest::Quota(page_after(after))).await?;

@@ -12,7 +12,7 @@ use cairn_proto::protocol::snapshots::{
 };
 use tokio::time::Instant;
 
-use crate::admin_client::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
+use crate::admin_client::{AdminClient, POLL_INTERVAL};
 use crate::error::ControlError;
 
 /// How long a request is repeated after its first failure.
@@ -28,7 +28,7 @@ pub(super) struct Leader<'a> {
 impl<'a> Leader<'a> {
     /// Finds the leader.
     pub(super) async fn find(client: &'a AdminClient) -> Result<Self, ControlError> {
-        Ok(Self { client, address: client.status(STATUS_TIMEOUT).await?.0 })
+        Ok(Self { client, address: client.leader().await? })
     }
 
     /// Sends a request, and follows a change of the leader.
@@ -48,7 +48,7 @@ impl<'a> Leader<'a> {
                 return Err(error);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Ok((address, _)) = self.client.status(STATUS_TIMEOUT).await {
+            if let Ok(address) = self.client.leader().await {
                 self.address = address;
             }
         }

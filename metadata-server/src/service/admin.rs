@@ -62,6 +62,8 @@ pub(super) async fn handle(
         }
         AdminRequest::Leases(of) => {
             let leader = current.get()?;
+            // Commands find the leader with this request or with `Status`, before they change anything.
+            leader.second_group.check()?;
             Ok(AdminReply::Leases(Box::new(lease_report::report(context, &leader, &of).await?)))
         }
         AdminRequest::Locks { path } => {

@@ -72,6 +72,17 @@ pub(crate) fn surplus(view: &dyn ReadView, stores: &[Arc<DiskStore>]) -> BTreeMa
     found
 }
 
+/// Returns a block that a server would count as one of its replicas, although its disk has no durable copy.
+pub(crate) fn only_indexed(store: &DiskStore, disk: &SimDisk) -> Option<BlockId> {
+    let mut indexed = Vec::new();
+    // An index that fails belongs to a disk that has failed.
+    let _ = store.for_each(|block, _| {
+        indexed.push(block);
+        true
+    });
+    indexed.into_iter().find(|block| store.has(block) && !disk.has_durably(block))
+}
+
 /// Says it for people: how many blocks, and the worst.
 pub(crate) fn describe(lacking: &BTreeMap<BlockId, usize>) -> String {
     let worst = lacking.iter().min_by_key(|(_, copies)| **copies);

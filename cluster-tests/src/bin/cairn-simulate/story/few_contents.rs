@@ -4,6 +4,7 @@
 
 use rand::Rng;
 
+use crate::invariants::copies;
 use crate::run::{Over, Run, SECOND};
 use crate::workload::Activity;
 
@@ -23,6 +24,11 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
         off.iter().for_each(|node| run.world.switch_on(*node));
         for node in off {
             run.until_heard(node)?;
+            let host = run.world.chunk(node);
+            if let Some(block) = host.store().and_then(|store| copies::only_indexed(&store, &host.disk)) {
+                return run
+                    .fail(format!("copies: after a power loss, server {node} counts block {block} but lacks it"));
+            }
         }
     }
     run.world.workload.set_activity(Activity::ShareContent);

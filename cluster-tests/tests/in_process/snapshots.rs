@@ -15,7 +15,9 @@ use cairn_cluster_tests::memory_cluster::{
 };
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::metadata::NewNode;
+use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest};
 use cairn_proto::tunables::Tunables;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -129,6 +131,27 @@ async fn a_manual_snapshot_does_not_wait_for_the_end_of_a_busy_writer() {
     busy.abort();
     let log = viewer.contents("s/log").await;
     assert!(!log.is_empty() && log.iter().all(|byte| *byte == b'x'), "{log:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scheduled_snapshot_neither_waits_for_an_unreachable_writer_nor_evicts_it() {
+    let cluster = MemoryCluster::start().await;
+    let settings = MountSettings { flush_interval: Duration::from_secs(3600), ..impatient(false) };
+    let (writer, viewer) = (mount_as(&cluster, settings).await, Viewer::new(&cluster).await);
+    let (inode, handle) = create(&writer.filesystem, "file").await;
+    write(&writer.filesystem, handle, 0, b"buffered").await;
+    cluster.cut_off(writer.session, true);
+    let schedule = Some(Schedule { every_s: 1, keep_last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0 });
+    let message = AdminRequest::Snapshot(SnapshotRequest::SetSchedule { path: b"/".to_vec(), schedule });
+    cluster.administer(&message).await.expect("the schedule is set");
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(viewer.core.snapshots().snapshots(REQUEST, ROOT, None).await.expect("list").len(), 1);
+    // A recall would have ended the session by now.
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    assert_eq!(cluster.exclusive_holder(inode), Some(writer.session));
+    cluster.cut_off(writer.session, false);
+    sync(&writer.filesystem, handle).await.expect("the session has lasted");
+    assert_eq!(cluster.contents(inode), b"buffered");
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,9 +9,10 @@ use cairn_cluster_tests::memory_cluster::{
 };
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{NewNode, RenameMode};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, NewNode, RenameMode};
+use cairn_proto::protocol::snapshot_changes::{ChangeCursor, Comparison, Location};
 
-use super::client::{ALL_USERS, NOT_ROOT};
+use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, batch};
 
 const ROOT: InodeId = InodeId::ROOT;
 const REQUEST: RequestId = RequestId(1);
@@ -80,4 +81,64 @@ async fn a_grant_without_root_cannot_open_a_private_file_in_a_snapshot() {
         let opened = SnapshotFile::open(guest.snapshots(), REQUEST, snapshot, inode).await;
         assert_eq!(opened.err().as_ref().map(cairn_client::errno::errno), errno);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_copy_takes_data_from_a_snapshot_beyond_the_grant() {
+    let cluster = MemoryCluster::start().await;
+    let owner = mount_as(&cluster, impatient(false)).await.filesystem;
+    let (team, other) = (directory(&owner, "team").await, directory(&owner, "other").await);
+    let (own, foreign) =
+        (file(&owner, team, "a", 0o644, b"own").await, file(&owner, other, "a", 0o644, b"secret").await);
+    let (of_all, of_other) = (cluster.create_snapshot("/", "all").await, cluster.create_snapshot("/other", "o").await);
+    cluster.grant("guest", "/team", false, ALL_USERS).await;
+    let mut guest = Client::open(&cluster, "guest").await;
+    let inode = guest.make(ROOT, "copy", NewNode::File, 0, 0o644).await;
+    let copy = |snapshot, source| {
+        let (source_offset, offset, length, clear_suid_sgid) = (0, 0, 100, false);
+        Mutation::CopyFromSnapshot { snapshot, source, source_offset, inode, offset, length, clear_suid_sgid }
+    };
+    for snapshot in [of_all, of_other, SnapshotId(of_other.0 + 1)] {
+        assert_eq!(guest.mutate(copy(snapshot, foreign)).await, Err(Failure::Fs(FsError::Stale)));
+        let mutation = batch(vec![(None, copy(snapshot, foreign))]);
+        let message = MetadataRequest::Mutate { stamp: guest.stamp, mutation, covered: vec![], taken_for: vec![] };
+        assert!(guest.ask(&message).await.is_err(), "a batch cannot contain a copy");
+    }
+    assert_eq!(cluster.contents(inode), b"");
+    guest.mutate(copy(of_all, own)).await.expect("the source lay in the granted directory");
+    assert_eq!(cluster.contents(inode), b"own");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_comparison_shows_no_name_beyond_the_grant() {
+    let cluster = MemoryCluster::start().await;
+    let owner = mount_as(&cluster, impatient(false)).await.filesystem;
+    // The outside name comes first in every order in which the leader could find the names.
+    let (other, team) = (directory(&owner, "other").await, directory(&owner, "team").await);
+    let shared = file(&owner, other, "outside", 0o644, b"old").await;
+    owner.link(caller(), shared, team, name("inside")).await.expect("link");
+    let foreign = file(&owner, other, "foreign", 0o644, b"old").await;
+    let older = cluster.create_snapshot("/", "older").await;
+    file(&owner, other, "outside", 0o644, b"new").await;
+    file(&owner, other, "foreign", 0o644, b"new").await;
+    let newer = cluster.create_snapshot("/", "newer").await;
+    cluster.grant("guest", "/team", false, ALL_USERS).await;
+    let guest = Client::open(&cluster, "guest").await;
+    let (session, inside) = (guest.session(), Location::Entry { parent: ROOT, name: name("inside") });
+    let changes =
+        |top, from| MetadataRequest::SnapshotChanges { session, comparison: Comparison { older, newer, top }, from };
+    let locate = |top| MetadataRequest::Locate { session, snapshot: newer, top, inodes: vec![shared, foreign] };
+
+    let (mut shown, mut next) = (Vec::new(), Some(ChangeCursor::default()));
+    while let Some(from) = next {
+        let Ok(MetadataReply::Changes(Ok(page))) = guest.ask(&changes(ROOT, from)).await else { panic!("no page") };
+        assert_eq!(page.entries, []);
+        shown.extend(page.inodes.into_iter().flat_map(|changed| [changed.older.1, changed.newer.1]));
+        next = page.next;
+    }
+    assert_eq!(shown, [inside.clone(), inside.clone()]);
+    assert_eq!(guest.ask(&locate(ROOT)).await, Ok(MetadataReply::Located(Ok(vec![Some(inside), None]))));
+    let refused = guest.ask(&changes(other, ChangeCursor::default())).await;
+    assert_eq!(refused, Ok(MetadataReply::Changes(Err(FsError::Stale))));
+    assert_eq!(guest.ask(&locate(other)).await, Ok(MetadataReply::Located(Err(FsError::Stale))));
 }

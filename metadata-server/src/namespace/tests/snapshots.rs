@@ -1,23 +1,27 @@
 //! Snapshots while files and directories move, and the limits of snapshots. The random commands add snapshots to all
 //! other kinds of change.
 
+use std::cell::Cell;
+
+use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, NodeKind};
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, NodeKind, Query, QueryResult};
 use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::machine::named;
+use super::machine::{Base, named};
 use super::model_snapshots::{assert_no_history, create};
 use super::tree::{Files, ROOT, rename, unlink};
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
 use crate::namespace::feature_level::Feature;
-use crate::namespace::snapshots::{catalog, reads};
+use crate::namespace::snapshots::{SnapshotView, catalog, reads};
 use crate::namespace::{backups, cluster, condemned, read};
+use crate::storage::{ReadView, StorageError, Visit};
 
 #[test]
 fn snapshots_never_change_while_files_and_directories_move() {
@@ -178,6 +182,46 @@ fn old_versions_count_against_the_removals_of_one_command() {
         files.machine.act(Action::CollectGarbage { limit: 9 });
         files.check();
     }
+}
+
+/// Counts the records that scans visit.
+struct Counting<'b>(&'b Base, Cell<usize>);
+
+impl ReadView for Counting<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        self.0.scan(from, to, &mut |key, value| {
+            self.1.set(self.1.get() + 1);
+            visit(key, value)
+        })
+    }
+
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        self.0.scan_reverse(from, to, &mut |key, value| {
+            self.1.set(self.1.get() + 1);
+            visit(key, value)
+        })
+    }
+}
+
+#[test]
+fn a_listing_in_a_snapshot_does_not_read_the_entries_that_were_created_later() {
+    let mut files = Files::new();
+    files.file(ROOT, "old");
+    let snapshot = files.snapshot(ROOT);
+    let visited = [1, 1000].map(|later| {
+        (0..later).for_each(|number| _ = files.make(ROOT, &format!("{later}-{number}"), NewNode::File));
+        let counting = Counting(&files.machine.base, Cell::new(0));
+        let view = SnapshotView::open(&counting, snapshot).unwrap().unwrap();
+        let query = Query::ReadDirectory { inode: ROOT, after: 0, up_to: u64::MAX, limit: 10, attributes: true };
+        let listing = reads::answer(&view, ROOT, &query).unwrap();
+        assert!(matches!(listing, Ok(QueryResult::Entries { entries, end: true, .. }) if entries.len() == 1));
+        counting.1.get()
+    });
+    assert_eq!(visited[0], visited[1]);
 }
 
 #[test]

@@ -27,6 +27,7 @@ use cairn_proto::protocol::metadata::{
     AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
     QueryResult, RenameMode, SessionEvent, TimeChange, XattrMode,
 };
+use cairn_proto::protocol::publication::{Condition, Content as PublishedContent};
 use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
 use cairn_proto::protocol::snapshot_changes::Location;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
@@ -100,6 +101,8 @@ fn service_messages() -> Tracer {
         SessionEvent,
         Location,
         ManageRequest,
+        Condition,
+        PublishedContent,
         ManageReply,
         MetadataRequest,
         MetadataReply,
@@ -148,6 +151,8 @@ fn log_entries() -> Tracer {
         AllocateMode,
         XattrMode,
         TimeChange,
+        Condition,
+        PublishedContent,
         Mutation,
         MutationResult,
         Weighed,

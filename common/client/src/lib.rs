@@ -4,6 +4,7 @@
 
 pub mod backend;
 pub mod blocks;
+pub mod calls;
 pub mod chosen_root;
 pub mod cluster;
 pub mod detached_call;

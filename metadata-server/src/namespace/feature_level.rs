@@ -55,6 +55,9 @@ pub enum Feature {
     Snapshots,
     /// The state records the usage of each directory, the quotas, and which certificates are managers.
     Quotas,
+    /// The log may contain conditional changes of directory entries, and inodes may have labels. The state records the
+    /// access keys and buckets of S3 gateways.
+    Objects,
 }
 
 impl Feature {
@@ -70,7 +73,8 @@ impl Feature {
             | Self::StrictAccessTimes
             | Self::Defragmentation
             | Self::Snapshots
-            | Self::Quotas => 6,
+            | Self::Quotas
+            | Self::Objects => 6,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode};
+use cairn_proto::protocol::publication::{Condition, Content};
 
 use super::keys;
 use super::ops;
@@ -60,7 +61,9 @@ pub(super) fn directories(mutation: &Mutation) -> [Option<InodeId>; 2] {
         Mutation::Create { parent, .. }
         | Mutation::Link { parent, .. }
         | Mutation::Unlink { parent, .. }
+        | Mutation::RemoveIf { parent, .. }
         | Mutation::RemoveDirectory { parent, .. } => [Some(*parent), None],
+        Mutation::Publish(publication) => [Some(publication.parent), None],
         Mutation::Rename { parent, new_parent, .. } => [Some(*parent), Some(*new_parent)],
         _ => [None, None],
     }
@@ -116,7 +119,18 @@ impl Plan<'_> {
                 self.change(*inode, false)?;
                 self.change(*parent, false)?;
             }
-            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
+            Mutation::Publish(new) => {
+                if let Content::Unnamed(inode) = new.content {
+                    self.change(inode, false)?;
+                }
+                if new.condition != Condition::Absent {
+                    self.name(new.parent, &new.name, true)?;
+                }
+                self.change(new.parent, false)?;
+            }
+            Mutation::Unlink { parent, name }
+            | Mutation::RemoveDirectory { parent, name }
+            | Mutation::RemoveIf { parent, name, .. } => {
                 if self.name(*parent, name, true)? {
                     self.change(*parent, false)?;
                 }

@@ -5,10 +5,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use cairn_proto::ids::{CommitSequence, InodeId, SessionId};
 use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::protocol::publication::{LABEL_XATTR, current_label};
 
 use super::fault::{Fault, corrupt};
 use super::keys::{self, Counter};
-use super::records::{self, Entry, Inode, Number, Record, Versioned};
+use super::records::{self, Entry, Inode, Number, Opaque, Record, Versioned};
 use crate::storage::{ReadView, StorageError};
 
 /// Returns a versioned record, and the commit sequence of the command that wrote it.
@@ -131,4 +133,13 @@ pub(crate) fn keys_of(view: &dyn ReadView, range: (Vec<u8>, Vec<u8>)) -> Result<
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(found)
+}
+
+/// Returns the label of an inode, which is empty if the inode has none.
+pub(crate) fn label(view: &dyn ReadView, attributes: &Attributes) -> Result<Bytes, StorageError> {
+    if !attributes.xattrs.others {
+        return Ok(Bytes::new());
+    }
+    let stored = latest::<Opaque>(view, &keys::xattr(attributes.inode, LABEL_XATTR))?;
+    Ok(stored.map(|(_, Opaque(stored))| current_label(attributes, &stored)).unwrap_or_default())
 }

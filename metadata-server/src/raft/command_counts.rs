@@ -108,6 +108,8 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
         Mutation::Allocate { .. } => "allocate",
         Mutation::CopyRange { .. } => "copy_range",
         Mutation::CopyFromSnapshot { .. } => "copy_from_snapshot",
+        Mutation::Publish(_) => "publish",
+        Mutation::RemoveIf { .. } => "remove_if",
         Mutation::Batch { .. } => "batch",
         Mutation::ReserveInodes { .. } => "reserve_inodes",
         Mutation::Hold { .. } => "hold",

@@ -107,7 +107,10 @@ fn describe(paths: &mut BatchPaths<'_>, mutation: &Mutation) -> Option<Descripti
         return None;
     }
     let (inode, rights) = match mutation {
-        Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
+        Mutation::Publish(new) => return Some(("stored", paths.of_name(new.parent, &new.name), None)),
+        Mutation::Unlink { parent, name }
+        | Mutation::RemoveDirectory { parent, name }
+        | Mutation::RemoveIf { parent, name, .. } => {
             return Some(("removed", paths.of_name(*parent, name), None));
         }
         Mutation::Rename { parent, name, new_parent, new_name, mode } => {

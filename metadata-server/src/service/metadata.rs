@@ -141,6 +141,9 @@ async fn answer(
             if matches!(mutation, Mutation::CopyFromSnapshot { .. }) {
                 context.require(Feature::Snapshots)?;
             }
+            if matches!(mutation, Mutation::Publish(_) | Mutation::RemoveIf { .. }) {
+                context.require(Feature::Objects)?;
+            }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
             // Another client may be in the middle of releasing a conflicting lock. A non-blocking lock request

@@ -146,6 +146,15 @@ fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Resu
             .filter(|entry| held_by_others.contains(&entry.inode))
             .for_each(|entry| entry.attributes = None);
     }
+    if let Ok(QueryResult::Scanned { entries, .. }) = &mut answer {
+        for entry in entries {
+            if let Some((attributes, _)) = &entry.state
+                && cluster::exclusive_holder(&*view, attributes.inode)?.is_some()
+            {
+                entry.state = None;
+            }
+        }
+    }
     Ok(Read::Answer { answer, view })
 }
 
@@ -221,9 +230,9 @@ fn shows_state(query: &Query, inode: InodeId) -> bool {
         Query::Lookup { .. } | Query::Attributes { .. } | Query::Extents { .. } | Query::SomeExtents { .. } => true,
         // A listing depends only on the directory itself. If another session holds the exclusive lease on a listed
         // inode, that entry is returned without attributes.
-        Query::ReadDirectory { inode: directory, .. } | Query::Neighbors { parent: directory, .. } => {
-            inode == *directory
-        }
+        Query::ReadDirectory { inode: directory, .. }
+        | Query::Neighbors { parent: directory, .. }
+        | Query::Scan { directory, .. } => inode == *directory,
         // The response contains the state of the parent, not of the directory itself.
         Query::Parent { inode: directory } => inode != *directory,
         _ => false,

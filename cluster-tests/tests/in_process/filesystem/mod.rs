@@ -13,6 +13,7 @@ mod locked_pages;
 mod locks;
 mod logged_mutations;
 mod neighbours;
+mod objects;
 mod opens;
 mod quotas;
 mod removed_directories;

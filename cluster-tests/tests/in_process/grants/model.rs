@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, OpenMode, Query, TimeChange};
+use cairn_proto::protocol::publication::Condition;
 
 /// The name of the one file in each directory of the model.
 pub(super) const ENTRY: &str = "entry";
@@ -186,7 +187,7 @@ impl Model {
     fn query(&self, query: &Query) -> Verdict {
         match query {
             Query::Lookup { parent, .. } => self.search(*parent),
-            Query::Neighbors { parent, .. } => self.read(*parent),
+            Query::Neighbors { parent, .. } | Query::Scan { directory: parent, .. } => self.read(*parent),
             Query::Attributes { inode }
             | Query::ReadLink { inode }
             | Query::Xattrs { inode }
@@ -240,9 +241,13 @@ impl Model {
                 let may_link = |node: &Node| !self.is_away(node) && (self.owns(node) || is_harmless(node));
                 self.about(*inode, may_link).max(self.add_name(*parent))
             }
-            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
-                self.remove_name(*parent, name.as_bytes())
-            }
+            Mutation::Publish(new) => match new.condition {
+                Condition::Absent => self.add_name(new.parent),
+                _ => self.remove_name(new.parent, new.name.as_bytes()),
+            },
+            Mutation::Unlink { parent, name }
+            | Mutation::RemoveDirectory { parent, name }
+            | Mutation::RemoveIf { parent, name, .. } => self.remove_name(*parent, name.as_bytes()),
             Mutation::Rename { parent, name, new_parent, new_name, .. } => {
                 self.remove_name(*parent, name.as_bytes()).max(self.remove_name(*new_parent, new_name.as_bytes()))
             }

@@ -15,6 +15,7 @@ use cairn_proto::protocol::metadata::{
     XattrMode,
 };
 use cairn_proto::protocol::programs::Program;
+use cairn_proto::protocol::publication::{Condition, Content, Publication};
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::snapshot_changes::{ChangeCursor, Comparison};
 use cairn_proto::protocol::write_reserve::ReserveReport;
@@ -68,6 +69,12 @@ pub(super) fn commit(inode: InodeId) -> Mutation {
 
 pub(super) fn set_xattr(inode: InodeId, name: &'static str) -> Mutation {
     Mutation::SetXattr { inode, name: name.into(), value: "value".into(), mode: XattrMode::Any }
+}
+
+pub(super) fn publish(parent: InodeId, text: &str, content: Content, condition: Condition) -> Mutation {
+    let (mode, umask, uid, gid) = (0o2755, 0, 0, 0);
+    let (name, xattrs, label) = (name(text), Vec::new(), "label".into());
+    Mutation::Publish(Box::new(Publication { parent, name, content, condition, mode, umask, uid, gid, xattrs, label }))
 }
 
 /// All ways to change the data of a file, each of which asks to keep the setuid and setgid bits.
@@ -140,6 +147,9 @@ pub(super) fn mutations(site: Site, other: Site) -> Vec<Mutation> {
             length: 1,
             clear_suid_sgid: false,
         },
+        publish(parent, ENTRY, Content::Inline("x".into()), Condition::Any),
+        publish(parent, ENTRY, Content::Directory, Condition::Absent),
+        Mutation::RemoveIf { parent, name: name(ENTRY), condition: Condition::Any },
         Mutation::ReserveInodes { count: 1 },
         Mutation::Hold { inodes: vec![inode, parent] },
     ];
@@ -159,6 +169,7 @@ pub(super) fn queries(Site { directory, file: inode }: Site, session: SessionId)
     let mut all = vec![
         Query::Lookup { parent: directory, name: name(ENTRY) },
         Query::Neighbors { parent: directory, name: name(ENTRY), limit: 10 },
+        Query::Scan { directory, from: Bytes::new(), limit: 10 },
         Query::Attributes { inode },
         Query::Attributes { inode: directory },
         Query::ReadLink { inode },

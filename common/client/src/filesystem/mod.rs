@@ -14,9 +14,11 @@ pub mod delegations;
 pub mod directories;
 pub mod handles;
 pub mod kernel_writes;
+pub mod locations;
 pub mod locks;
 pub mod lookups;
 pub mod names;
+pub mod objects;
 pub mod reads;
 mod recalls;
 mod registrations;
@@ -40,6 +42,7 @@ use cairn_proto::protocol::locks::{HeldLock, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, Attributes, NewNode, RenameMode, Statfs, XattrMode,
 };
+use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use self::access_times::AccessTimes;
@@ -49,9 +52,11 @@ use self::delegations::{Delegations, LogPosition};
 use self::directories::{Directories, ListedEntry};
 use self::handles::Handles;
 use self::kernel_writes::{KernelWrite, KernelWrites};
+use self::locations::{Location, Locations};
 use self::locks::{Locked, Locks};
 use self::lookups::Lookups;
 use self::names::Names;
+use self::objects::Objects;
 use self::reads::{Reader, SMALL_READ_BYTES};
 use self::recalls::Recalls;
 use self::registrations::Registrations;
@@ -83,9 +88,11 @@ pub struct Filesystem {
     registrations: Arc<Registrations>,
     writeback: Arc<Writeback>,
     updates: Arc<Updates>,
+    locations: Arc<Locations>,
     locks: Arc<Locks>,
     handles: Arc<Handles>,
     names: Arc<Names>,
+    objects: Arc<Objects>,
     reader: Arc<Reader>,
     writer: Arc<Writer>,
     kernel_writes: Arc<KernelWrites>,
@@ -115,9 +122,11 @@ impl Filesystem {
         let registrations = Registrations::new(&shared, &cache, &delegations, &router, &lookups);
         let writeback = Writeback::new(&shared, &delegations, &router, &access_times, &blocks);
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
+        let locations = Locations::new(&shared, &router, &writeback);
         let locks = Locks::new(&shared, &delegations, &router);
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
+        let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &blocks);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
@@ -142,9 +151,11 @@ impl Filesystem {
             registrations,
             writeback,
             updates,
+            locations,
             locks,
             handles,
             names,
+            objects,
             reader,
             writer,
             kernel_writes,
@@ -332,6 +343,11 @@ forward! { updates: Updates {
     async fn set_attributes(caller: Caller, inode: InodeId, changes: AttributeChanges) -> Result<Attributes>;
 }}
 
+forward! { locations: Locations {
+    async fn locations(request: RequestId, inode: InodeId, from: u64) -> Result<Vec<Location>>;
+    async fn locations_in_snapshot(request: RequestId, file: (SnapshotId, InodeId), from: u64) -> Result<Vec<Location>>;
+}}
+
 forward! { locks: Locks {
     fn concerns_locks(inode: InodeId) -> bool;
     fn closes_locks(inode: InodeId, process: u64) -> bool;
@@ -361,6 +377,13 @@ forward! { names: Names {
     async fn unlink(caller: Caller, parent: InodeId, name: Name) -> Result<()>;
     async fn remove_directory(caller: Caller, parent: InodeId, name: Name) -> Result<()>;
     async fn rename(caller: Caller, from: (InodeId, Name), to: (InodeId, Name), mode: RenameMode) -> Result<()>;
+}}
+
+forward! { objects: Objects {
+    async fn publish(caller: Caller, publication: Publication) -> Result<Attributes>;
+    async fn remove_if(caller: Caller, parent: InodeId, name: Name, condition: Condition) -> Result<()>;
+    async fn scan(caller: Caller, directory: InodeId, from: Bytes, limit: u32) -> Result<(Vec<ScannedEntry>, bool)>;
+    async fn label(caller: Caller, inode: InodeId) -> Result<(Attributes, Bytes)>;
 }}
 
 forward! { reader: Reader {

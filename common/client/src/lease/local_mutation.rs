@@ -7,6 +7,7 @@ use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, Mutation, MutationResult, NewNode, RenameMode};
+use cairn_proto::protocol::publication::Content;
 
 use super::cached_inode::{CachedInode, KnownName};
 use super::in_flight_requests::InFlightRequest;
@@ -61,6 +62,8 @@ pub enum NameEffect {
     },
     /// An extended attribute now has this value, or no longer exists (`None`).
     Xattr(InodeId, Bytes, Option<Bytes>),
+    /// Any extended attribute of an inode may have changed.
+    UnknownXattrs(InodeId),
     /// A file may have lost its capabilities.
     UnknownCapability(InodeId),
     /// An access control list has changed.
@@ -77,7 +80,14 @@ impl MutationScope {
         match mutation {
             Mutation::Create { parent, name, .. }
             | Mutation::Unlink { parent, name }
+            | Mutation::RemoveIf { parent, name, .. }
             | Mutation::RemoveDirectory { parent, name } => scope.name(*parent, name, cache),
+            Mutation::Publish(new) => {
+                if let Content::Unnamed(inode) = new.content {
+                    scope.inodes.push(inode);
+                }
+                scope.name(new.parent, &new.name, cache);
+            }
             Mutation::Link { inode, parent, name } => {
                 scope.inodes.push(*inode);
                 scope.name(*parent, name, cache);
@@ -148,7 +158,16 @@ impl NameEffect {
                 effects
             }
             (Mutation::Link { inode, parent, name }, _) => vec![Self::Name(*parent, name.clone(), Some(*inode))],
-            (Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name }, _) => {
+            (Mutation::Publish(new), MutationResult::Node { attributes, .. }) => vec![
+                Self::Name(new.parent, new.name.clone(), Some(attributes.inode)),
+                Self::UnknownXattrs(attributes.inode),
+            ],
+            (
+                Mutation::Unlink { parent, name }
+                | Mutation::RemoveDirectory { parent, name }
+                | Mutation::RemoveIf { parent, name, .. },
+                _,
+            ) => {
                 vec![Self::Name(*parent, name.clone(), None)]
             }
             (Mutation::Rename { parent, name, new_parent, new_name, mode }, _) => {
@@ -200,6 +219,7 @@ impl NameEffect {
             Self::Name(parent, ..) | Self::Unknown(parent, _) | Self::Moved { to: (parent, _), .. } => Some(*parent),
             Self::New { inode, .. }
             | Self::Xattr(inode, ..)
+            | Self::UnknownXattrs(inode)
             | Self::UnknownAcl(inode, _)
             | Self::UnknownCapability(inode) => Some(*inode),
             Self::Renamed => None,
@@ -373,6 +393,10 @@ impl LeaseCache {
             NameEffect::Xattr(_, name, value) => {
                 cached.forget_xattr(&name);
                 cached.set_xattr(name, value);
+                0
+            }
+            NameEffect::UnknownXattrs(_) => {
+                cached.forget_xattrs();
                 0
             }
             NameEffect::UnknownCapability(_) => {

@@ -1,47 +1,18 @@
-//! Open files of a [`Client`](super::Client), and the code that runs the client's calls on the current session.
+//! Open files of a [`Client`](super::Client).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::FsError;
 
+use crate::calls::Calls;
 use crate::cluster::ClientError;
-use crate::detached_call::{keep, run_detached};
 use crate::filesystem::{Caller, Filesystem};
-use crate::on_behalf_of::on_behalf_of;
 use crate::serving::Serving;
 
 /// The size of the pieces into which a large read or write is split. It equals the size of the largest request that a
 /// kernel sends.
 const PIECE_BYTES: usize = 1 << 20;
-
-/// Runs calls on the current session, as one user and within the timeout.
-#[derive(Clone)]
-pub(super) struct Calls {
-    pub(super) serving: Arc<Serving>,
-    owner: (u32, u32),
-}
-
-impl Calls {
-    pub(super) fn new(serving: Arc<Serving>, owner: (u32, u32)) -> Self {
-        Self { serving, owner }
-    }
-
-    /// Runs a call to completion. A result that arrives after the timeout is dropped. If that result is a handle,
-    /// dropping it closes the handle.
-    pub(super) async fn run<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send>(
-        &self,
-        operation: &'static str,
-        call: impl FnOnce(Arc<Filesystem>, Caller) -> F + Send + 'static,
-    ) -> Result<T, ClientError> {
-        let (serving, (uid, gid)) = (self.serving.clone(), self.owner);
-        let caller = Caller { request: RequestId::random(), uid, gid, umask: 0, keeps_suid_sgid: uid == 0 };
-        let work = on_behalf_of(uid, async move { call(serving.ready().await, caller).await });
-        let timeout = self.serving.core().bound();
-        run_detached(timeout, operation, work, keep).await
-    }
-}
 
 /// The handle of a directory that is being listed.
 pub(super) struct OpenDirectory {

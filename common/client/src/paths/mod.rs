@@ -23,7 +23,8 @@ use cairn_runtime::config::NodeConfig;
 use tokio::task::JoinHandle;
 
 pub use self::file::File;
-use self::file::{Calls, OpenDirectory};
+use self::file::OpenDirectory;
+use crate::calls::Calls;
 use crate::cluster::ClientError;
 use crate::filesystem::shutdown::Unstored;
 use crate::filesystem::{Caller, Filesystem};

@@ -27,6 +27,7 @@ use crate::protocol::access::KnownGrant;
 use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
 use crate::protocol::management::{ManageReply, ManageRequest};
 use crate::protocol::programs::Program;
+use crate::protocol::publication::ScannedName;
 use crate::protocol::quotas::InodeUsage;
 use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use crate::protocol::snapshots::VisibleSnapshot;
@@ -439,6 +440,15 @@ pub enum Query {
         /// follow. At least 1.
         limit: u32,
     },
+    /// Lists directory entries in the byte order of their names. No lease covers the result. Response: `Scanned`.
+    Scan {
+        /// The directory.
+        directory: InodeId,
+        /// The listing begins with the first name that is not smaller than these bytes.
+        from: Bytes,
+        /// The maximum number of entries to return. At least 1.
+        limit: u32,
+    },
 }
 
 /// An entry of a directory.
@@ -462,6 +472,7 @@ impl Query {
     pub fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Lookup { parent, .. } | Self::Neighbors { parent, .. } => Some(*parent),
+            Self::Scan { directory, .. } => Some(*directory),
             Self::Attributes { inode }
             | Self::ReadLink { inode }
             | Self::ReadDirectory { inode, .. }
@@ -518,6 +529,13 @@ pub enum QueryResult {
         names: Vec<(Name, InodeId)>,
         /// True if no entry precedes these entries.
         start: bool,
+        /// True if no entry follows these entries.
+        end: bool,
+    },
+    /// Entries of a directory, in the byte order of their names.
+    Scanned {
+        /// The entries.
+        entries: Vec<ScannedName>,
         /// True if no entry follows these entries.
         end: bool,
     },
@@ -706,12 +724,12 @@ impl Versioned for MetadataRequest {
     fn wire_version(&self) -> WireVersion {
         match self {
             Self::Mutate { mutation, .. } => mutation.wire_version(),
-            Self::Query { query: Query::SomeExtents { .. } | Query::Neighbors { .. }, .. }
+            Self::MutateFor { mutation, .. } => mutation.wire_version().max(WireVersion::V2),
+            Self::Query { query: Query::SomeExtents { .. } | Query::Neighbors { .. } | Query::Scan { .. }, .. }
             | Self::RecallsDone { .. } => WireVersion::V3,
             Self::Discard { .. }
             | Self::StillSending { .. }
             | Self::Distances { .. }
-            | Self::MutateFor { .. }
             | Self::Rights { .. }
             | Self::WholeTable { .. }
             | Self::PoolOf { .. }

@@ -24,6 +24,7 @@ pub mod management;
 pub mod metadata;
 mod mutation;
 pub mod programs;
+pub mod publication;
 pub mod quotas;
 pub mod redundancy;
 pub mod repair;

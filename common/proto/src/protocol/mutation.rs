@@ -11,6 +11,7 @@ use crate::posix_acl::AclKind;
 use crate::protocol::FsError;
 use crate::protocol::attributes::Attributes;
 use crate::protocol::locks::{LockOwner, LockRange, LockRequest};
+use crate::protocol::publication::{Condition, Publication};
 use crate::protocol::unnested::unnested;
 use crate::protocol::{Versioned, WireVersion};
 
@@ -358,6 +359,17 @@ pub enum Mutation {
         /// As in `CopyRange`.
         clear_suid_sgid: bool,
     },
+    /// Makes a name refer to new content, with its attributes, if the name meets a condition. Result: `Node`.
+    Publish(Box<Publication>),
+    /// Removes a file or an empty directory if it meets a condition. Result: `Done`.
+    RemoveIf {
+        /// The directory.
+        parent: InodeId,
+        /// The name.
+        name: Name,
+        /// What the name must refer to.
+        condition: Condition,
+    },
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -382,6 +394,8 @@ impl Mutation {
         match self {
             Self::Batch { operations } => operations.iter().any(|operation| operation.mutation.is_audited()),
             Self::Unlink { .. } | Self::RemoveDirectory { .. } | Self::Rename { .. } | Self::SetAcl { .. } => true,
+            Self::RemoveIf { .. } => true,
+            Self::Publish(publication) => publication.condition != Condition::Absent,
             Self::SetAttributes { changes: AttributeChanges { mode, uid, gid, .. }, .. } => {
                 mode.is_some() || uid.is_some() || gid.is_some()
             }
@@ -410,7 +424,10 @@ impl Versioned for Mutation {
             Self::CommitStored { .. } | Self::Batch { .. } | Self::ReserveInodes { .. } | Self::Hold { .. } => {
                 WireVersion::V2
             }
-            Self::AccessedStrictly { .. } | Self::CopyFromSnapshot { .. } => WireVersion::V3,
+            Self::AccessedStrictly { .. }
+            | Self::CopyFromSnapshot { .. }
+            | Self::Publish(_)
+            | Self::RemoveIf { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }
     }

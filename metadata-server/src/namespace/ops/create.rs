@@ -30,6 +30,8 @@ pub(super) struct Create<'m> {
     pub(super) exclusive_lease: bool,
     /// An inode number that the session has reserved, or `None` to allocate the next number.
     pub(super) number: Option<InodeId>,
+    /// The position of the entry in the listing, or `None` for the next position.
+    pub(super) cookie: Option<u64>,
 }
 
 pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create<'_>) -> Result<MutationResult, Fault> {
@@ -67,7 +69,7 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
     }
     usage::created(state, id, &mut inode, new.parent)?;
     state.put_inode(id, &inode)?;
-    directory::insert(state, new.parent, new.name.as_bytes(), NewEntry { inode: id, kind, cookie: None })?;
+    directory::insert(state, new.parent, new.name.as_bytes(), NewEntry { inode: id, kind, cookie: new.cookie })?;
     let exclusive = match new.open {
         Some(mode) => opens::register_made(state, session, id, mode, new.exclusive_lease)?,
         None => kind == NodeKind::Directory && new.exclusive_lease && opens::hold_unopened(state, session, id)?,

@@ -15,13 +15,13 @@ use crate::namespace::records::Orphan;
 use crate::namespace::state::State;
 
 /// Creates the link. Errors are checked in the same order as in Linux's link(2): first the file, then the new name, and
-/// then whether linking is allowed.
+/// then whether linking is allowed. `cookie` is the position of the entry in the listing, or `None` for the next one.
 pub(super) fn link(
     state: &mut State<'_, '_>,
     session: SessionId,
     id: InodeId,
-    parent: InodeId,
-    name: &Name,
+    (parent, name): (InodeId, &Name),
+    cookie: Option<u64>,
 ) -> Result<MutationResult, Fault> {
     name.check()?;
     let mut inode = read::requested_inode(state.view(), id)?;
@@ -46,7 +46,7 @@ pub(super) fn link(
     inode.links += 1;
     inode.ctime = state.changed_at(inode.ctime);
     state.put_inode(id, &inode)?;
-    directory::insert(state, parent, name.as_bytes(), NewEntry { inode: id, kind: inode.kind, cookie: None })?;
+    directory::insert(state, parent, name.as_bytes(), NewEntry { inode: id, kind: inode.kind, cookie })?;
     conversion::queue_for_conversion(state, id, inode.kind)?;
     Ok(MutationResult::Node {
         attributes: inode.attributes(id),

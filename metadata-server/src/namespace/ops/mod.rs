@@ -23,6 +23,7 @@ mod names;
 mod opens;
 mod partition_rows;
 mod privileges;
+mod publish;
 mod ranges;
 mod rename;
 mod repair;

@@ -15,7 +15,7 @@ use super::commit::{self, Commit};
 use super::create::{self, Create, CreateUnnamed};
 use super::ranges::{self, Range};
 use super::rename::{self, Place};
-use super::{accessed, acl, inode_numbers, link, locks, opens, set_attributes, unlink, xattr};
+use super::{accessed, acl, inode_numbers, link, locks, opens, publish, set_attributes, unlink, xattr};
 use crate::namespace::command::Outcome;
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::Feature;
@@ -142,6 +142,7 @@ fn is_exempt_from_quotas(state: &State<'_, '_>, session: SessionId, mutation: &M
         Mutation::Batch { .. }
         | Mutation::Unlink { .. }
         | Mutation::RemoveDirectory { .. }
+        | Mutation::RemoveIf { .. }
         | Mutation::Release { .. } => Ok(true),
         _ => Ok(false),
     }
@@ -174,6 +175,7 @@ pub(crate) fn perform(
                     open: *open,
                     exclusive_lease: *exclusive_lease,
                     number,
+                    cookie: None,
                 },
             )
         }
@@ -188,7 +190,9 @@ pub(crate) fn perform(
         Mutation::GiveUpExclusive { inodes } => opens::release_exclusive(state, session, inodes),
         Mutation::Release { opens } => opens::release(state, session, opens),
         Mutation::SetAttributes { inode, changes } => set_attributes::set_attributes(state, *inode, changes),
-        Mutation::Link { inode, parent, name } => link::link(state, session, *inode, *parent, name),
+        Mutation::Link { inode, parent, name } => link::link(state, session, *inode, (*parent, name), None),
+        Mutation::Publish(publication) => publish::publish(state, session, publication, openers),
+        Mutation::RemoveIf { parent, name, condition } => publish::remove_if(state, *parent, name, condition, openers),
         Mutation::Unlink { parent, name } => unlink::unlink(state, *parent, name, openers),
         Mutation::RemoveDirectory { parent, name } => unlink::remove_directory(state, *parent, name),
         Mutation::Rename { parent, name, new_parent, new_name, mode } => {

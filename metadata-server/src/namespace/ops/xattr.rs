@@ -48,10 +48,7 @@ pub(super) fn set(
         _ => {}
     }
     if !exists {
-        inode.xattr_list_bytes += listed_bytes(name);
-        if inode.xattr_list_bytes as usize > XATTR_LIST_MAX_BYTES {
-            return Err(FsError::NoSpace.into());
-        }
+        list(&mut inode, name)?;
     }
     inode.ctime = state.changed_at(inode.ctime);
     state.put_inode(id, &inode)?;
@@ -68,6 +65,24 @@ pub(super) fn remove(state: &mut State<'_, '_>, id: InodeId, name: &Bytes) -> Re
     inode.ctime = state.changed_at(inode.ctime);
     state.put_inode(id, &inode)?;
     Ok(MutationResult::Done)
+}
+
+/// Adds an attribute that does not exist yet. The caller stores the inode.
+pub(super) fn add(
+    state: &mut State<'_, '_>,
+    id: InodeId,
+    inode: &mut Inode,
+    name: &[u8],
+    value: Bytes,
+) -> Result<(), Fault> {
+    list(inode, name)?;
+    Ok(state.put_versioned(keys::xattr(id, name), &Opaque(value))?)
+}
+
+/// Counts a new name toward the size of the inode's list of attributes.
+fn list(inode: &mut Inode, name: &[u8]) -> Result<(), FsError> {
+    inode.xattr_list_bytes += listed_bytes(name);
+    if inode.xattr_list_bytes as usize > XATTR_LIST_MAX_BYTES { Err(FsError::NoSpace) } else { Ok(()) }
 }
 
 /// Removes an attribute and returns whether it existed. The caller stores the inode.

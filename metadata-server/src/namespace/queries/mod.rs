@@ -4,6 +4,7 @@ mod extents;
 mod names;
 mod opens;
 mod read_directory;
+mod scan;
 mod xattrs;
 
 use cairn_proto::ids::InodeId;
@@ -21,6 +22,7 @@ pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryR
     Fault::split(match query {
         Query::Lookup { parent, name } => names::lookup(view, *parent, name),
         Query::Neighbors { parent, name, limit } => names::neighbors(view, *parent, name, *limit),
+        Query::Scan { directory, from, limit } => scan::scan(view, *directory, from, *limit),
         Query::Attributes { inode } => attributes(view, *inode),
         Query::ReadLink { inode } => names::read_link(view, *inode),
         Query::ReadDirectory { inode, after, up_to, limit, attributes } => read_directory::read_directory(

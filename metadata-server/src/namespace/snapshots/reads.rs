@@ -71,6 +71,9 @@ pub fn answer(
         Ok(QueryResult::Entries { entries, .. }) => {
             entries.iter_mut().flat_map(|entry| &mut entry.attributes).for_each(fix_access_time);
         }
+        Ok(QueryResult::Scanned { entries, .. }) => {
+            entries.iter_mut().flat_map(|entry| &mut entry.state).for_each(|state| fix_access_time(&mut state.0));
+        }
         _ => {}
     }
     Ok(answer)

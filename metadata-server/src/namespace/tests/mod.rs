@@ -28,6 +28,7 @@ mod model_snapshots;
 mod mutation_fence;
 mod operations;
 mod paths;
+mod publish;
 mod random_commands;
 mod random_steps;
 mod readdir;

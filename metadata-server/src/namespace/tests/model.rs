@@ -255,7 +255,10 @@ impl Model {
                 self.copy_range(time, (*source, *source_offset), (*inode, *offset), *length, *clear_suid_sgid)
             }
             Mutation::Accessed { accesses } => self.accessed(time, accesses),
-            Mutation::AccessedStrictly { .. } | Mutation::CopyFromSnapshot { .. } => {
+            Mutation::AccessedStrictly { .. }
+            | Mutation::CopyFromSnapshot { .. }
+            | Mutation::Publish(_)
+            | Mutation::RemoveIf { .. } => {
                 panic!("the model runs below the feature level of this mutation")
             }
             Mutation::SetLock { .. } | Mutation::Unlock { .. } => panic!("locks have a model of their own"),

@@ -9,8 +9,10 @@ use cairn_proto::mode::SETGID;
 use cairn_proto::protocol::access::{Grant, NOBODY};
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
+use cairn_proto::protocol::publication::{Condition, Content, Publication};
 
 use super::check::{Check, NO_INODE, Refusal};
+use crate::namespace::access;
 
 impl Check<'_> {
     /// Checks a request against the grant. The caller has already verified that the request's session belongs to the
@@ -75,7 +77,7 @@ impl Check<'_> {
     pub(super) fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
         let (inode, need) = match query {
             Query::Lookup { parent, .. } => (parent, Need::Search),
-            Query::Neighbors { parent, .. } => (parent, Need::Read),
+            Query::Neighbors { parent, .. } | Query::Scan { directory: parent, .. } => (parent, Need::Read),
             Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } | Query::SomeExtents { inode, .. } => {
                 (inode, Need::Read)
             }
@@ -142,7 +144,10 @@ impl Check<'_> {
                 self.change(inode, Need::Link)?;
                 self.change(parent, Need::ChangeEntries)
             }
-            Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => {
+            Mutation::Publish(publication) => self.publish(publication),
+            Mutation::Unlink { parent, name }
+            | Mutation::RemoveDirectory { parent, name }
+            | Mutation::RemoveIf { parent, name, .. } => {
                 self.ensure_writable()?;
                 self.require_removal(parent, name)
             }
@@ -205,6 +210,24 @@ impl Check<'_> {
             LockKind::Flock | LockKind::Unseen => Need::ReadOrWrite,
         };
         self.change(&mut lock.inode, need)
+    }
+
+    /// Checks a publication as the creation or the link, and the removal, that it combines.
+    fn publish(&mut self, new: &mut Publication) -> Result<(), Refusal> {
+        let node = if new.content == Content::Directory { NewNode::Directory } else { NewNode::File };
+        self.create(&mut new.parent, &node, &mut new.mode, [&mut new.uid, &mut new.gid])?;
+        if let Content::Unnamed(inode) = &mut new.content {
+            self.require(inode, Need::Link)?;
+            self.require(inode, Need::Write)?;
+        }
+        if new.condition == Condition::Absent {
+            return Ok(());
+        }
+        if node == NewNode::Directory {
+            // An existing directory receives the label and the extended attributes.
+            self.require_all(access::named_by(self.view, new.parent, &new.name)?.into_iter(), Need::Write)?;
+        }
+        self.require_removal(&mut new.parent, &new.name)
     }
 
     fn create(

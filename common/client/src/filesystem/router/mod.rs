@@ -42,7 +42,10 @@ impl Router {
 
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
     pub(super) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
-        let lease = !matches!(query, Query::Statfs | Query::LockInTheWay { .. } | Query::KeptForReaders { .. });
+        let lease = !matches!(
+            query,
+            Query::Statfs | Query::LockInTheWay { .. } | Query::KeptForReaders { .. } | Query::Scan { .. }
+        );
         loop {
             self.delegations.store_log_for(&query).await?;
             let in_flight = self.shared.leases.begin_query();
@@ -246,7 +249,7 @@ impl Router {
         expected: &[TakenFor],
     ) -> Option<LeaseRelease<'_>> {
         let (parent, name) = match mutation {
-            Mutation::RemoveDirectory { parent, name } => (*parent, name),
+            Mutation::RemoveDirectory { parent, name } | Mutation::RemoveIf { parent, name, .. } => (*parent, name),
             Mutation::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace }
                 if !self.is_known_file(*parent, name) =>
             {

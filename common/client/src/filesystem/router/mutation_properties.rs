@@ -107,7 +107,9 @@ impl MutationProperties {
             | Mutation::SetAcl { .. }
             | Mutation::Allocate { .. }
             | Mutation::CopyRange { .. }
-            | Mutation::CopyFromSnapshot { .. } => Self { visible: AtOnce, ..base },
+            | Mutation::CopyFromSnapshot { .. }
+            | Mutation::Publish(_)
+            | Mutation::RemoveIf { .. } => Self { visible: AtOnce, ..base },
             Mutation::CommitStored { inode, append: false, .. } => {
                 Self { shortcut: Log(inode), after_timeout: Send, ..flush(inode) }
             }

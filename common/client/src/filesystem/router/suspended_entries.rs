@@ -74,7 +74,10 @@ impl SuspendedEntries {
             is_visible_at_once,
             is_write_back,
             waits_for_turn,
-            removes: matches!(mutation, Mutation::Unlink { .. } | Mutation::Rename { .. }),
+            removes: matches!(
+                mutation,
+                Mutation::Unlink { .. } | Mutation::Rename { .. } | Mutation::Publish(_) | Mutation::RemoveIf { .. }
+            ),
             expected_dentries,
             user: user(),
             inner: Mutex::new(Inner { change: Some(change), covered: Vec::new(), readers: Vec::new() }),

@@ -1,0 +1,152 @@
+//! Treats files as objects: publishes and removes them atomically on a condition, and lists them in the order of names.
+//! [`cairn_proto::protocol::publication`] defines the terms.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, Query, QueryResult};
+use cairn_proto::protocol::publication::{
+    Condition, Content, LABEL_XATTR, Publication, ScannedEntry, ScannedName, current_label,
+};
+
+use super::Caller;
+use super::cache::MetadataCache;
+use super::lookups::Lookups;
+use super::router::Router;
+use super::shared::Shared;
+use super::writeback::Writeback;
+use crate::backend::unexpected;
+use crate::cluster::ClientError;
+
+/// Publishes, removes and lists objects.
+pub struct Objects {
+    shared: Arc<Shared>,
+    cache: Arc<MetadataCache>,
+    router: Arc<Router>,
+    lookups: Arc<Lookups>,
+    writeback: Arc<Writeback>,
+}
+
+impl Objects {
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        cache: &Arc<MetadataCache>,
+        router: &Arc<Router>,
+        lookups: &Arc<Lookups>,
+        writeback: &Arc<Writeback>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            router: router.clone(),
+            lookups: lookups.clone(),
+            writeback: writeback.clone(),
+        })
+    }
+
+    /// Makes a name refer to new content. The change is atomic, and is durable when the call returns. The condition
+    /// takes account of every other client's buffered writes, but not of this client's own.
+    pub async fn publish(&self, caller: Caller, publication: Publication) -> Result<Attributes, ClientError> {
+        if let Content::Unnamed(inode) = publication.content
+            && let Some(file) = self.shared.files.get(inode)
+        {
+            self.writeback.flush_file(caller.request, &file).await?;
+            // An earlier flush may have lost data. The file would then have holes where its label describes data.
+            if let Some(failure) = file.lock().last_failure.clone() {
+                return Err(failure);
+            }
+        }
+        match self.router.submit(caller.request, Mutation::Publish(Box::new(publication))).await? {
+            MutationResult::Node { attributes, .. } => Ok(self.cache.observe(attributes)),
+            _ => Err(unexpected("a request to publish a file")),
+        }
+    }
+
+    /// Removes a file or an empty directory if it meets the condition.
+    pub async fn remove_if(
+        &self,
+        caller: Caller,
+        parent: InodeId,
+        name: Name,
+        condition: Condition,
+    ) -> Result<(), ClientError> {
+        self.router.submit(caller.request, Mutation::RemoveIf { parent, name, condition }).await.map(drop)
+    }
+
+    /// Returns at most `limit` entries in the byte order of their names, beginning with the first name that is not
+    /// smaller than `from`, and whether they are the last entries. The result is empty only at the end.
+    pub async fn scan(
+        &self,
+        caller: Caller,
+        directory: InodeId,
+        mut from: Bytes,
+        limit: u32,
+    ) -> Result<(Vec<ScannedEntry>, bool), ClientError> {
+        loop {
+            let query = Query::Scan { directory, from, limit };
+            let QueryResult::Scanned { entries, end } = self.router.query(caller.request, query).await? else {
+                return Err(unexpected("a listing by name"));
+            };
+            from = entries.last().map(|last| [last.name.as_bytes(), b"\0"].concat()).unwrap_or_default().into();
+            let completed = entries.into_iter().map(|entry| self.complete(caller, directory, entry));
+            let mut found = Vec::new();
+            for entry in futures::future::join_all(completed).await {
+                found.extend(entry?);
+            }
+            if end || !found.is_empty() {
+                return Ok((found, end));
+            }
+        }
+    }
+
+    /// Adds the state that the leader has omitted. The lookup makes the holder of the exclusive lease store its changes.
+    /// Returns `None` if the name has been removed in the meantime.
+    async fn complete(
+        &self,
+        caller: Caller,
+        directory: InodeId,
+        ScannedName { name, mut state }: ScannedName,
+    ) -> Result<Option<ScannedEntry>, ClientError> {
+        loop {
+            if let Some((attributes, label)) = state {
+                return Ok(Some(ScannedEntry { name, attributes, label }));
+            }
+            let found = match Box::pin(self.lookups.lookup(caller, directory, name.clone())).await {
+                Err(ClientError::Fs(FsError::NotFound)) => return Ok(None),
+                found => found?,
+            };
+            match Box::pin(self.label_of(caller, &found)).await {
+                // The inode has been deleted, but the name may refer to its replacement.
+                Err(ClientError::Fs(FsError::Stale)) => crate::detached_call::check_deadline("list")?,
+                label => state = Some((found, label?)),
+            }
+        }
+    }
+
+    /// Returns the attributes of an inode, and the label that belongs to them. The label is empty if there is none.
+    pub async fn label(&self, caller: Caller, inode: InodeId) -> Result<(Attributes, Bytes), ClientError> {
+        let attributes = self.lookups.attributes(caller.request, inode).await?;
+        Ok((attributes, self.label_of(caller, &attributes).await?))
+    }
+
+    async fn label_of(&self, caller: Caller, attributes: &Attributes) -> Result<Bytes, ClientError> {
+        let inode = attributes.inode;
+        // Buffered writes have not raised the data version yet.
+        if !attributes.xattrs.others || self.shared.files.get(inode).is_some_and(|file| file.is_dirty()) {
+            return Ok(Bytes::new());
+        }
+        let stored = match self.shared.leases.read_cached(|cache, time| cache.xattr(inode, LABEL_XATTR, time)) {
+            Some(stored) => stored,
+            None => match self.router.query(caller.request, Query::Xattr { inode, name: LABEL_XATTR.into() }).await {
+                Ok(QueryResult::Bytes(stored)) => Some(stored),
+                Ok(_) => return Err(unexpected("a query for a label")),
+                Err(ClientError::Fs(FsError::NoAttribute)) => None,
+                Err(error) => return Err(error),
+            },
+        };
+        Ok(stored.map(|stored| current_label(attributes, &stored)).unwrap_or_default())
+    }
+}

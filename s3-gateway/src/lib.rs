@@ -1,3 +1,16 @@
 //! The S3 gateway. It serves the files of a cluster as objects, through the client library and without local state.
 
 pub mod accounts;
+pub mod arguments;
+pub mod catalog;
+mod checksum;
+mod cors;
+mod expiry;
+mod failure;
+pub mod gateway;
+pub mod http;
+pub mod limits;
+mod listing;
+mod operations;
+mod request;
+mod store;

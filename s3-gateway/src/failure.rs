@@ -1,0 +1,108 @@
+//! The errors of requests, and the only mapping from the errors of the client library to S3 errors.
+
+use cairn_client::cluster::ClientError;
+use cairn_proto::protocol::FsError;
+use hyper::StatusCode;
+use s3s::{S3Error, S3ErrorCode, s3_error};
+
+/// Why a request has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    #[error("{0}")]
+    Refusal(S3Error),
+}
+
+pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
+
+/// Returns from the function with an S3 error that has this code and this message.
+macro_rules! refuse {
+    ($code:ident, $($message:tt)+) => {
+        return Err(s3s::S3Error::with_message(s3s::S3ErrorCode::$code, format!($($message)+)).into())
+    };
+}
+pub(crate) use refuse;
+
+impl Failure {
+    /// Returns whether this is an S3 error with the given code.
+    pub(crate) fn has_code(&self, code: &S3ErrorCode) -> bool {
+        matches!(self, Self::Refusal(error) if error.code() == code)
+    }
+}
+
+impl From<S3Error> for Failure {
+    fn from(error: S3Error) -> Self {
+        Self::Refusal(error)
+    }
+}
+
+impl From<Failure> for S3Error {
+    fn from(failure: Failure) -> Self {
+        let error = match failure {
+            Failure::Refusal(error) => return error,
+            Failure::Client(error) => error,
+        };
+        match error {
+            ClientError::Fs(FsError::QuotaExceeded) => custom(
+                "QuotaExceeded",
+                StatusCode::FORBIDDEN,
+                "A quota is exhausted. Delete objects, or raise the quota with `cairnctl quota`.".into(),
+            ),
+            ClientError::NoSpace { .. } | ClientError::Fs(FsError::NoSpace) => custom(
+                "InsufficientStorage",
+                StatusCode::INSUFFICIENT_STORAGE,
+                "The cluster is full. Delete objects, or add disks.".into(),
+            ),
+            ClientError::Refused { .. }
+            | ClientError::ReadOnly
+            | ClientError::Fs(FsError::AccessDenied | FsError::NotPermitted) => {
+                s3_error!(AccessDenied, "The grant of the gateway's certificate does not allow this: {error}.")
+            }
+            ClientError::Fs(FsError::Stale | FsError::NotFound | FsError::Exists) => contended(),
+            ClientError::Fs(FsError::TooBig) => {
+                s3_error!(MetadataTooLarge, "The metadata exceeds 64 KiB when it is stored. Send less.")
+            }
+            ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => {
+                tracing::warn!(%error, "the cluster did not serve an S3 request");
+                s3_error!(ServiceUnavailable, "The cluster did not respond ({error}). Try again.")
+            }
+            ClientError::TooOld { .. } | ClientError::Fs(FsError::NotSupported) => {
+                s3_error!(NotImplemented, "The cluster does not support this ({error}). Complete its upgrade.")
+            }
+            _ => {
+                tracing::error!(%error, "an S3 request failed");
+                s3_error!(InternalError, "The cluster reported an error ({error}). See `cairnctl status`.")
+            }
+        }
+    }
+}
+
+/// Creates an error with a code that `s3s` does not know.
+pub(crate) fn custom(code: &'static str, status: StatusCode, message: String) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
+    error.set_status_code(status);
+    error
+}
+
+/// The error of a call that other clients keep overtaking. Clients retry it.
+pub(crate) fn contended() -> S3Error {
+    s3_error!(SlowDown, "Other clients keep changing this object or its directories. Try again.")
+}
+
+pub(crate) fn no_such_key() -> S3Error {
+    s3_error!(NoSuchKey, "The specified key does not exist.")
+}
+
+pub(crate) fn no_such_bucket() -> S3Error {
+    s3_error!(NoSuchBucket, "The specified bucket does not exist.")
+}
+
+/// Turns the errors that mean "this name or inode does not exist" into `None`.
+pub(crate) fn if_present<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,192 @@
+//! Turns HTTP requests into responses. The listener calls [`Gateway::call`] for each request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::lease::CacheLimits;
+use cairn_client::serving::Serving;
+use cairn_client::settings::{MountSettings, Relatime};
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{Body, S3Error, s3_error};
+
+use crate::accounts::Catalog;
+use crate::cors::{self, CrossOrigin};
+use crate::failure::{Result, refuse};
+use crate::limits::{CLOCK_SKEW, DOCUMENT_BYTES};
+use crate::operations::Operations;
+use crate::request::access::{Admission, Routed};
+use crate::request::body::WatchedBody;
+use crate::request::signature::{screen, text};
+use crate::store::bucket;
+use crate::store::files::Files;
+
+/// An extension of a response with the name of its operation, such as `PutObject`. It is absent if the request was
+/// refused before its operation was known.
+#[derive(Clone, Copy, Debug)]
+pub struct Operation(pub &'static str);
+
+/// Returns the settings for the gateway's session. Every change is stored before its request is answered, and the caches
+/// leave most of the memory to the transfers.
+pub fn mount_settings() -> MountSettings {
+    let defaults = MountSettings::default();
+    MountSettings {
+        delays_names: false,
+        relatime: Relatime::NEVER,
+        block_cache_bytes: 64 << 20,
+        cache: CacheLimits { inodes: defaults.cache.inodes.min(50_000), names: defaults.cache.names.min(100_000) },
+        ..defaults
+    }
+}
+
+/// Serves S3 requests. Clones share all state.
+#[derive(Clone)]
+pub struct Gateway {
+    service: S3Service,
+    catalog: Arc<dyn Catalog>,
+    files: Files,
+}
+
+impl Gateway {
+    /// Creates a gateway on a session that has the settings of [`mount_settings`].
+    pub fn new(serving: Arc<Serving>, catalog: Arc<dyn Catalog>) -> Self {
+        let mut config = S3Config::default();
+        config.xml_max_body_size = DOCUMENT_BYTES;
+        config.presigned_url_max_skew_time_secs = CLOCK_SKEW.as_secs() as u32;
+        config.post_object_max_file_size = 0;
+        let admission = Admission { serving: serving.clone(), catalog: catalog.clone() };
+        let mut builder = S3ServiceBuilder::new(Operations { catalog: catalog.clone() });
+        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        builder.set_auth(admission.clone());
+        builder.set_access(admission);
+        Self { service: builder.build(), catalog, files: Files::of_gateway(serving) }
+    }
+
+    /// Serves a request. If the body of the response fails, the caller must close the connection.
+    pub async fn call(&self, request: Request<Body>) -> Response<Body> {
+        if request.method().is_safe() {
+            return self.respond(request).await;
+        }
+        // A change has several steps, which must all run even if the client disconnects.
+        let gateway = self.clone();
+        let task = tokio::spawn(async move { gateway.respond(request).await });
+        task.await.unwrap_or_else(|_| {
+            error_response(s3_error!(InternalError, "The request has failed. See the gateway's log."))
+        })
+    }
+
+    /// Removes the multipart uploads that have had no new part for the time `idle`. This function never returns.
+    pub async fn expire_uploads(self, idle: Duration) {
+        crate::expiry::run(self.files, &*self.catalog, idle).await;
+    }
+
+    async fn respond(&self, request: Request<Body>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        let (body, routed) = (WatchedBody::new(body), Routed::default());
+        let awaits_continue = text(&head.headers, "expect").eq_ignore_ascii_case("100-continue");
+        let has_origin = head.headers.contains_key(header::ORIGIN);
+        let mut permission = None;
+        let response = async {
+            if has_origin {
+                permission = self.cross_origin_permission(&head).await?;
+            }
+            if head.method != Method::OPTIONS {
+                return self.run(head, &body, &routed).await;
+            }
+            routed.0.get_or_init(|| "Preflight");
+            preflight(&head.headers, permission.is_some())
+        };
+        let mut response = response.await.unwrap_or_else(|failure| error_response(failure.into()));
+        let headers = response.headers_mut();
+        headers.extend(permission.unwrap_or_default());
+        // A cache must not answer a web page with the response to a request that had no origin, or another one.
+        let varies = "Origin, Access-Control-Request-Method, Access-Control-Request-Headers";
+        headers.insert(header::VARY, HeaderValue::from_static(if has_origin { varies } else { "Origin" }));
+        if !body.discard_rest(awaits_continue) {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(name) = routed.0.get() {
+            response.extensions_mut().insert(Operation(name));
+        }
+        add_request_id(&mut response);
+        response
+    }
+
+    async fn run(&self, mut head: Parts, body: &WatchedBody, routed: &Routed) -> Result<Response<Body>> {
+        body.set_framing(screen(&mut head)?);
+        head.extensions.insert(body.clone());
+        head.extensions.insert(routed.clone());
+        let response = self.service.call(Request::from_parts(head, Body::http_body(body.clone()))).await;
+        let mut response = response.map_err(|error| s3_error!(InternalError, "The response has failed: {error:?}"))?;
+        match response.status() {
+            StatusCode::NOT_MODIFIED => *response.body_mut() = Body::empty(),
+            // `s3s` sets this status only for GET.
+            StatusCode::OK if response.headers().contains_key(header::CONTENT_RANGE) => {
+                *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+            }
+            status if status.is_success() => {}
+            status => {
+                if let Some(failure) = body.take_failure(status == StatusCode::INTERNAL_SERVER_ERROR) {
+                    return Err(failure.into());
+                }
+            }
+        }
+        Ok(response)
+    }
+
+    /// Returns the headers with which the bucket allows a request from a web page, if it does.
+    async fn cross_origin_permission(&self, head: &Parts) -> Result<Option<HeaderMap>> {
+        let name = head.uri.path().split('/').nth(1).filter(|name| s3s::path::check_bucket_name(name));
+        let Some(name) = name else { return Ok(None) };
+        let Some(directory) = bucket::find(&self.files, &*self.catalog, name).await? else { return Ok(None) };
+        let (method, headers) = match head.method {
+            Method::OPTIONS => (
+                text(&head.headers, "access-control-request-method"),
+                text(&head.headers, "access-control-request-headers"),
+            ),
+            _ => (head.method.as_str(), ""),
+        };
+        let wish = CrossOrigin {
+            origin: text(&head.headers, "origin").into(),
+            method: method.into(),
+            headers: headers.into(),
+        };
+        Ok(wish.permission(&cors::rules(&self.files, &directory).await?))
+    }
+}
+
+fn preflight(headers: &HeaderMap, is_allowed: bool) -> Result<Response<Body>> {
+    if !headers.contains_key(header::ORIGIN) || !headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
+        refuse!(InvalidRequest, "OPTIONS is a CORS preflight request. Send Origin and Access-Control-Request-Method.");
+    }
+    if !is_allowed {
+        refuse!(AccessDenied, "No CORS rule of the bucket allows this request. Add one with PutBucketCors.");
+    }
+    Ok(Response::new(Body::empty()))
+}
+
+fn error_response(error: S3Error) -> Response<Body> {
+    error.to_http_response().unwrap_or_else(|_| {
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
+    })
+}
+
+/// Gives a response an ID, which the log also has if the gateway or the cluster has failed.
+fn add_request_id(response: &mut Response<Body>) {
+    let (id, status) = (format!("{:016X}", rand::random::<u64>()), response.status());
+    if !status.is_success()
+        && let Some(document) = response.body().bytes()
+        && let Some(start) = document.strip_suffix(b"</Error>")
+    {
+        if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
+            tracing::warn!(id, response = %String::from_utf8_lossy(&document), "an S3 request has failed");
+        }
+        *response.body_mut() = [start, b"<RequestId>", id.as_bytes(), b"</RequestId></Error>"].concat().into();
+    }
+    response.headers_mut().insert("x-amz-request-id", HeaderValue::try_from(id).expect("digits are a valid header"));
+}

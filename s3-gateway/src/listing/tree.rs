@@ -1,0 +1,61 @@
+//! The view of a bucket that a listing needs. Tests replace it with a tree in memory.
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::protocol::publication::ScannedEntry;
+
+use crate::failure::{Result, if_present};
+use crate::store::bucket::OpenBucket;
+use crate::store::key::Key;
+use crate::store::permissions::{READ, SEARCH, permits, require};
+
+/// The directories of a bucket.
+pub(crate) trait Tree: Sync {
+    /// Returns the attributes and the label of the directory at a path, which is empty or ends with a slash. Fails if the
+    /// user may not list the directory.
+    fn directory(&self, path: &str) -> impl Future<Output = Result<Option<(Attributes, Bytes)>>> + Send;
+
+    /// Returns up to `limit` entries from a name on, and whether they are the last ones. Returns `None` if the directory
+    /// has been removed.
+    fn entries(
+        &self,
+        directory: InodeId,
+        from: Bytes,
+        limit: usize,
+    ) -> impl Future<Output = Result<Option<(Vec<ScannedEntry>, bool)>>> + Send;
+
+    fn may_list(&self, directory: &Attributes) -> impl Future<Output = Result<bool>> + Send;
+}
+
+impl Tree for OpenBucket {
+    async fn directory(&self, path: &str) -> Result<Option<(Attributes, Bytes)>> {
+        if path.is_empty() {
+            require(&self.files, &self.root, READ).await?;
+            return Ok(Some((self.root, Bytes::new())));
+        }
+        // No key begins with a prefix that is not a path.
+        let Ok(Key { parents: mut names, name, .. }) = Key::parse(path) else { return Ok(None) };
+        names.push(name);
+        let trail = self.follow(&names).await?;
+        let Some(directory) = trail.end_of(&names) else { return Ok(None) };
+        require(&self.files, directory, READ).await?;
+        Ok(self.files.label(directory.inode).await?)
+    }
+
+    async fn entries(
+        &self,
+        directory: InodeId,
+        from: Bytes,
+        limit: usize,
+    ) -> Result<Option<(Vec<ScannedEntry>, bool)>> {
+        Ok(if_present(self.files.scan(directory, from, limit).await)?)
+    }
+
+    async fn may_list(&self, directory: &Attributes) -> Result<bool> {
+        match permits(&self.files, directory, READ | SEARCH).await {
+            Err(crate::failure::Failure::Client(error)) => Ok(if_present(Err::<(), _>(error))?.is_some()),
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Walks through the directories of a bucket to fill one page of a listing.
+
+use bytes::Bytes;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+
+use super::level::{Level, is_directory};
+use super::tree::Tree;
+use crate::failure::Result;
+use crate::limits::KEY_BYTES;
+use crate::store::key::UPLOADS_DIRECTORY;
+use crate::store::label::EXPLICIT;
+use crate::store::object::Object;
+
+/// After this many entries, a page ends even if it is not full. Only entries that are no objects can cause that.
+pub(super) const EXAMINED_ENTRIES: usize = if cfg!(test) { 50 } else { 20_000 };
+/// The size of a scan that may find few useful entries, and of the scans in deep directories, which all stay in memory.
+const SHORT_SCAN: usize = 64;
+/// The depth from which scans are short.
+const DEEP: usize = 8;
+
+/// Which keys a listing contains.
+pub(crate) struct Selection<'a> {
+    pub(crate) prefix: &'a str,
+    /// Keys with this text after the prefix are combined into common prefixes, unless it is empty.
+    pub(crate) delimiter: &'a str,
+    /// Only greater keys and common prefixes are listed.
+    pub(crate) after: &'a str,
+    pub(crate) limit: usize,
+}
+
+impl Selection<'_> {
+    /// Returns the common prefix that stands for a key, if there is one.
+    pub(crate) fn common_prefix<'k>(&self, key: &'k str) -> Option<&'k str> {
+        let rest = key.strip_prefix(self.prefix).filter(|_| !self.delimiter.is_empty())?;
+        rest.find(self.delimiter).map(|at| &key[..self.prefix.len() + at + self.delimiter.len()])
+    }
+}
+
+pub(crate) struct Listed {
+    pub(crate) key: String,
+    pub(crate) object: Object,
+}
+
+#[derive(Default)]
+pub(crate) struct Page {
+    pub(crate) objects: Vec<Listed>,
+    pub(crate) prefixes: Vec<String>,
+    /// The value of `after` for the next page, unless this page is the last one.
+    pub(crate) next: Option<String>,
+}
+
+struct Walk<'a, T> {
+    tree: &'a T,
+    selection: &'a Selection<'a>,
+    levels: Vec<Level>,
+    /// The smallest key that may still be listed.
+    lower: Vec<u8>,
+    /// Everything up to this key has been listed.
+    position: String,
+    page: Page,
+}
+
+/// Returns one page of a listing.
+pub(crate) async fn list(tree: &impl Tree, selection: &Selection<'_>) -> Result<Page> {
+    let path = &selection.prefix[..selection.prefix.rfind('/').map_or(0, |slash| slash + 1)];
+    let Some((directory, label)) = tree.directory(path).await?.filter(|_| selection.limit > 0) else {
+        return Ok(Page::default());
+    };
+    let lower = match selection.common_prefix(selection.after) {
+        Some(prefix) => successor(prefix),
+        None if selection.after.is_empty() => Vec::new(),
+        None => [selection.after.as_bytes(), b"\0"].concat(),
+    };
+    let (lower, position) = (lower.max(selection.prefix.into()), selection.after.to_owned());
+    let mut walk = Walk { tree, selection, levels: Vec::new(), lower, position, page: Page::default() };
+    walk.descend(path.to_owned(), directory, &label).await?;
+    walk.run().await?;
+    Ok(walk.page)
+}
+
+/// Returns the smallest bytes that are greater than all keys with this prefix. UTF-8 never contains the byte 255.
+fn successor(prefix: &str) -> Vec<u8> {
+    let mut bytes = prefix.as_bytes().to_vec();
+    if let Some(last) = bytes.last_mut() {
+        *last += 1;
+    }
+    bytes
+}
+
+impl<T: Tree> Walk<'_, T> {
+    async fn run(&mut self) -> Result<()> {
+        let mut examined = 0;
+        while self.page.next.is_none() && self.lower.starts_with(self.selection.prefix.as_bytes()) {
+            let limit = self.scan_limit(examined);
+            let Some(level) = self.levels.last_mut() else { break };
+            let is_passed = !self.lower.starts_with(level.path.as_bytes()) && *self.lower > *level.path.as_bytes();
+            let next = if is_passed { None } else { level.next(self.tree, &self.lower, limit).await? };
+            let Some(entry) = next else {
+                self.levels.pop();
+                continue;
+            };
+            examined += 1;
+            let slash: &[u8] = if is_directory(&entry) { b"/" } else { b"" };
+            let key = [level.path.as_bytes(), entry.name.as_bytes(), slash].concat();
+            if key < self.lower && !(is_directory(&entry) && self.lower.starts_with(&key)) {
+                continue;
+            }
+            if !key.starts_with(self.selection.prefix.as_bytes()) {
+                if *key > *self.selection.prefix.as_bytes() {
+                    break;
+                }
+                continue;
+            }
+            let is_addressable = key.len() <= KEY_BYTES && entry.name.as_bytes() != UPLOADS_DIRECTORY.as_bytes();
+            match (String::from_utf8(key), entry.attributes.kind) {
+                (Ok(key), NodeKind::File) if is_addressable => self.add(key, entry.attributes, &entry.label),
+                (Ok(key), NodeKind::Directory) if is_addressable && self.selection.common_prefix(&key).is_some() => {
+                    self.add(key, entry.attributes, &entry.label);
+                }
+                (Ok(key), NodeKind::Directory) if is_addressable && self.tree.may_list(&entry.attributes).await? => {
+                    self.descend(key, entry.attributes, &entry.label).await?;
+                }
+                (Ok(key), _) => self.pass(&key),
+                (Err(error), _) => {
+                    self.pass(error.as_bytes().utf8_chunks().next().map_or("", |chunk| chunk.valid()));
+                }
+            }
+            if examined >= EXAMINED_ENTRIES && self.position != self.selection.after {
+                self.page.next = Some(self.position.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn scan_limit(&self, examined: usize) -> usize {
+        // One more entry than the page needs shows whether another page follows.
+        let wanted = self.selection.limit + 1 - self.count();
+        let filters_names = self.levels.len() == 1 && self.levels[0].path.len() < self.selection.prefix.len();
+        if self.levels.len() >= DEEP || (filters_names && examined < SHORT_SCAN) {
+            wanted.min(SHORT_SCAN)
+        } else if examined > self.count() + SHORT_SCAN {
+            wanted.max(SHORT_SCAN)
+        } else {
+            wanted + 1
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.page.objects.len() + self.page.prefixes.len()
+    }
+
+    /// Enters a directory, and lists the directory itself if it is an object.
+    async fn descend(&mut self, path: String, directory: Attributes, label: &Bytes) -> Result<()> {
+        let is_selected = !path.is_empty() && *path.as_bytes() >= *self.lower;
+        let limit = (self.selection.limit + 2 - self.count()).min(if self.levels.len() < DEEP {
+            usize::MAX
+        } else {
+            SHORT_SCAN
+        });
+        let mut level = Level::enter(self.tree, directory.inode, path.clone(), &self.lower).await?;
+        if is_selected && (*label == EXPLICIT || level.is_empty(self.tree, limit).await?) {
+            self.add(path, directory, label);
+        } else {
+            self.pass(&path);
+        }
+        self.levels.push(level);
+        Ok(())
+    }
+
+    /// Lists a key or its common prefix. If the page is already full, ends the page instead.
+    fn add(&mut self, key: String, attributes: Attributes, label: &[u8]) {
+        if self.count() == self.selection.limit {
+            self.page.next = Some(self.position.clone());
+        } else if let Some(prefix) = self.selection.common_prefix(&key) {
+            self.lower = successor(prefix);
+            prefix.clone_into(&mut self.position);
+            self.page.prefixes.push(prefix.to_owned());
+        } else {
+            self.position.clone_from(&key);
+            self.page.objects.push(Listed { key, object: Object::new(attributes, label) });
+        }
+    }
+
+    /// Records progress past a key that is not listed. A full page must end with its last key, because some clients
+    /// continue from that key. A position within a common prefix would skip the prefix on the next page.
+    fn pass(&mut self, key: &str) {
+        if self.count() < self.selection.limit && *key > *self.position && self.selection.common_prefix(key).is_none() {
+            key.clone_into(&mut self.position);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Implements the operations that create, list, describe and delete buckets.
+
+use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_proto::protocol::publication::{Condition, Content, Publication};
+use futures::TryStreamExt;
+use s3s::dto::{
+    self, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput, GetBucketLocationInput,
+    GetBucketLocationOutput, GetBucketVersioningInput, GetBucketVersioningOutput, HeadBucketInput, HeadBucketOutput,
+    ListBucketsInput, ListBucketsOutput,
+};
+use s3s::{S3Error, S3Request, S3Response, s3_error};
+
+use super::output::owner;
+use crate::accounts::Catalog;
+use crate::failure::{Result, contended, no_such_bucket, refuse};
+use crate::request::payload::Declared;
+use crate::store::bucket::{self, OpenBucket, is_reachable};
+use crate::store::files::Files;
+use crate::store::key::{UPLOADS_DIRECTORY, name};
+use crate::store::object::date;
+use crate::store::permissions::{SEARCH, WRITE, owns, require, require_removal};
+use crate::store::uploads;
+
+/// The attribute with the region that was named when the bucket was created. It has no effect on the data.
+const LOCATION_XATTR: &str = "user.s3.location";
+/// A new bucket is private, unless a default ACL of the key's folder says otherwise.
+const BUCKET_UMASK: u32 = 0o077;
+
+pub(super) async fn create_bucket(
+    request: S3Request<CreateBucketInput>,
+    files: &Files,
+    catalog: &dyn Catalog,
+) -> Result<S3Response<CreateBucketOutput>> {
+    Declared::md5_of(&request)?.verify_document(&request)?;
+    let (bucket, configuration) = (request.input.bucket, request.input.create_bucket_configuration.unwrap_or_default());
+    if configuration.bucket.is_some() || configuration.location.is_some() {
+        refuse!(NotImplemented, "Directory buckets are not supported. Send only a LocationConstraint.");
+    }
+    let region = configuration.location_constraint.as_ref().map_or("", |region| region.as_str());
+    if !region.is_empty() && s3s::region::Region::new(region.into()).is_err() {
+        refuse!(InvalidLocationConstraint, "{region:?} is not a region. Use lowercase letters, digits and hyphens.");
+    }
+    match bucket::find(files, catalog, &bucket).await? {
+        Some(existing) => require_own(files, existing).await?,
+        None => add(files, catalog, &bucket, region).await?,
+    }
+    Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")) }))
+}
+
+/// Creating a bucket again succeeds for its owner.
+async fn require_own(files: &Files, existing: Attributes) -> Result<()> {
+    if !is_reachable(files, existing).await? {
+        return Err(name_is_taken().into());
+    }
+    if !owns(&files.user, &existing) {
+        refuse!(BucketAlreadyOwnedByYou, "The bucket exists, and this access key can already use it.");
+    }
+    Ok(())
+}
+
+fn name_is_taken() -> S3Error {
+    s3_error!(BucketAlreadyExists, "Another bucket, or a file in the access key's folder, has this name. Use another.")
+}
+
+async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, region: &str) -> Result<()> {
+    let Some(folder) = files.attributes(files.user.folder).await? else {
+        refuse!(AccessDenied, "The folder of this access key has been removed. Create a new key.");
+    };
+    require(files, &folder, WRITE | SEARCH).await?;
+    let name = name(bucket)?;
+    let xattrs = Vec::from_iter((!region.is_empty()).then(|| (LOCATION_XATTR.into(), Bytes::from(region.to_owned()))));
+    let publication = files.publication(folder.inode, &name, Content::Directory, Condition::Absent);
+    let (directory, is_new) = match files.publish(Publication { umask: BUCKET_UMASK, xattrs, ..publication }).await {
+        // The directory may be left from an earlier attempt, or from a concurrent one.
+        Err(ClientError::Fs(FsError::Exists)) => {
+            (files.lookup(folder.inode, &name).await?.ok_or_else(contended)?, false)
+        }
+        made => (made?, true),
+    };
+    if !is_new && (directory.kind != NodeKind::Directory || !owns(&files.user, &directory)) {
+        return Err(name_is_taken().into());
+    }
+    let refusal = match catalog.add_bucket(bucket, directory.inode).await {
+        Err(ClientError::Fs(FsError::Exists)) => name_is_taken(),
+        Err(ClientError::Fs(FsError::NoSpace)) => {
+            s3_error!(TooManyBuckets, "The cluster has too many buckets. Delete some.")
+        }
+        added => return Ok(added?),
+    };
+    if is_new && let Err(error) = files.remove(folder.inode, &name, &directory).await {
+        tracing::debug!(%error, bucket, "the directory of a refused bucket was not removed");
+    }
+    Err(refusal.into())
+}
+
+/// Removes the bucket's directory, which removes the bucket in the same step. A concurrent PUT therefore either makes
+/// this request fail, or fails itself.
+pub(super) async fn delete_bucket(
+    request: S3Request<DeleteBucketInput>,
+    bucket: &OpenBucket,
+) -> Result<DeleteBucketOutput> {
+    let (files, root, name) = (&bucket.files, &bucket.root, name(&request.input.bucket)?);
+    let parent = files.attributes(files.parent(root.inode).await?).await?.ok_or_else(no_such_bucket)?;
+    let entry = files.lookup(parent.inode, &name).await?;
+    if root.inode == files.user.folder || entry.is_none_or(|entry| entry.inode != root.inode) {
+        bucket.clone().refresh().await?;
+        refuse!(
+            AccessDenied,
+            "The bucket is the folder of the access key, or a directory with another name. Use `cairnctl s3 bucket remove`."
+        );
+    }
+    require_removal(files, &parent, root).await?;
+    let not_empty =
+        || s3_error!(BucketNotEmpty, "The bucket has objects, or files that only a mount shows. Delete them.");
+    let (entries, end) = files.scan(root.inode, Bytes::new(), 2).await?;
+    if !end || entries.iter().any(|entry| entry.name.as_bytes() != UPLOADS_DIRECTORY.as_bytes()) {
+        return Err(not_empty().into());
+    }
+    if !entries.is_empty() {
+        require(files, root, WRITE).await?;
+        let mut all = uploads::all(bucket).await?;
+        while let Some(upload) = all.try_next().await? {
+            if owns(&files.user, root) || owns(&files.user, &upload.directory) {
+                upload.remove(files).await?;
+            }
+        }
+        uploads::tidy(bucket).await?;
+    }
+    match files.remove(parent.inode, &name, root).await {
+        Err(ClientError::Fs(FsError::NotEmpty)) => Err(not_empty().into()),
+        Err(ClientError::Fs(FsError::NotFound)) => Err(no_such_bucket().into()),
+        removed => Ok(removed.map(|()| DeleteBucketOutput::default())?),
+    }
+}
+
+pub(super) async fn list_buckets(
+    request: S3Request<ListBucketsInput>,
+    files: &Files,
+    catalog: &dyn Catalog,
+) -> Result<S3Response<ListBucketsOutput>> {
+    let input = request.input;
+    let Ok(limit @ 1..) = input.max_buckets.map_or(Ok(usize::MAX), usize::try_from) else {
+        refuse!(InvalidArgument, "max-buckets is not positive. Ask for at least one bucket.");
+    };
+    let [prefix, after] = [&input.prefix, &input.continuation_token].map(|text| text.as_deref().unwrap_or_default());
+    let (mut listed, mut continuation_token) = (Vec::<dto::Bucket>::new(), None);
+    for bucket in catalog.buckets().await? {
+        if bucket.name.starts_with(prefix)
+            && *bucket.name > *after
+            && let Some(directory) = bucket::directory_of(files, &bucket).await?
+            && is_reachable(files, directory).await?
+        {
+            if listed.len() == limit {
+                continuation_token = listed.last().and_then(|last| last.name.clone());
+                break;
+            }
+            let creation_date = Some(date(bucket.created).into());
+            listed.push(dto::Bucket { name: Some(bucket.name), creation_date, bucket_region: None });
+        }
+    }
+    let (buckets, owner) = (Some(listed), Some(owner(files.user.uid)));
+    Ok(S3Response::new(ListBucketsOutput { buckets, continuation_token, owner, prefix: input.prefix }))
+}
+
+async fn region(bucket: &OpenBucket) -> Result<Option<String>> {
+    let stored = bucket.files.xattr(&bucket.root, LOCATION_XATTR).await?;
+    let region = stored.and_then(|stored| String::from_utf8(stored.into()).ok());
+    Ok(region.filter(|region| s3s::region::Region::new(region.as_str().into()).is_ok()))
+}
+
+pub(super) async fn head_bucket(_: S3Request<HeadBucketInput>, bucket: &OpenBucket) -> Result<HeadBucketOutput> {
+    let bucket_region = Some(region(bucket).await?.unwrap_or_else(|| "us-east-1".to_owned()));
+    Ok(HeadBucketOutput { bucket_region, ..Default::default() })
+}
+
+pub(super) async fn get_location(
+    _: S3Request<GetBucketLocationInput>,
+    bucket: &OpenBucket,
+) -> Result<GetBucketLocationOutput> {
+    Ok(GetBucketLocationOutput { location_constraint: region(bucket).await?.map(Into::into) })
+}
+
+/// A response without a status says that versioning has never been enabled.
+pub(super) async fn get_versioning(
+    _: S3Request<GetBucketVersioningInput>,
+    _: &OpenBucket,
+) -> Result<GetBucketVersioningOutput> {
+    Ok(GetBucketVersioningOutput::default())
+}

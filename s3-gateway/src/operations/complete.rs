@@ -1,0 +1,217 @@
+//! Implements CompleteMultipartUpload. The object shares the blocks of its parts, so no data is transferred.
+
+use std::collections::BTreeMap;
+
+use data_encoding::HEXLOWER;
+use futures::{StreamExt, TryStreamExt, stream};
+use s3s::S3Request;
+use s3s::dto::{CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};
+
+use super::output::url_encode;
+use crate::checksum::{Checksum, Digester, Scheme, with_checksum};
+use crate::failure::{Result, refuse};
+use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
+use crate::request::payload::{Declared, checksum_in};
+use crate::store::bucket::OpenBucket;
+use crate::store::conditions::Conditions;
+use crate::store::files::{Files, OpenFile};
+use crate::store::key::Key;
+use crate::store::label::{Label, Multipart};
+use crate::store::metadata::Metadata;
+use crate::store::object::{self, Object, Reader, retry_contended};
+use crate::store::part_table;
+use crate::store::permissions::{READ, permits, require};
+use crate::store::publish::Destination;
+use crate::store::staging::Staged;
+use crate::store::uploads::{Upload, tidy};
+
+/// A request to complete an upload.
+struct Completion<'a> {
+    input: &'a CompleteMultipartUploadInput,
+    /// The parts, in ascending order.
+    listed: Vec<CompletedPart>,
+    /// The checksum that the client expects for the object.
+    expected: Option<Checksum>,
+    destination: Destination<'a>,
+}
+
+pub(super) async fn complete(
+    mut request: S3Request<CompleteMultipartUploadInput>,
+    bucket: &OpenBucket,
+) -> Result<CompleteMultipartUploadOutput> {
+    Declared::md5_of(&request)?.verify_document(&request)?;
+    let listed = in_order(request.input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default())?;
+    let (input, expected) = (&request.input, checksum_in(&request.headers)?);
+    let (key, conditions) = (Key::parse(&input.key)?, Conditions::from_headers(&request.headers, "")?);
+    let completion =
+        Completion { input, listed, expected, destination: Destination { bucket, key: &key, conditions: &conditions } };
+    let label = match retry_contended(|| completion.run()).await {
+        Ok(label) => label,
+        Err(failure) => match completion.earlier_result().await {
+            Some(label) => label,
+            None => return Err(failure),
+        },
+    };
+    let checksum = label.checksum.as_ref();
+    Ok(with_checksum!(
+        checksum,
+        CompleteMultipartUploadOutput {
+            location: Some(format!("/{}/{}", input.bucket, url_encode(&input.key))),
+            bucket: Some(input.bucket.clone()),
+            key: Some(input.key.clone()),
+            e_tag: label.e_tag(),
+            checksum_type: checksum.map(|checksum| checksum.scheme().kind()),
+            ..Default::default()
+        }
+    ))
+}
+
+fn in_order(parts: Vec<CompletedPart>) -> Result<Vec<CompletedPart>> {
+    if parts.is_empty() || parts.iter().any(|part| part.part_number.is_none() || part.e_tag.is_none()) {
+        refuse!(
+            MalformedXML,
+            "The list of parts is incomplete. Send at least one part, each with its number and its ETag."
+        );
+    }
+    if !parts.is_sorted_by(|earlier, later| earlier.part_number < later.part_number) {
+        refuse!(InvalidPartOrder, "The parts are not in ascending order. Sort them, and list each number once.");
+    }
+    Ok(parts)
+}
+
+impl Completion<'_> {
+    async fn run(&self) -> Result<Label> {
+        let bucket = self.destination.bucket;
+        let (files, upload) = (&bucket.files, Upload::open(bucket, &self.input.key, &self.input.upload_id).await?);
+        let parts = self.parts(&upload).await?;
+        let (checksum, table) = self.checksum(upload.scheme, &parts)?;
+        self.destination.check().await?;
+        let file = self.destination.create_file().await?;
+        assemble(files, &file, parts).await?;
+        let mut xattrs = Metadata::of(files, &upload.directory).await?.xattrs();
+        let mut pages = part_table::encode(&table).into_iter();
+        xattrs.extend(pages.next().map(|(name, value)| (name.into(), value)));
+        for (name, value) in pages {
+            files.set_xattr(file.inode, &name, value).await?;
+        }
+        let multipart = Some(Multipart { upload: upload.id.clone(), parts: table.len() as u32 });
+        let (label, staged) = (Label { etag: self.etag(), checksum, multipart }, Staged::File(file));
+        self.destination.publish(staged.content(), xattrs, label.encode()).await?;
+        drop(staged);
+        // The object exists, so the request has succeeded. Parts that are left expire later.
+        if let Err(error) = upload.remove(files).await.and(tidy(bucket).await) {
+            tracing::warn!(%error, id = upload.id, "the parts of a completed upload could not be removed");
+        }
+        Ok(label)
+    }
+
+    /// Returns the label of the object if this completion has already succeeded, and the client has missed the response.
+    async fn earlier_result(&self) -> Option<Label> {
+        let Destination { bucket, key, .. } = self.destination;
+        let Object { label, attributes } = object::find(bucket, key).await.ok()?;
+        let is_same = label.multipart.as_ref()?.upload == self.input.upload_id && label.etag == self.etag();
+        (is_same && permits(&bucket.files, &attributes, READ).await.ok()?).then_some(label)
+    }
+
+    /// Returns the MD5 of the parts' MD5s, followed by the number of parts.
+    fn etag(&self) -> String {
+        let mut digester = Digester::new(None);
+        for etag in self.listed.iter().filter_map(|part| part.e_tag.as_ref()).map(|etag| etag.value().as_bytes()) {
+            digester.update(HEXLOWER.decode(etag).as_deref().unwrap_or(etag));
+        }
+        format!("{}-{}", HEXLOWER.encode(&digester.finish().md5), self.listed.len())
+    }
+
+    /// Returns the stored parts that the request lists.
+    async fn parts(&self, upload: &Upload) -> Result<Vec<Object>> {
+        let files = &self.destination.bucket.files;
+        let mut stored: BTreeMap<i32, Object> = upload.parts(files, 0).try_collect().await?;
+        let mut parts: Vec<Object> = Vec::new();
+        for listed in &self.listed {
+            let number = listed.part_number.unwrap_or_default();
+            let Some(part) = stored.remove(&number).filter(|part| is_listed_as(part, listed)) else {
+                refuse!(InvalidPart, "Part {number} is missing, or has another ETag or checksum. Upload it again.");
+            };
+            // A user of a mount could have moved any file into the upload.
+            require(files, &part.attributes, READ).await?;
+            parts.push(part);
+        }
+        if parts.iter().rev().skip(1).any(|part| part.size() < PART_MIN_BYTES) {
+            refuse!(EntityTooSmall, "A part other than the last one is smaller than 5 MiB. Upload larger parts.");
+        }
+        let size = parts.iter().fold(0_u64, |size, part| size.saturating_add(part.size()));
+        if self.input.mpu_object_size.is_some_and(|expected| u64::try_from(expected) != Ok(size)) {
+            refuse!(
+                InvalidRequest,
+                "The parts have {size} bytes, unlike x-amz-mp-object-size. Check the list of parts."
+            );
+        }
+        Ok(parts)
+    }
+
+    /// Returns the checksum of the object, and the size and the checksum of each part.
+    fn checksum(&self, scheme: Option<Scheme>, parts: &[Object]) -> Result<(Option<Checksum>, part_table::Entries)> {
+        let kind = self.input.checksum_type.as_ref().map(|kind| kind.as_str());
+        let scheme = match (scheme, &self.expected) {
+            (Some(scheme), _) => scheme,
+            (None, Some(expected))
+                if kind.is_none()
+                    && Scheme::new(expected.algorithm, Some(expected.scheme().kind().as_str())).is_ok() =>
+            {
+                expected.scheme()
+            }
+            (None, Some(expected)) => Scheme::new(expected.algorithm, kind)?,
+            (None, None) => return Ok((None, parts.iter().map(|part| (part.size(), Vec::new())).collect())),
+        };
+        if kind.is_some_and(|kind| kind != scheme.kind().as_str()) {
+            refuse!(
+                BadDigest,
+                "The upload was created with the checksum type {}. Send that type.",
+                scheme.kind().as_str()
+            );
+        }
+        let entry = |part: &Object| {
+            let checksum = part.label.checksum.as_ref().filter(|checksum| checksum.algorithm == scheme.algorithm);
+            Some((part.size(), checksum?.bytes()?))
+        };
+        let Some(table) = parts.iter().map(entry).collect::<Option<Vec<_>>>() else {
+            refuse!(InvalidPart, "A part has no {} checksum. Upload it again with one.", scheme.algorithm.name());
+        };
+        let checksum = scheme.combine(table.iter().map(|(size, checksum)| (*size, &checksum[..])));
+        // Clients may omit the number of parts.
+        let values = [checksum.value.as_str(), checksum.value.split('-').next().unwrap_or_default()];
+        if self
+            .expected
+            .as_ref()
+            .is_some_and(|sent| sent.algorithm != scheme.algorithm || !values.contains(&sent.value.as_str()))
+        {
+            refuse!(BadDigest, "The parts do not have the checksum that the request states. Check the list of parts.");
+        }
+        Ok((Some(checksum), table))
+    }
+}
+
+fn is_listed_as(part: &Object, listed: &CompletedPart) -> bool {
+    let stored = Checksum::to_dto(part.label.checksum.as_ref());
+    let checksums = [
+        (&listed.checksum_crc32, stored.checksum_crc32),
+        (&listed.checksum_crc32c, stored.checksum_crc32c),
+        (&listed.checksum_crc64nvme, stored.checksum_crc64nvme),
+        (&listed.checksum_sha1, stored.checksum_sha1),
+        (&listed.checksum_sha256, stored.checksum_sha256),
+    ];
+    listed.e_tag.as_ref().is_some_and(|etag| etag.value() == part.label.etag)
+        && checksums.iter().all(|(sent, stored)| sent.as_deref().unwrap_or_default().is_empty() || *sent == stored)
+}
+
+/// Makes the file share the blocks of all parts. Later parts are opened while earlier ones are being added.
+async fn assemble(files: &Files, file: &OpenFile, parts: Vec<Object>) -> Result<()> {
+    let open =
+        |part: Object| async move { Result::<_>::Ok((Reader::open(files, &part.attributes).await?, part.size())) };
+    let (mut readers, mut offset) = (stream::iter(parts).map(open).buffered(CALLS_AT_ONCE), 0);
+    while let Some((reader, size)) = readers.try_next().await? {
+        reader.share_with(file, offset, 0..size).await?;
+        offset += size;
+    }
+    Ok(())
+}

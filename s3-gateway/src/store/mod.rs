@@ -1,0 +1,15 @@
+//! Maps buckets, objects and multipart uploads to directories and files. `docs/design/s3.md` explains the mapping.
+
+pub(crate) mod bucket;
+pub(crate) mod conditions;
+pub(crate) mod files;
+pub(crate) mod key;
+pub(crate) mod label;
+pub(crate) mod metadata;
+pub(crate) mod object;
+pub(crate) mod part_table;
+pub(crate) mod permissions;
+pub(crate) mod publish;
+pub(crate) mod remove;
+pub(crate) mod staging;
+pub(crate) mod uploads;

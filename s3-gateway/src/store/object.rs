@@ -1,0 +1,141 @@
+//! Finds objects and reads them. A reader sees the data of one version, or fails.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+
+use super::bucket::OpenBucket;
+use super::files::{Files, OpenFile};
+use super::key::Key;
+use super::label::{EXPLICIT, Label};
+use super::metadata::Metadata;
+use super::permissions::{READ, require};
+use crate::checksum::{Algorithm, Digester, Digests};
+use crate::failure::{Result, contended, if_present, no_such_key};
+use crate::limits::{ATTEMPTS, PIECE_BYTES};
+
+/// The last second of the year 9999. Later times have no form in HTTP.
+const LAST_SECOND: i64 = 253_402_300_799;
+
+/// One version of a file, or a directory that counts as an object.
+#[derive(Clone)]
+pub(crate) struct Object {
+    pub(crate) attributes: Attributes,
+    pub(crate) label: Label,
+}
+
+impl Object {
+    pub(crate) fn new(attributes: Attributes, label: &[u8]) -> Self {
+        Self { label: Label::of(&attributes, label), attributes }
+    }
+
+    /// Returns the object that a directory entry stands for. A directory is an object if it was uploaded as one, or
+    /// while it is empty. Symbolic links and special files are not objects.
+    pub(crate) async fn of_entry(files: &Files, entry: &Attributes, key: &Key) -> Result<Option<Self>> {
+        if entry.kind != if key.is_directory { NodeKind::Directory } else { NodeKind::File } {
+            return Ok(None);
+        }
+        // A caller that gets this error looks up the name again.
+        let (attributes, label) = files.label(entry.inode).await?.ok_or_else(contended)?;
+        let is_object = !key.is_directory || label == EXPLICIT || files.is_empty(entry.inode).await?;
+        Ok(is_object.then(|| Self::new(attributes, &label)))
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        if self.attributes.kind == NodeKind::File { self.attributes.size } else { 0 }
+    }
+
+    /// Returns the time of the last change. The entries of a directory are other objects, so they do not change it.
+    pub(crate) fn modified(&self) -> time::OffsetDateTime {
+        date(if self.attributes.kind == NodeKind::File { self.attributes.mtime } else { self.attributes.btime })
+    }
+}
+
+/// Converts a time, which users of a mount can set to any value.
+pub(crate) fn date(time: Timestamp) -> time::OffsetDateTime {
+    let since_epoch = time::Duration::new(time.seconds.clamp(0, LAST_SECOND), time.nanos.min(999_999_999) as i32);
+    time::OffsetDateTime::UNIX_EPOCH + since_epoch
+}
+
+/// Runs a call again if the object was replaced or changed while the call was reading it.
+pub(crate) async fn retry_contended<T, F: Future<Output = Result<T>>>(mut call: impl FnMut() -> F) -> Result<T> {
+    use cairn_client::cluster::ClientError::Fs;
+    use cairn_proto::protocol::FsError::{NotFound, Stale};
+    for _ in 0..ATTEMPTS {
+        match call().await {
+            Err(crate::failure::Failure::Client(Fs(Stale | NotFound))) => {}
+            Err(failure) if failure.has_code(&s3s::S3ErrorCode::SlowDown) => {}
+            result => return result,
+        }
+    }
+    Err(contended().into())
+}
+
+/// Returns the directory entry of a key, which may be of any kind.
+pub(crate) async fn entry(bucket: &OpenBucket, key: &Key) -> Result<Attributes> {
+    let trail = bucket.follow(&key.parents).await?;
+    let directory = trail.end_of(&key.parents).ok_or_else(no_such_key)?;
+    Ok(bucket.files.lookup(directory.inode, &key.name).await?.ok_or_else(no_such_key)?)
+}
+
+/// Returns the object with this key, without checking the object's own permissions.
+pub(crate) async fn find(bucket: &OpenBucket, key: &Key) -> Result<Object> {
+    Ok(Object::of_entry(&bucket.files, &entry(bucket, key).await?, key).await?.ok_or_else(no_such_key)?)
+}
+
+/// Returns an object that the user may read, with its metadata.
+pub(crate) async fn describe(bucket: &OpenBucket, key: &Key) -> Result<(Object, Metadata)> {
+    let (files, entry) = (&bucket.files, entry(bucket, key).await?);
+    let (object, metadata) = futures::join!(Object::of_entry(files, &entry, key), Metadata::of(files, &entry));
+    let object = object?.ok_or_else(no_such_key)?;
+    require(files, &object.attributes, READ).await?;
+    Ok((object, metadata?))
+}
+
+/// Reads one version of a file. Every call fails with [`contended`] once the file's data has changed.
+pub(crate) struct Reader {
+    files: Files,
+    file: OpenFile,
+    version: Attributes,
+}
+
+impl Reader {
+    pub(crate) async fn open(files: &Files, version: &Attributes) -> Result<Self> {
+        let file = if_present(files.open(version.inode).await)?.ok_or_else(contended)?;
+        Ok(Self { files: files.clone(), file, version: *version })
+    }
+
+    /// Reads the beginning of a range, and removes it from the range.
+    pub(crate) async fn next_piece(&self, range: &mut Range<u64>) -> Result<Bytes> {
+        // Aligned pieces do not straddle blocks.
+        let length = (range.end - range.start).min(PIECE_BYTES as u64 - range.start % PIECE_BYTES as u64);
+        let data = self.file.read(range.start, length as u32).await?;
+        self.check(data.len() as u64 == length).await?;
+        range.start += length;
+        Ok(data.into())
+    }
+
+    /// Makes another file share the blocks of a range.
+    pub(crate) async fn share_with(&self, target: &OpenFile, offset: u64, range: Range<u64>) -> Result<()> {
+        self.check(target.share(offset, &self.file, range).await?).await
+    }
+
+    /// Reads a range in order to hash it.
+    pub(crate) async fn digest(&self, mut range: Range<u64>, algorithm: Algorithm) -> Result<Digests> {
+        let mut digester = Digester::new(Some(algorithm));
+        while !range.is_empty() {
+            let piece = self.next_piece(&mut range).await?;
+            digester = digester.update_apart(vec![piece]).await?;
+        }
+        Ok(digester.finish())
+    }
+
+    /// Versions only increase, so an unchanged version proves that all earlier reads saw this version.
+    async fn check(&self, is_complete: bool) -> Result<()> {
+        let now = self.files.attributes(self.file.inode).await?;
+        let is_unchanged = now.is_some_and(|now| now.data_version == self.version.data_version);
+        if is_complete && is_unchanged { Ok(()) } else { Err(contended().into()) }
+    }
+}

@@ -8,7 +8,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use cairn_meta::namespace::command::{Action, Command, DefragItem};
+use cairn_meta::namespace::command::{Action, CatalogChange, Command, DefragItem};
 use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_meta::raft::records::{
     AppendAnswer, AppliedRecord, Content, EntryRecord, HandoverRefusal, SnapshotRecord, VoteRecord,
@@ -18,6 +18,7 @@ use cairn_proto::extent::ExtentContent;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
+use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest, GatewayReply, GatewayRequest};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
@@ -104,6 +105,8 @@ fn service_messages() -> Tracer {
         Condition,
         PublishedContent,
         ManageReply,
+        GatewayRequest,
+        GatewayReply,
         MetadataRequest,
         MetadataReply,
         Encoding,
@@ -124,6 +127,8 @@ fn service_messages() -> Tracer {
         SnapshotReply,
         QuotaRequest,
         QuotaReply,
+        CatalogRequest,
+        CatalogReply,
         AdminRequest,
         AdminReply,
         JoiningRequest,
@@ -157,6 +162,7 @@ fn log_entries() -> Tracer {
         MutationResult,
         Weighed,
         DefragItem,
+        CatalogChange,
         Action,
         Command,
         Content,

@@ -67,6 +67,12 @@ pub fn managers(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     Ok(managers)
 }
 
+/// Returns the grant of a certificate that is a gateway.
+pub fn gateway_grant(view: &dyn ReadView, certificate: &str) -> Result<Option<Grant>, StorageError> {
+    let granted = read::plain::<Granted>(view, &keys::granted(certificate))?;
+    Ok(granted.filter(|granted| granted.is_gateway).and_then(|granted| granted.grant))
+}
+
 /// Returns the name of the certificate that opened a session, or `None` if the name was not recorded or the session has
 /// ended.
 pub fn session_owner(view: &dyn ReadView, session: SessionId) -> Result<Option<String>, StorageError> {
@@ -74,8 +80,8 @@ pub fn session_owner(view: &dyn ReadView, session: SessionId) -> Result<Option<S
     owner.map(|Opaque(name)| text(&name)).transpose()
 }
 
-fn text(bytes: &[u8]) -> Result<String, StorageError> {
-    String::from_utf8(bytes.to_vec()).map_err(|error| corrupt(format!("invalid certificate name: {error}")))
+pub(super) fn text(bytes: &[u8]) -> Result<String, StorageError> {
+    String::from_utf8(bytes.to_vec()).map_err(|error| corrupt(format!("invalid name: {error}")))
 }
 
 /// Returns the properties of an inode that are needed to check a grant, except for the inode's location in the

@@ -17,6 +17,7 @@ use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::NamedKey;
+use cairn_proto::protocol::catalog::AccessKey;
 use cairn_proto::protocol::chunk_control::Registration;
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
@@ -324,6 +325,51 @@ pub enum Action {
         /// The name in the certificate.
         certificate: String,
     },
+    /// Changes the catalog of the S3 gateways. Outcome: `Catalog`.
+    ChangeCatalog(CatalogChange),
+}
+
+/// A change of the access keys, the buckets or the certificates of the S3 gateways.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CatalogChange {
+    /// Creates an access key. Fails with `Exists` if another key has the name, and with `NoSpace` at the limit.
+    CreateKey {
+        /// The name of the key.
+        name: String,
+        /// The key.
+        key: AccessKey,
+    },
+    /// Removes an access key. Fails with `NotFound` if there is no such key.
+    RemoveKey {
+        /// The name of the key.
+        name: String,
+    },
+    /// Adds a bucket, as `GatewayRequest::AddBucket` describes.
+    AddBucket {
+        /// The name of the bucket.
+        name: String,
+        /// The directory.
+        directory: InodeId,
+        /// The granted directory of the sender.
+        within: InodeId,
+    },
+    /// Removes a bucket, but not its directory. Fails with `NotFound` if there is no such bucket.
+    RemoveBucket {
+        /// The name of the bucket.
+        name: String,
+    },
+    /// Makes a certificate a gateway. Fails with `NotFound` unless the certificate has a recorded grant.
+    AppointGateway {
+        /// The name in the certificate.
+        certificate: String,
+    },
+    /// Creates a token for gateways.
+    PutToken {
+        /// The token.
+        token: TokenId,
+        /// The terms.
+        terms: TokenTerms,
+    },
 }
 
 /// A snapshot that is to be created.
@@ -464,4 +510,6 @@ pub enum Outcome {
     /// The new snapshot. The error is `Exists` if the name is taken, `NoSpace` if the directory has too many snapshots,
     /// `NotFound` or `NotDirectory` if there is no such directory, and `NotSupported` if the cluster is not ready.
     Snapshot(Result<SnapshotId, FsError>),
+    /// The result of a [`CatalogChange`].
+    Catalog(Result<(), FsError>),
 }

@@ -21,7 +21,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Separates the application's result from a server failure. Use this only for reads, which need no mutation fence.
+    /// Separates the application's result from a server failure. Use this only for work that needs no mutation fence.
     pub(crate) fn split<T>(result: Result<T, Self>) -> Result<Result<T, FsError>, StorageError> {
         match result {
             Ok(value) => Ok(Ok(value)),

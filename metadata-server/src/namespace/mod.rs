@@ -10,6 +10,7 @@ mod affected_inodes;
 pub mod ancestry;
 pub mod backups;
 pub mod batch_paths;
+pub mod catalog;
 pub mod cluster;
 pub mod command;
 pub mod condemned;
@@ -94,7 +95,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
             ops::set_weight(state, of, *percent, *partitions).map(|()| Outcome::Done)
         }
         Action::RemoveChunkServer { base, name, nodes } => ops::remove_chunk_server(state, *base, name, nodes),
-        Action::PutToken { token, terms } => ops::put_token(state, *token, terms.as_ref()),
+        Action::PutToken { token, terms } => ops::put_token(state, *token, terms.as_ref(), false),
         Action::UseToken { token, mounts } => ops::use_token(state, *token, mounts),
         Action::RecordKeys { base, keys, token } => ops::record_keys(state, *base, keys, *token),
         Action::RequireKeyRecords => ops::require_records(state).map(|()| Outcome::Done),
@@ -124,6 +125,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::SetQuota { directory, quota, manager } => ops::set_quota(state, *directory, *quota, *manager),
         Action::CountUsage { limit } => ops::count_usage(state, *limit as usize).map(|()| Outcome::Done),
         Action::AppointManager { certificate } => ops::appoint_manager(state, certificate),
+        Action::ChangeCatalog(change) => ops::change_catalog(state, change),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),
         Action::CollectGarbage { limit } => removal::collect(state, *limit as usize).map(|()| Outcome::Done),

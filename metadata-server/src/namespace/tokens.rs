@@ -14,7 +14,7 @@ use crate::storage::{ReadView, StorageError};
 pub fn all(view: &dyn ReadView) -> Result<Vec<(TokenId, TokenTerms)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::Token, CLUSTER_WIDE), Direction::Forward, &mut |key, value| {
-        let Token(terms) = records::decode(value)?;
+        let Token { terms, .. } = records::decode(value)?;
         all.push((TokenId(KeyFields::of(key).u128()?), terms));
         Ok(ControlFlow::Continue(()))
     })?;
@@ -23,5 +23,10 @@ pub fn all(view: &dyn ReadView) -> Result<Vec<(TokenId, TokenTerms)>, StorageErr
 
 /// Returns the terms of a token.
 pub fn terms(view: &dyn ReadView, token: TokenId) -> Result<Option<TokenTerms>, StorageError> {
-    Ok(read::plain::<Token>(view, &keys::token(token))?.map(|Token(terms)| terms))
+    Ok(read::plain::<Token>(view, &keys::token(token))?.map(|token| token.terms))
+}
+
+/// Returns whether the clients that join with a token become gateways.
+pub fn is_for_gateways(view: &dyn ReadView, token: TokenId) -> Result<bool, StorageError> {
+    Ok(read::plain::<Token>(view, &keys::token(token))?.is_some_and(|token| token.is_for_gateways))
 }

@@ -27,6 +27,7 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
         | Outcome::BadSequence
         | Outcome::OutsideFence { .. }
         | Outcome::Snapshot(Err(_))
+        | Outcome::Catalog(Err(_))
         | Outcome::TableInstalled { installed: false, .. } => "refused",
         Outcome::Done
         | Outcome::Session { .. }
@@ -36,6 +37,7 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
         | Outcome::MetadataNode(_)
         | Outcome::Backup(_)
         | Outcome::Snapshot(Ok(_))
+        | Outcome::Catalog(Ok(()))
         | Outcome::Condemned { .. } => "ok",
     }
 }
@@ -85,6 +87,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::SetQuota { .. } => "set_quota",
         Action::CountUsage { .. } => "count_usage",
         Action::AppointManager { .. } => "appoint_manager",
+        Action::ChangeCatalog(_) => "change_catalog",
         Action::RemovePool { .. } => "remove_pool",
     }
 }

@@ -7,13 +7,14 @@ use std::time::Duration;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::catalog::CatalogRequest;
 use cairn_proto::protocol::quotas::QuotaRequest;
 use cairn_proto::protocol::snapshots::SnapshotRequest;
 use cairn_proto::protocol::{Role, ServiceError};
 
 use super::{
-    access_report, block_report, folder_replicas, identities, lease_report, lock_report, management, quota_admin,
-    snapshot_admin, status, tokens,
+    access_report, block_report, folder_replicas, gateways, identities, lease_report, lock_report, management,
+    quota_admin, snapshot_admin, status, tokens,
 };
 use crate::leader::cluster::{backups, feature_level, members};
 use crate::leader::context::{Context, broken, unexpected};
@@ -177,6 +178,9 @@ pub(super) async fn handle(
             current.get()?;
             Ok(AdminReply::Managers(access::managers(&*context.fresh_view().await?).map_err(broken)?))
         }
+        AdminRequest::Catalog(message) => {
+            gateways::administer(context, &current.get()?, peer, incoming, message).await.map(AdminReply::Catalog)
+        }
         AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
         AdminRequest::RemoveChunkServer { name } => {
             let leader = current.get()?;
@@ -212,7 +216,7 @@ pub(super) async fn handle(
         AdminRequest::CreateToken { roles, uses, valid_s, folder, read_only, users } => {
             let leader = current.get()?;
             let wanted = tokens::Wanted { roles, uses, valid_s, folder, read_only, users };
-            Ok(AdminReply::Token(Box::new(tokens::create(context, &leader, incoming, wanted).await?)))
+            Ok(AdminReply::Token(Box::new(tokens::create(context, &leader, incoming, wanted, false).await?)))
         }
         AdminRequest::Tokens => {
             current.get()?;
@@ -293,6 +297,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::RepairOutlook
         | AdminRequest::Snapshot(SnapshotRequest::Summary)
         | AdminRequest::Quota(QuotaRequest::Summary)
+        | AdminRequest::Catalog(CatalogRequest::Summary)
         | AdminRequest::Weights => true,
         AdminRequest::AddMetadata { new } => new.name == peer.name,
         _ => false,

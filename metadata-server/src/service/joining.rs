@@ -48,6 +48,12 @@ pub(super) async fn handle(
             }
             Ok(JoiningReply::Terms(terms))
         }
+        JoiningRequest::IsForGateways { secret } => {
+            current.get()?;
+            usable(context, &secret).await?;
+            let is_for_gateways = namespace::tokens::is_for_gateways(&*context.group.view(), secret.id());
+            is_for_gateways.map(JoiningReply::IsForGateways).map_err(broken)
+        }
         JoiningRequest::Join { secret, programs } => {
             Ok(JoiningReply::Joined(Box::new(join(context, &*current.get()?, incoming, &secret, programs).await?)))
         }

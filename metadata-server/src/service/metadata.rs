@@ -16,6 +16,7 @@ use super::audit::Author;
 use super::checks;
 use super::compat;
 use super::folder_replicas;
+use super::gateways;
 use super::lock_releases::await_releases;
 use super::lock_wait;
 use super::management;
@@ -86,6 +87,9 @@ pub(super) async fn handle(
         }
         MetadataRequest::Manage { request, .. } => {
             MetadataReply::Managed(management::handle(context, &leader, peer, incoming, request).await?)
+        }
+        MetadataRequest::Gateway { request, .. } => {
+            MetadataReply::Gateway(gateways::serve(context, peer, incoming.request, request).await?)
         }
         message => answer(context, leader, peer, incoming, user, in_turn, message).await?,
     };
@@ -239,6 +243,7 @@ async fn answer(
         | MetadataRequest::SnapshotChanges { .. }
         | MetadataRequest::Locate { .. }
         | MetadataRequest::Usage { .. }
+        | MetadataRequest::Gateway { .. }
         | MetadataRequest::Manage { .. }
         | MetadataRequest::PoolOf { .. } => Err(ServiceError::Invalid {
             reason: "this request should have been handled at an earlier stage".to_owned(),

@@ -13,6 +13,7 @@ mod checks;
 mod chunk_control;
 mod compat;
 mod folder_replicas;
+mod gateways;
 mod heartbeats;
 mod identities;
 mod joining;

@@ -12,7 +12,7 @@ use cairn_proto::protocol::{Role, ServiceError};
 use super::access_report::{check_users, invalid, resolve_directory};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::namespace::command::Action;
+use crate::namespace::command::{Action, CatalogChange};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{ancestry, tokens};
 
@@ -26,12 +26,13 @@ pub(super) struct Wanted {
     pub(super) users: (u32, u32),
 }
 
-/// Creates a token.
+/// Creates a token. If `is_for_gateways` is set, the clients that join with it become S3 gateways.
 pub(super) async fn create(
     context: &Context,
     leader: &Arc<Leader>,
     incoming: &Incoming,
     wanted: Wanted,
+    is_for_gateways: bool,
 ) -> Result<JoinToken, ServiceError> {
     context.require(Feature::Tokens)?;
     let own = context.joining_authority()?;
@@ -49,8 +50,12 @@ pub(super) async fn create(
     let secret = TokenSecret::random();
     let (token, terms) = (secret.id(), TokenTerms { roles, uses, until, grant });
     check_restrictions(&terms)?;
-    tracing::warn!(request = incoming.request.0, %token, ?terms, "creating a token");
-    context.group.propose(incoming.request, Action::PutToken { token, terms: Some(terms) }).await?;
+    tracing::warn!(request = incoming.request.0, %token, ?terms, is_for_gateways, "creating a token");
+    let action = match is_for_gateways {
+        true => Action::ChangeCatalog(CatalogChange::PutToken { token, terms }),
+        false => Action::PutToken { token, terms: Some(terms) },
+    };
+    context.group.propose(incoming.request, action).await?;
     let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
     Ok(JoinToken { cluster: own.authority.cluster(), authority, secret, metadata })
 }

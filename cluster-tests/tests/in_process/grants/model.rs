@@ -161,8 +161,8 @@ impl Model {
                 only_if(self.is_root()).max(Gone)
             }
             MetadataRequest::Usage { inode, .. } => self.about(*inode, |_| true),
-            // No certificate in these trials is a manager.
-            MetadataRequest::Manage { .. } => only_if(false),
+            // No certificate in these trials is a manager or a gateway.
+            MetadataRequest::Manage { .. } | MetadataRequest::Gateway { .. } => only_if(false),
             MetadataRequest::OpenSession { .. }
             | MetadataRequest::KeepAlive { .. }
             | MetadataRequest::CloseSession { .. }

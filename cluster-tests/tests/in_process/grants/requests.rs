@@ -8,6 +8,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionId, SnapshotId, TableEpoch};
 use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::metadata::{
@@ -225,6 +226,7 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::Locate { session, snapshot: SnapshotId(1), top: directory, inodes: vec![file] },
         MetadataRequest::Usage { session, inode: directory },
         MetadataRequest::Manage { session, request: ManageRequest::SetQuota { directory, quota: Quota::default() } },
+        MetadataRequest::Gateway { session, request: GatewayRequest::Fetch { keys: None, buckets: None } },
         MetadataRequest::MutateInTurn { stamp, mutation: Mutation::AcquireExclusive { inode: file }, covered: vec![] },
         MetadataRequest::CloseSession { session, epoch },
     ]

@@ -5,6 +5,7 @@ use cairn_proto::protocol::access_list::AccessStatus;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::SpaceReport;
+use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest, QuotaSummary};
@@ -40,6 +41,8 @@ pub struct Details {
     pub snapshots: Option<SnapshotSummary>,
     /// The quotas of directories.
     pub quotas: Option<QuotaSummary>,
+    /// The S3 gateways and the size of their catalog.
+    pub catalog: Option<CatalogSummary>,
 }
 
 impl Details {
@@ -59,6 +62,7 @@ impl Details {
             repair,
             snapshots,
             quotas,
+            catalog,
         ) = tokio::join!(
             ask(AdminRequest::Redundancy),
             ask(AdminRequest::Certificates),
@@ -70,7 +74,8 @@ impl Details {
             ask(AdminRequest::AccessStatus),
             ask(AdminRequest::RepairOutlook),
             ask(AdminRequest::Snapshot(SnapshotRequest::Summary)),
-            ask(AdminRequest::Quota(QuotaRequest::Summary))
+            ask(AdminRequest::Quota(QuotaRequest::Summary)),
+            ask(AdminRequest::Catalog(CatalogRequest::Summary))
         );
         Self {
             redundancy: match redundancy {
@@ -111,6 +116,10 @@ impl Details {
             },
             snapshots: match snapshots {
                 Some(AdminReply::Snapshot(SnapshotReply::Summary(summary))) => Some(summary),
+                _ => None,
+            },
+            catalog: match catalog {
+                Some(AdminReply::Catalog(CatalogReply::Summary(summary))) => Some(summary),
                 _ => None,
             },
             quotas: match quotas {

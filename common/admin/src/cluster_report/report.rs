@@ -18,6 +18,7 @@ use crate::cluster_report::certificates::{AccessView, CertificateView};
 use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
+use crate::cluster_report::gateways::GatewaysView;
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::quotas::QuotasView;
 use crate::cluster_report::repair::RepairView;
@@ -67,6 +68,8 @@ pub struct Report {
     pub snapshots: Option<SnapshotsView>,
     /// The quotas of directories, or null if the leader is too old to report them.
     pub quotas: Option<QuotasView>,
+    /// The S3 gateways, or null if the leader is too old to report them.
+    pub s3: Option<GatewaysView>,
     /// The disks that are much slower than the others, or null if the leader is too old to report them.
     pub slow_disks: Option<Vec<SlowDiskView>>,
     /// All servers.
@@ -74,6 +77,9 @@ pub struct Report {
     /// Mounts of a local cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mounts: Option<Vec<MountReport>>,
+    /// The S3 gateway of a local cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<LocalGatewayReport>,
     /// Sessions that the leader knows.
     pub sessions: Vec<SessionReport>,
     /// The software versions of servers and clients.
@@ -185,6 +191,19 @@ pub struct MountReport {
     pub pid: Option<u32>,
 }
 
+/// The S3 gateway of a local cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LocalGatewayReport {
+    /// The name of the gateway.
+    pub name: String,
+    /// The URL at which S3 clients reach the gateway.
+    pub endpoint: String,
+    /// One of "up", "starting" or "down".
+    pub state: &'static str,
+    /// The process ID.
+    pub pid: Option<u32>,
+}
+
 /// A session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SessionReport {
@@ -250,9 +269,11 @@ impl Report {
             space: details.space.map(SpaceView::of),
             snapshots: details.snapshots.map(SnapshotsView::of),
             quotas: details.quotas.as_ref().map(QuotasView::of),
+            s3: details.catalog.as_ref().map(GatewaysView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
             nodes,
             mounts: None,
+            gateway: None,
             sessions,
             programs: Programs::of(details.members.as_deref().unwrap_or_default()),
             target: String::new(),
@@ -367,6 +388,9 @@ impl fmt::Display for Report {
         if let Some(quotas) = &self.quotas {
             write!(f, "{quotas}")?;
         }
+        if let Some(gateways) = &self.s3 {
+            write!(f, "{gateways}")?;
+        }
         if let Some(reserve) = &self.write_reserve {
             reserve.write(f)?;
         }
@@ -379,6 +403,10 @@ impl fmt::Display for Report {
                 let pid = mount.pid.map_or_else(String::new, |pid| format!("  pid {pid}"));
                 writeln!(f, "  {}  {:8}  {}{pid}", mount.name, mount.state, Printable(&mount.path.to_string_lossy()))?;
             }
+        }
+        if let Some(gateway) = &self.gateway {
+            let pid = gateway.pid.map_or_else(String::new, |pid| format!("  pid {pid}"));
+            writeln!(f, "gateway\n  {}  {:8}  {}{pid}", gateway.name, gateway.state, gateway.endpoint)?;
         }
         writeln!(f, "sessions{}", if self.sessions.is_empty() { "  none" } else { "" })?;
         for session in &self.sessions {

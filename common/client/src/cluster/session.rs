@@ -195,6 +195,7 @@ pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
         MetadataReply::Located(_) => "Located",
         MetadataReply::Usage(_) => "Usage",
         MetadataReply::Managed(_) => "Managed",
+        MetadataReply::Gateway(_) => "Gateway",
     };
     ClientError::Protocol { reason: format!("{what}: the server responded with {kind}") }
 }

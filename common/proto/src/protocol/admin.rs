@@ -18,6 +18,7 @@ use crate::protocol::access_list::{AccessStatus, Identities, NamedKey};
 use crate::protocol::availability::Availability;
 use crate::protocol::backups::{BackupHead, BackupPage, BackupStatus};
 use crate::protocol::block_report::{CheckedPage, SpaceReport};
+use crate::protocol::catalog::{CatalogReply, CatalogRequest};
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
 use crate::protocol::defrag::DefragStatus;
@@ -267,6 +268,8 @@ pub enum AdminRequest {
     },
     /// Lists the certificates that are managers (leader only). Response: `Managers`.
     Managers,
+    /// Manages the access keys, buckets and certificates of S3 gateways (leader only). Response: `Catalog`.
+    Catalog(CatalogRequest),
 }
 
 impl Versioned for AdminRequest {
@@ -315,6 +318,7 @@ impl Versioned for AdminRequest {
             | Self::Quota(_)
             | Self::AppointManager { .. }
             | Self::Managers
+            | Self::Catalog(_)
             | Self::AccessStatus => WireVersion::V3,
             _ => WireVersion::V1,
         }
@@ -663,4 +667,6 @@ pub enum AdminReply {
     Quota(QuotaReply),
     /// The names in the certificates of the managers.
     Managers(Vec<String>),
+    /// The response to a request about S3 gateways.
+    Catalog(CatalogReply),
 }

@@ -46,13 +46,18 @@ pub enum JoiningRequest {
         /// How long the leader waits for the list to change, in milliseconds.
         wait_ms: u32,
     },
+    /// Asks whether the clients that join with a token become S3 gateways. Response: `IsForGateways`.
+    IsForGateways {
+        /// The token's secret.
+        secret: TokenSecret,
+    },
 }
 
 impl Versioned for JoiningRequest {
     fn wire_version(&self) -> WireVersion {
         match self {
             Self::Look { .. } | Self::Join { .. } | Self::Renew { .. } => WireVersion::V2,
-            Self::AccessList { .. } => WireVersion::V3,
+            Self::AccessList { .. } | Self::IsForGateways { .. } => WireVersion::V3,
         }
     }
 }
@@ -72,6 +77,8 @@ pub enum JoiningReply {
     // The following variants were added in cairn/3.
     /// A page of the access list. None means that the caller's list is current.
     AccessList(Option<AccessPage>),
+    /// Whether the token is for gateways.
+    IsForGateways(bool),
 }
 
 /// The certificates and addresses that a machine needs to take part in the cluster.

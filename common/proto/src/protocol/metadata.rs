@@ -24,6 +24,7 @@ use crate::ids::{
 use crate::name::Name;
 use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
+use crate::protocol::catalog::{GatewayReply, GatewayRequest};
 use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
 use crate::protocol::management::{ManageReply, ManageRequest};
 use crate::protocol::programs::Program;
@@ -312,6 +313,13 @@ pub enum MetadataRequest {
         session: SessionId,
         /// The request.
         request: ManageRequest,
+    },
+    /// Performs a request that only an S3 gateway may send. Response: `Gateway`.
+    Gateway {
+        /// The session.
+        session: SessionId,
+        /// The request.
+        request: GatewayRequest,
     },
 }
 
@@ -659,6 +667,8 @@ pub enum MetadataReply {
     Usage(Result<InodeUsage, FsError>),
     /// The outcome of a manager's request.
     Managed(Result<ManageReply, FsError>),
+    /// The outcome of a gateway's request.
+    Gateway(Result<GatewayReply, FsError>),
 }
 
 impl MetadataRequest {
@@ -706,6 +716,7 @@ impl MetadataRequest {
             | Self::Locate { session, .. }
             | Self::Usage { session, .. }
             | Self::Manage { session, .. }
+            | Self::Gateway { session, .. }
             | Self::PoolOf { session, .. }
             | Self::Describe { session, .. }
             | Self::StillSending { session } => Some(*session),
@@ -741,6 +752,7 @@ impl Versioned for MetadataRequest {
             | Self::SnapshotChanges { .. }
             | Self::Locate { .. }
             | Self::Usage { .. }
+            | Self::Gateway { .. }
             | Self::Manage { .. } => WireVersion::V3,
             _ => WireVersion::V1,
         }

@@ -10,6 +10,7 @@ pub mod availability;
 pub mod backups;
 pub mod block_gc;
 pub mod block_report;
+pub mod catalog;
 pub mod certificates;
 pub mod chunk;
 pub mod chunk_control;

@@ -3,6 +3,7 @@
 
 mod backups;
 mod block_gc;
+mod catalog;
 mod cluster_state;
 mod files;
 mod locks;
@@ -38,6 +39,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     pools::check(view, &mut findings)?;
     snapshots::check(view, &mut findings)?;
     usage::check(view, &mut findings)?;
+    catalog::check(view, &mut findings)?;
     Ok(findings.violations)
 }
 

@@ -151,11 +151,17 @@ pub(crate) enum Table {
     Quota = 0x61,
     /// `{directory}`: the directories that may not have reported all of their usage to their parents yet.
     UnreportedUsage = 0x62,
+    /// Cluster-wide: `{name}` → access key of the S3 gateways.
+    AccessKey = 0x70,
+    /// Cluster-wide: `{name}` → bucket.
+    Bucket = 0x71,
+    /// `{directory}` → the name of the directory's bucket.
+    BucketByDirectory = 0x72,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 53] = [
+    pub(crate) const ALL: [Self; 56] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -209,6 +215,9 @@ impl Table {
         Self::Usage,
         Self::Quota,
         Self::UnreportedUsage,
+        Self::AccessKey,
+        Self::Bucket,
+        Self::BucketByDirectory,
     ];
 }
 
@@ -269,6 +278,14 @@ pub(crate) enum Counter {
     Quotas = 24,
     /// The number of quotas that have reached a limit.
     FullQuotas = 25,
+    /// The number of access keys.
+    AccessKeys = 26,
+    /// A counter that increases whenever an access key is created or removed.
+    AccessKeyChanges = 27,
+    /// The number of buckets.
+    Buckets = 28,
+    /// A counter that increases whenever a bucket is added or removed.
+    BucketChanges = 29,
 }
 
 fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
@@ -335,6 +352,10 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::FolderPools
         | Counter::AdmitsFirstUse
         | Counter::InventoryPosition
+        | Counter::AccessKeys
+        | Counter::AccessKeyChanges
+        | Counter::Buckets
+        | Counter::BucketChanges
         | Counter::KeptBlocks => CLUSTER_WIDE,
     };
     key(Table::Counter, volume, &[&[counter as u8]])
@@ -557,6 +578,18 @@ pub(crate) fn granted(certificate: &str) -> Vec<u8> {
 
 pub(crate) fn token(token: TokenId) -> Vec<u8> {
     key(Table::Token, CLUSTER_WIDE, &[&token.0.to_be_bytes()])
+}
+
+pub(crate) fn access_key(name: &str) -> Vec<u8> {
+    key(Table::AccessKey, CLUSTER_WIDE, &[name.as_bytes()])
+}
+
+pub(crate) fn bucket(name: &str) -> Vec<u8> {
+    key(Table::Bucket, CLUSTER_WIDE, &[name.as_bytes()])
+}
+
+pub(crate) fn bucket_by_directory(directory: InodeId) -> Vec<u8> {
+    key(Table::BucketByDirectory, VOLUME, &[&directory.0.to_be_bytes()])
 }
 
 pub(crate) fn slot(session: SessionId, slot: SlotId) -> Vec<u8> {

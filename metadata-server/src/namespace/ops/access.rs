@@ -41,7 +41,7 @@ pub(crate) fn revoke_by_date(state: &mut State<'_, '_>, revocation: &Revocation)
 /// Sets what a certificate authorizes. `None` authorizes nothing.
 pub(crate) fn grant(state: &mut State<'_, '_>, certificate: &str, grant: Option<Grant>) -> Result<(), StorageError> {
     if state.features()?.has(Feature::AccessControl) {
-        state.put(keys::granted(certificate), &Granted { grant, at: state.time, is_manager: false });
+        state.put(keys::granted(certificate), &Granted { grant, at: state.time, is_manager: false, is_gateway: false });
     }
     if state.features()?.has(Feature::KeyRecords) {
         state.next(Counter::Revocations, 0)?;
@@ -60,4 +60,12 @@ pub(crate) fn appoint_manager(state: &mut State<'_, '_>, certificate: &str) -> R
         }
         _ => Ok(Outcome::Fenced),
     }
+}
+
+/// Makes a certificate a gateway, until its grant changes. Returns false if the certificate has no recorded grant that
+/// authorizes any access.
+pub(super) fn appoint_gateway(state: &mut State<'_, '_>, certificate: &str) -> Result<bool, StorageError> {
+    let key = keys::granted(certificate);
+    let granted = read::plain::<Granted>(state.view(), &key)?.filter(|granted| granted.grant.is_some());
+    Ok(granted.map(|granted| state.put(key, &Granted { is_gateway: true, ..granted })).is_some())
 }

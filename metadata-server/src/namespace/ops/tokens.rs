@@ -15,6 +15,7 @@ pub(crate) fn put_token(
     state: &mut State<'_, '_>,
     token: TokenId,
     terms: Option<&TokenTerms>,
+    is_for_gateways: bool,
 ) -> Result<Outcome, StorageError> {
     if !state.features()?.has(Feature::Tokens) {
         return Ok(Outcome::Done);
@@ -25,7 +26,7 @@ pub(crate) fn put_token(
         }
     }
     match terms {
-        Some(terms) => state.put(keys::token(token), &Token(terms.clone())),
+        Some(terms) => state.put(keys::token(token), &Token { terms: terms.clone(), is_for_gateways }),
         None => state.delete(keys::token(token)),
     }
     Ok(Outcome::Done)
@@ -34,7 +35,9 @@ pub(crate) fn put_token(
 /// Uses a token for a joining machine. `mounts` lists the client certificates that receive the token's grant.
 pub(crate) fn use_token(state: &mut State<'_, '_>, token: TokenId, mounts: &[String]) -> Result<Outcome, StorageError> {
     let key = keys::token(token);
-    let Some(Token(mut terms)) = read::plain::<Token>(state.view(), &key)? else { return Ok(Outcome::Fenced) };
+    let Some(Token { mut terms, is_for_gateways }) = read::plain::<Token>(state.view(), &key)? else {
+        return Ok(Outcome::Fenced);
+    };
     if terms.until < state.time {
         return Ok(Outcome::Fenced);
     }
@@ -42,10 +45,13 @@ pub(crate) fn use_token(state: &mut State<'_, '_>, token: TokenId, mounts: &[Str
     let grant = terms.grant;
     match terms.uses {
         0 => state.delete(key),
-        _ => state.put(key, &Token(terms)),
+        _ => state.put(key, &Token { terms, is_for_gateways }),
     }
     for mount in mounts {
         super::grant(state, mount, Some(grant))?;
+        if is_for_gateways {
+            super::access::appoint_gateway(state, mount)?;
+        }
     }
     Ok(Outcome::Done)
 }

@@ -5,7 +5,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::MutationResult;
 
-use super::{conversion, directory, folder_replicas, names, opens, snapshots, usage};
+use super::{catalog, conversion, directory, folder_replicas, names, opens, snapshots, usage};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -70,6 +70,7 @@ pub(super) fn drop_name(
         }
 
         folder_replicas::forget(state, id)?;
+        catalog::forget_bucket(state, id)?;
         snapshots::forget_schedule(state, id)?;
         usage::directory_removed(state, id)?;
         return removal::remove_inode(state, id, inode);

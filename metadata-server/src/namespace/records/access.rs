@@ -25,6 +25,8 @@ pub(crate) struct Granted {
     pub(crate) at: Timestamp,
     /// Whether the certificate may set quotas and create snapshots below the granted directory.
     pub(crate) is_manager: bool,
+    /// Whether the certificate may read the access keys of S3 clients.
+    pub(crate) is_gateway: bool,
 }
 
 /// A key that the cluster knows.
@@ -78,9 +80,10 @@ pub(super) fn read_grant(input: &mut Reader<'_>) -> Option<Grant> {
 impl Record for Granted {
     const NAME: &'static str = "grant";
 
-    /// Version 2 is written for a manager. It has the fields of version 1, followed by the byte 1.
+    /// Version 2 is written for a manager or a gateway. It has the fields of version 1, followed by a byte in which 1
+    /// stands for a manager and 2 for a gateway.
     fn version(&self) -> u8 {
-        if self.is_manager { 2 } else { Self::VERSION }
+        if self.is_manager || self.is_gateway { 2 } else { Self::VERSION }
     }
 
     /// Writes the time of the grant and then one byte. The byte is 1 if a grant follows, and 0 if the certificate
@@ -91,8 +94,8 @@ impl Record for Granted {
         if let Some(grant) = &self.grant {
             write_grant(grant, out);
         }
-        if self.is_manager {
-            out.u8(1);
+        if self.version() == 2 {
+            out.u8(u8::from(self.is_manager) | u8::from(self.is_gateway) << 1);
         }
     }
 
@@ -103,8 +106,8 @@ impl Record for Granted {
             1 => Some(read_grant(input)?),
             _ => return None,
         };
-        let is_manager = version == 2;
-        (!is_manager || input.u8()? == 1).then_some(Self { grant, at, is_manager })
+        let rights = if version == 2 { input.u8().filter(|rights| (1..=3).contains(rights))? } else { 0 };
+        Some(Self { grant, at, is_manager: rights & 1 != 0, is_gateway: rights & 2 != 0 })
     }
 }
 

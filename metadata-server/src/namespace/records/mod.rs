@@ -6,6 +6,7 @@
 
 mod access;
 mod backup;
+mod catalog;
 mod chunk_server;
 mod cluster;
 mod entry;
@@ -23,6 +24,7 @@ mod wire;
 
 pub(crate) use access::{Granted, Indexed, RecordedKey, RevokedCertificates};
 pub(crate) use backup::{Backup, KeptBlock};
+pub(crate) use catalog::{StoredBucket, StoredKey};
 pub(crate) use chunk_server::{ChunkNode, Disk};
 pub(crate) use cluster::{Cluster, Number};
 pub(crate) use entry::{Entry, OrderedEntry};

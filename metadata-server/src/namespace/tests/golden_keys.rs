@@ -99,6 +99,13 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::usage(directory), &format!("60 {of}"));
     assert_golden(&keys::quota(directory), &format!("61 {of}"));
     assert_golden(&keys::unreported_usage(directory), &format!("62 {of}"));
+    assert_golden(&keys::access_key("a"), "70 00000000 61");
+    assert_golden(&keys::bucket("a"), "71 00000000 61");
+    assert_golden(&keys::bucket_by_directory(directory), &format!("72 {of}"));
+    assert_golden(&keys::counter(Counter::AccessKeys), "02 00000000 1a");
+    assert_golden(&keys::counter(Counter::AccessKeyChanges), "02 00000000 1b");
+    assert_golden(&keys::counter(Counter::Buckets), "02 00000000 1c");
+    assert_golden(&keys::counter(Counter::BucketChanges), "02 00000000 1d");
     let (live, old) =
         (keys::backref(&block, inode, 4), keys::history_backref(&block, (inode, 4), directory, CommitSequence(3)));
     assert_golden(old.strip_prefix(&live[..]).unwrap(), "0000000000000002 0000000000000003");

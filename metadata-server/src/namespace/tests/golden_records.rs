@@ -14,6 +14,7 @@ use cairn_proto::ids::{
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::catalog::{AccessKey, Credentials, KeyUser};
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::quotas::Quota;
@@ -23,8 +24,8 @@ use proptest::prelude::*;
 use crate::namespace::records::{
     self, Amount, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker,
     Number, OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Release,
-    Repair, ReservedInodes, RevokedCertificates, Session, Slot, Snapshot, SnapshotTotals, StoredExtent, Token, Trim,
-    UsageRow, Versioned, VersionedName, Weight,
+    Repair, ReservedInodes, RevokedCertificates, Session, Slot, Snapshot, SnapshotTotals, StoredBucket, StoredExtent,
+    StoredKey, Token, Trim, UsageRow, Versioned, VersionedName, Weight,
 };
 
 pub(super) const FROZEN: &str = "feature levels up to 5 are frozen: new keys and records belong in level 6";
@@ -175,7 +176,8 @@ fn sessions_are_what_they_were() {
     let until = Timestamp { seconds: 5, nanos: 6 };
     let terms = TokenTerms { roles: vec![Role::Metadata, Role::Mount], uses: 3, until, grant };
     let golden = "01 05 00000003 0000000000000005 00000006 0000000000000007 01 00000001 00000009";
-    plain(&Token(terms), golden);
+    plain(&Token { terms: terms.clone(), is_for_gateways: false }, golden);
+    plain(&Token { terms, is_for_gateways: true }, &golden.replacen("01", "02", 1));
     let (first, last) = (CommitSequence(7), CommitSequence(8));
     plain(
         &Backup { made: time(5, 6), until, first, last },
@@ -194,10 +196,10 @@ fn sessions_are_what_they_were() {
 fn access_records_are_what_they_were() {
     let at = time(5, 6);
     plain(&RevokedCertificates { valid_from_s: 7, at }, "01 0000000000000007 0000000000000005 00000006");
-    plain(&Granted { grant: None, at, is_manager: false }, "01 0000000000000005 00000006 00");
+    plain(&Granted { grant: None, at, is_manager: false, is_gateway: false }, "01 0000000000000005 00000006 00");
     let grant = Some(Grant { folder: InodeId(7), read_only: true, users: (1, 9) });
     plain(
-        &Granted { grant, at, is_manager: false },
+        &Granted { grant, at, is_manager: false, is_gateway: false },
         "01 0000000000000005 00000006 01 0000000000000007 01 00000001 00000009",
     );
     plain(&RecordedKey { is_revoked: true, since: at }, "01 01 0000000000000005 00000006");
@@ -285,6 +287,7 @@ proptest! {
         let _ = (decodes::<Garbage>(&bytes), decodes::<Lock>(&bytes), decodes::<Orphan>(&bytes));
         let _ = decodes::<Weight>(&bytes);
         let _ = decodes::<Token>(&bytes);
+        let _ = (decodes::<StoredKey>(&bytes), decodes::<StoredBucket>(&bytes));
         let _ = decodes::<Backup>(&bytes);
         let _ = decodes::<KeptBlock>(&bytes);
         let _ = (records::decode_versioned::<Inode>(&bytes), records::decode_versioned::<Entry>(&bytes));
@@ -324,6 +327,21 @@ fn the_records_of_quotas_are_what_they_were() {
     let row = UsageRow { is_removed: false, quota: Quota { bytes: Some(6), inodes: Some(7) }, ..row };
     plain(&row, &format!("01 0000000000000005 {amounts} 06 0000000000000006 0000000000000007"));
     let grant = Some(Grant { folder: InodeId(7), read_only: false, users: (0, 9) });
-    let manager = Granted { grant, at: time(5, 6), is_manager: true };
+    let manager = Granted { grant, at: time(5, 6), is_manager: true, is_gateway: false };
     plain(&manager, "02 0000000000000005 00000006 01 0000000000000007 00 00000000 00000009 01");
+}
+
+#[test]
+fn the_records_of_gateways_are_what_they_were() {
+    let (created, folder) = (time(5, 6), InodeId(7));
+    plain(&StoredBucket { directory: folder, created }, "01 0000000000000007 0000000000000005 00000006");
+    let credentials = Credentials { id: "a".into(), secret: "b".into() };
+    let key = AccessKey { credentials, user: KeyUser { uid: 1, gid: 2, groups: vec![3], read_only: true }, folder };
+    plain(
+        &StoredKey { key, created },
+        "01 0000000000000005 00000006 0000000000000007 01 00000001 00000002 00000001 00000003 00000001 61 00000001 62",
+    );
+    let grant = Some(Grant { folder, read_only: false, users: (0, 9) });
+    let gateway = Granted { grant, at: created, is_manager: false, is_gateway: true };
+    plain(&gateway, "02 0000000000000005 00000006 01 0000000000000007 00 00000000 00000009 02");
 }

@@ -6,6 +6,7 @@ mod acls;
 mod ancestry;
 mod backups;
 mod block_gc;
+mod catalog;
 mod cluster_state;
 mod defrag;
 mod exactly_once;

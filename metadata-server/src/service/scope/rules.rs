@@ -7,6 +7,7 @@ use cairn_proto::grant_rules::{
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::mode::SETGID;
 use cairn_proto::protocol::access::{Grant, NOBODY};
+use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
@@ -45,6 +46,11 @@ impl Check<'_> {
             MetadataRequest::Usage { inode, .. } => self.require(inode, Need::Reach).map(drop),
             // A manager's right is recorded apart from its grant, and is checked when the request is handled.
             MetadataRequest::Manage { .. } => self.ensure_writable(),
+            // The same holds for the right of a gateway. The state machine checks where a bucket's directory is.
+            MetadataRequest::Gateway { request, .. } => match request {
+                GatewayRequest::Fetch { .. } => Ok(()),
+                GatewayRequest::AddBucket { .. } => self.ensure_writable(),
+            },
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),
             MetadataRequest::KeepAlive { reserve, .. } => {

@@ -1,0 +1,150 @@
+//! Handles the requests of S3 gateways, and the requests of administrators about the gateways' catalog.
+
+use std::sync::Arc;
+
+use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::catalog::{
+    AccessKey, CatalogReply, CatalogRequest, GatewayReply, GatewayRequest, MAX_ACCESS_KEYS, MAX_BUCKETS, MAX_GROUPS,
+    check_bucket_name,
+};
+use cairn_proto::protocol::{FsError, Role, ServiceError};
+use cairn_runtime::config::check_name;
+
+use super::access_report::{invalid, resolve_directory};
+use super::snapshot_admin::PAGE_PATH_BYTES;
+use super::tokens;
+use crate::leader::context::{Context, broken, read_state, unexpected};
+use crate::leader::leadership::Leader;
+use crate::namespace::command::{Action, CatalogChange, Outcome};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::{access, catalog};
+
+/// The reason for a failure after a path was resolved.
+const REMOVED: &str = "the directory has been removed in the meantime";
+
+/// Handles a request from a client, if its certificate is a gateway.
+pub(super) async fn serve(
+    context: &Context,
+    peer: &PeerIdentity,
+    request: RequestId,
+    message: GatewayRequest,
+) -> Result<Result<GatewayReply, FsError>, ServiceError> {
+    let view = context.fresh_view().await?;
+    let Some(grant) = access::gateway_grant(&*view, &peer.name).map_err(broken)? else {
+        let name = &peer.name;
+        let reason = format!("the certificate {name} is not a gateway; run `cairnctl grant add {name} --gateway`");
+        return Err(ServiceError::Forbidden { reason });
+    };
+    let change = match message {
+        GatewayRequest::Fetch { keys, buckets } => {
+            return read_state(move || catalog::fetch(&*view, &grant, keys, buckets)).await.map(Ok);
+        }
+        GatewayRequest::AddBucket { name, directory } => {
+            check_bucket_name(&name).map_err(invalid)?;
+            CatalogChange::AddBucket { name, directory, within: grant.folder }
+        }
+    };
+    Ok(propose(context, peer, request, change).await?.map(|()| GatewayReply::Done))
+}
+
+/// Handles a request from an administrator.
+pub(super) async fn administer(
+    context: &Context,
+    leader: &Arc<Leader>,
+    peer: &PeerIdentity,
+    incoming: &Incoming,
+    message: CatalogRequest,
+) -> Result<CatalogReply, ServiceError> {
+    if message != CatalogRequest::Summary {
+        context.require(Feature::Objects)?;
+    }
+    let change = match message {
+        CatalogRequest::CreateKey { name, credentials, user, folder } => {
+            check_name(&name).map_err(|reason| invalid(format!("the name {reason}")))?;
+            if !credentials.are_well_formed() {
+                return Err(invalid("an access key needs an ID of 20 and a secret of 40 letters or digits".to_owned()));
+            }
+            if user.groups.len() > MAX_GROUPS {
+                return Err(invalid(format!("an access key can have at most {MAX_GROUPS} supplementary groups")));
+            }
+            let folder = resolve_directory(context, leader, &folder).await?;
+            CatalogChange::CreateKey { name, key: AccessKey { credentials, user, folder } }
+        }
+        CatalogRequest::RemoveKey(name) => CatalogChange::RemoveKey { name },
+        CatalogRequest::AddBucket { name, path } => {
+            check_bucket_name(&name).map_err(invalid)?;
+            let directory = resolve_directory(context, leader, &path).await?;
+            let other = catalog::bucket_of(&*context.group.view(), directory).map_err(broken)?;
+            if let Some(other) = other.filter(|other| *other != name) {
+                return Err(invalid(format!("the directory is already the bucket {other}; remove that bucket first")));
+            }
+            CatalogChange::AddBucket { name, directory, within: InodeId::ROOT }
+        }
+        CatalogRequest::RemoveBucket(name) => CatalogChange::RemoveBucket { name },
+        CatalogRequest::AppointGateway(certificate) => CatalogChange::AppointGateway { certificate },
+        CatalogRequest::CreateToken { uses, valid_s, folder, read_only, users } => {
+            let wanted = tokens::Wanted { roles: vec![Role::Mount], uses, valid_s, folder, read_only, users };
+            return Ok(CatalogReply::Token(Box::new(tokens::create(context, leader, incoming, wanted, true).await?)));
+        }
+        CatalogRequest::Keys { after } => {
+            let view = context.fresh_view().await?;
+            return read_state(move || catalog::keys_after(&*view, &after, PAGE_PATH_BYTES).map(CatalogReply::Keys))
+                .await;
+        }
+        CatalogRequest::Buckets { after } => {
+            let view = context.fresh_view().await?;
+            let page = read_state(move || catalog::buckets_after(&*view, &after, PAGE_PATH_BYTES)).await?;
+            return Ok(CatalogReply::Buckets(page));
+        }
+        CatalogRequest::Summary => {
+            // Like the rest of the status, the summary must be available without a quorum.
+            let view = context.group.view();
+            return read_state(move || catalog::summary(&*view).map(CatalogReply::Summary)).await;
+        }
+    };
+    let result = propose(context, peer, incoming.request, change.clone()).await?;
+    result.map(|()| CatalogReply::Done).map_err(|error| invalid(explain(&change, error)))
+}
+
+async fn propose(
+    context: &Context,
+    by: &PeerIdentity,
+    request: RequestId,
+    change: CatalogChange,
+) -> Result<Result<(), FsError>, ServiceError> {
+    tracing::info!(request = request.0, by = by.name, ?change, "changing the catalog of the gateways");
+    match context.group.propose(request, Action::ChangeCatalog(change)).await? {
+        Outcome::Catalog(result) => Ok(result),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Tells an administrator why a change has failed.
+fn explain(change: &CatalogChange, error: FsError) -> String {
+    match (change, error) {
+        (CatalogChange::CreateKey { name, .. }, FsError::Exists) => {
+            format!("the access key {name} exists; choose another name, or remove that key first")
+        }
+        (CatalogChange::CreateKey { .. }, FsError::NoSpace) => {
+            format!("the cluster has {MAX_ACCESS_KEYS} access keys, which is the limit; remove an unused key")
+        }
+        (CatalogChange::RemoveKey { name }, FsError::NotFound) => {
+            format!("there is no access key {name:?}; `cairnctl s3 key list` shows the keys")
+        }
+        (CatalogChange::AddBucket { name, .. }, FsError::Exists) => {
+            format!("the bucket {name} exists; choose another name, or remove that bucket first")
+        }
+        (CatalogChange::AddBucket { .. }, FsError::NoSpace) => {
+            format!("the cluster has {MAX_BUCKETS} buckets, which is the limit; remove an unused bucket")
+        }
+        (CatalogChange::RemoveBucket { name }, FsError::NotFound) => {
+            format!("there is no bucket {name:?}; `cairnctl s3 bucket list` shows the buckets")
+        }
+        (CatalogChange::AppointGateway { certificate }, FsError::NotFound) => {
+            format!("the certificate has no grant; run `cairnctl grant add {certificate} --gateway`")
+        }
+        (_, FsError::NotFound) => REMOVED.to_owned(),
+        (_, error) => error.to_string(),
+    }
+}

@@ -83,7 +83,18 @@ fn decide(machine: &Machine, replicas: u8) -> Result<(Vec<NewFile>, Setup), Cont
     }
     pending::check_new(directory, &files)?;
     let (programs, metadata) = (programs.iter().map(PlannedProgram::of).collect(), metadata.to_vec());
-    Ok((files, Setup { cluster, programs, metadata, member: Some(member), token: None, mount_arguments: None }))
+    Ok((
+        files,
+        Setup {
+            cluster,
+            programs,
+            metadata,
+            member: Some(member),
+            token: None,
+            mount_arguments: None,
+            is_gateway: false,
+        },
+    ))
 }
 
 async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), ControlError> {

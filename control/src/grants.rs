@@ -7,6 +7,7 @@ use cairn_proto::printable::Printable;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::GrantStatus;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::catalog::CatalogRequest;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -16,6 +17,7 @@ use crate::error::ControlError;
 use crate::known_names::NameCheck;
 use crate::output;
 use crate::quotas;
+use crate::s3::requests;
 use crate::target::Target;
 
 /// `cairnctl grant …`
@@ -32,6 +34,7 @@ pub(crate) enum GrantCommand {
             "Let a client set quotas and create snapshots below a directory",
             "cairnctl grant add provisioner-mount --folder /volumes --manage",
         ),
+        ("Let a certificate run an S3 gateway", "cairnctl grant add gateway1 --gateway"),
     ]))]
     Add(AddArguments),
     /// List the grants, which are the access rules of client certificates.
@@ -80,6 +83,10 @@ pub(crate) struct AddArguments {
     /// later grant without this option withdraws the right.
     #[arg(long, conflicts_with_all = ["read_only", "squash_root", "users"])]
     manage: bool,
+    /// Let the certificate run an S3 gateway. It can then read the secrets of all access keys that allow nothing beyond
+    /// this grant. A later grant without this option withdraws the right.
+    #[arg(long)]
+    gateway: bool,
     #[command(flatten)]
     check: NameCheck,
 }
@@ -94,13 +101,16 @@ struct GrantView {
     last_user: u32,
     /// Whether the certificate may set quotas and create snapshots below its directory.
     manager: bool,
+    /// Whether the certificate may run an S3 gateway.
+    gateway: bool,
 }
 
 impl GrantView {
-    fn of(status: GrantStatus, managers: &[String]) -> Self {
+    fn of(status: GrantStatus, managers: &[String], gateways: &[String]) -> Self {
         let grant = status.grant;
         Self {
             manager: managers.contains(&status.certificate),
+            gateway: gateways.contains(&status.certificate),
             certificate: status.certificate,
             folder: status.path.as_deref().map(output::directory_text),
             read_only: grant.is_some_and(|grant| grant.read_only),
@@ -117,6 +127,9 @@ impl GrantView {
         }
         if self.manager {
             text.push_str("  manages quotas and snapshots");
+        }
+        if self.gateway {
+            text.push_str("  S3 gateway");
         }
         match (self.first_user, self.last_user) {
             (0, u32::MAX) => {}
@@ -144,6 +157,11 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
                 // The grant must stay unchanged if the cluster does not support managers yet.
                 quotas::usage(&client, appoint, &arguments.folder).await?;
             }
+            let appoint_gateway = "make the certificate a gateway";
+            if arguments.gateway {
+                // The same holds for gateways.
+                requests::keys(&client, appoint_gateway).await?;
+            }
             client.execute("change the grant", &message).await?;
             let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
             output::line(format!(
@@ -154,6 +172,10 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             if arguments.manage {
                 client.execute(appoint, &AdminRequest::AppointManager { certificate: name.clone() }).await?;
                 output::line("it may set quotas and create snapshots below that directory");
+            }
+            if arguments.gateway {
+                requests::execute(&client, appoint_gateway, CatalogRequest::AppointGateway(name.clone())).await?;
+                output::line("it may run an S3 gateway");
             }
             Ok(())
         }
@@ -171,8 +193,9 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             let AdminReply::Grants(grants) = client.request_from_leader(what, &AdminRequest::Grants).await? else {
                 return Err(ControlError::UnexpectedResponse { what });
             };
-            let managers = managers(&client).await?;
-            let grants: Vec<GrantView> = grants.into_iter().map(|grant| GrantView::of(grant, &managers)).collect();
+            let (managers, gateways) = (managers(&client).await?, requests::summary(&client).await?.certificates);
+            let grants: Vec<GrantView> =
+                grants.into_iter().map(|grant| GrantView::of(grant, &managers, &gateways)).collect();
             output::write_list(&grants, *json, GrantView::text);
             Ok(())
         }
@@ -211,7 +234,7 @@ mod tests {
     fn a_grant_is_said_in_words() {
         let view = |grant: Option<Grant>, path: Option<&[u8]>| {
             let status = GrantStatus { certificate: "laptop".into(), grant, path: path.map(<[u8]>::to_vec) };
-            GrantView::of(status, &[]).text()
+            GrantView::of(status, &[], &[]).text()
         };
         let grant = Grant { folder: InodeId(7), read_only: true, users: (1, u32::MAX) };
         assert_eq!(view(Some(grant), Some(b"/a\nb")), "laptop  /a\\nb  read-only  root is mapped to nobody");

@@ -68,6 +68,10 @@ impl Guest {
                 TransportError::Refused { error, .. } => {
                     return Err((ControlError::Refused { address, what: WHAT, error }, false));
                 }
+                // A server that does not know this request keeps the whole cluster below the feature level of gateways.
+                TransportError::TooOld { .. } if matches!(message, JoiningRequest::IsForGateways { .. }) => {
+                    return Ok(JoiningReply::IsForGateways(false));
+                }
                 TransportError::Unreachable { .. } | TransportError::TooOld { .. } => {
                     tried.push((address, description))
                 }

@@ -35,6 +35,9 @@ pub(crate) struct Setup {
     pub(crate) token: Option<TokenId>,
     /// The arguments that follow `--config FILE` on the client's command line, if a client is started.
     pub(crate) mount_arguments: Option<String>,
+    /// Whether the client is an S3 gateway.
+    #[serde(default)]
+    pub(crate) is_gateway: bool,
 }
 
 /// An [`OwnProgram`] without its configuration, which is stored in the program's configuration file.
@@ -54,7 +57,8 @@ impl PlannedProgram {
 impl Setup {
     /// Returns whether the program with this role is started.
     pub(crate) fn starts(&self, role: Role) -> bool {
-        matches!(role, Role::Metadata | Role::Chunk) || (role == Role::Mount && self.mount_arguments.is_some())
+        let starts_client = self.mount_arguments.is_some() || self.is_gateway;
+        matches!(role, Role::Metadata | Role::Chunk) || (role == Role::Mount && starts_client)
     }
 
     fn load_programs(&self, machine: &Machine) -> Result<Vec<OwnProgram>, ControlError> {
@@ -78,7 +82,7 @@ pub(crate) fn install(machine: &Machine, pending: &mut Pending<Setup>) -> Result
     // A program that joins again may still be running with its old key, which the cluster no longer accepts.
     for program in setup.programs.iter().filter(|program| program.is_kept && setup.starts(program.role)) {
         if machine.uses_units() {
-            units::systemctl("stop", units::name(program.role, &program.instance).as_slice())?;
+            units::systemctl("stop", machine.unit(program.role, &program.instance).as_slice())?;
         }
     }
     pending.write_files()?;
@@ -158,14 +162,14 @@ pub(crate) fn start(machine: &Machine, setup: &Setup, programs: &[OwnProgram]) -
         for program in started {
             let arguments = setup.mount_arguments.as_ref().filter(|_| program.role == Role::Mount);
             let more = arguments.map(|arguments| format!(" {arguments}")).unwrap_or_default();
-            let (executable, config) = (units::executable(program.role), machine.file(&program.instance, "toml"));
+            let (executable, config) = (machine.executable(program.role), machine.file(&program.instance, "toml"));
             output::line(format!("  {} --config {}{more}", executable.unwrap_or_default(), ShellPath(&config)));
         }
         return Ok(false);
     }
     let mut names = Vec::new();
     for program in started {
-        let (Some(unit), config) = (program.unit(), &program.config) else { continue };
+        let (Some(unit), config) = (machine.unit(program.role, &program.instance), &program.config) else { continue };
         if !program.is_kept {
             if let Some(data) = config.data.as_deref().filter(|data| data.parent() != Some(Path::new(DATA_DIRECTORY))) {
                 units::allow_data(&unit, data)?;

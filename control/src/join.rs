@@ -73,13 +73,6 @@ pub(crate) async fn run(arguments: &JoinArguments) -> Result<(), ControlError> {
 async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<NewFile>, Setup), ControlError> {
     let (machine, guest) = (&arguments.machine, Guest::new(token)?);
     let address = machine.own_address(token.metadata.first().copied())?;
-    let prepare = |roles: &[Role]| {
-        arguments.mount.check_roles(roles)?;
-        let programs = join_plan::programs(machine, token, roles, address)?;
-        let mount = arguments.mount.plan(machine, &programs, address)?;
-        machine.check_options(&programs, mount.is_some())?;
-        preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
-    };
     let send = async |message: JoiningRequest| match guest.request(&message).await {
         // The leader rejects a token that has no uses left, without revealing the token's roles. This machine may have
         // used up the token in an earlier `join`, so the error lists any programs that have already joined.
@@ -90,6 +83,18 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
             })
         }
         response => response,
+    };
+    let JoiningReply::IsForGateways(is_gateway) = send(JoiningRequest::IsForGateways { secret: token.secret }).await?
+    else {
+        return Err(ControlError::UnexpectedResponse { what: WHAT });
+    };
+    let machine = &machine.with_gateway(is_gateway);
+    let prepare = |roles: &[Role]| {
+        arguments.mount.check_roles(machine, roles)?;
+        let programs = join_plan::programs(machine, token, roles, address)?;
+        let mount = arguments.mount.plan(machine, &programs, address)?;
+        machine.check_options(&programs, mount.is_some())?;
+        preflight::check(machine, &programs, token.cluster, mount.is_some()).map(|()| (programs, mount))
     };
     let Certified { mut programs, mount, keys, joined } = obtain_certificates(token.secret, prepare, send).await?;
     for option in machine.unused_options(&programs) {
@@ -115,6 +120,7 @@ async fn decide(arguments: &JoinArguments, token: &JoinToken) -> Result<(Vec<New
         member,
         token: Some(token.secret.id()),
         mount_arguments: mount.map(|mount| mount.arguments()),
+        is_gateway,
     };
     Ok((files, setup))
 }
@@ -198,7 +204,8 @@ fn files_of(
 }
 
 async fn finish(machine: &Machine, mut pending: Pending<Setup>) -> Result<(), ControlError> {
-    let outcome = execute(machine, &mut pending).await;
+    let machine = machine.with_gateway(pending.plan().is_gateway);
+    let outcome = execute(&machine, &mut pending).await;
     pending.finish(outcome)
 }
 
@@ -216,6 +223,13 @@ async fn execute(machine: &Machine, pending: &mut Pending<Setup>) -> Result<(), 
         let started = programs.iter().filter(|program| setup.starts(program.role));
         let names: Vec<_> = started.map(|program| program.instance.as_str()).collect();
         output::line(format!("{}: started, and enabled to start at boot", names.join(", ")));
+    }
+    for address in programs.iter().filter(|program| machine.is_gateway(program.role)).flat_map(|own| own.config.listen)
+    {
+        output::line(format!(
+            "S3 endpoint:  http://{address} (not encrypted; `cairn-s3 --help` shows the options for TLS)"
+        ));
+        output::line("To create an access key, run this as an administrator:  cairnctl s3 key create NAME --user UID");
     }
     match (programs.iter().find(|program| program.role == Role::Metadata), &setup.member) {
         (Some(server), Some(new)) => join_group(&server.config, &setup.metadata, new.clone()).await,

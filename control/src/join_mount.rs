@@ -49,9 +49,9 @@ impl MountOptions {
         point.unwrap_or_default() + &String::from_iter(flags.into_iter().flatten())
     }
 
-    /// Rejects `--mount` if the token is not for a client.
-    pub(crate) fn check_roles(&self, roles: &[Role]) -> Result<(), ControlError> {
-        if self.mount.is_none() || roles.contains(&Role::Mount) {
+    /// Rejects `--mount` if the token is not for a client that mounts the file system.
+    pub(crate) fn check_roles(&self, machine: &Machine, roles: &[Role]) -> Result<(), ControlError> {
+        if self.mount.is_none() || (roles.contains(&Role::Mount) && !machine.is_gateway(Role::Mount)) {
             return Ok(());
         }
         let reason = "the token is not for a client: omit the option, or use a token created with `--for \

@@ -37,9 +37,12 @@ pub(crate) fn programs(
 
 /// Returns the names of this machine's programs that have already joined the token's cluster, or `None` if none has.
 pub(crate) fn joined_names(machine: &Machine, token: &JoinToken, address: IpAddr) -> Option<String> {
+    let machine = &machine.with_gateway(false);
     let all =
         [Role::Metadata, Role::Chunk, Role::Mount, Role::Admin].map(|role| program(machine, token, role, address));
-    let joined: Vec<_> = all.into_iter().flatten().filter(|program| has_joined(program, token)).collect();
+    let gateway = program(&machine.with_gateway(true), token, Role::Mount, address);
+    let joined: Vec<_> =
+        all.into_iter().chain([gateway]).flatten().filter(|program| has_joined(program, token)).collect();
     (!joined.is_empty()).then(|| names(&joined))
 }
 

@@ -45,6 +45,7 @@ mod progress;
 mod quotas;
 mod repair;
 mod replicas;
+mod s3;
 mod server_address;
 mod snapshots;
 mod status;
@@ -96,7 +97,7 @@ enum Command {
     /// Create a cluster, or manage its certificate authority and issue certificates.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Add this machine to a cluster as a server, a client or an administrator, using a token.
+    /// Add this machine to a cluster as a server, a client, an S3 gateway or an administrator, using a token.
     #[command(after_help = examples(&[
         ("Join as a server, and paste the token at the prompt", "cairnctl join"),
         (
@@ -137,6 +138,9 @@ enum Command {
     /// Set, list and remove the quotas of directories.
     #[command(subcommand)]
     Quota(quotas::QuotaCommand),
+    /// Manage the access keys and the buckets of the S3 gateways.
+    #[command(subcommand)]
+    S3(s3::S3Command),
     /// Show the bytes and the inodes below a directory.
     ///
     /// The cluster keeps these totals, so the command takes the same time for any number of files. The totals do not
@@ -259,6 +263,7 @@ async fn execute(command: Command) -> Result<ExitCode, ControlError> {
         Command::Replicas(command) => replicas::run(&command).await,
         Command::Snapshot(command) => snapshots::run(&command).await,
         Command::Quota(command) => quotas::run(&command).await,
+        Command::S3(command) => s3::run(&command).await,
         Command::Du(arguments) => quotas::du(&arguments).await,
         Command::Defrag(arguments) => defrag::run(&arguments).await,
         Command::Dev(command) => dev::run(command).await,

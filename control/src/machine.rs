@@ -20,14 +20,16 @@ const METADATA_PORT: u16 = 7001;
 const CHUNK_PORT: u16 = 7101;
 /// The ports on which metadata servers, chunk servers and clients serve metrics.
 const METRICS_PORTS: [(Role, u16); 3] = [(Role::Metadata, 9001), (Role::Chunk, 9101), (Role::Mount, 9201)];
+/// The port on which S3 gateways listen, and the port of their metrics.
+const GATEWAY_PORTS: (u16, u16) = (9000, 9301);
 /// An address that is reserved for documentation, used to find the route to other networks. Nothing is sent to it.
 const ROUTE_PROBE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
 /// The options that describe this machine.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct Machine {
     /// The name of this machine in the cluster. The machine's servers are named NAME-meta and NAME-chunk, its client
-    /// NAME-mount, and its administrator NAME-admin [default: the host name]
+    /// NAME-mount, its S3 gateway NAME-s3, and its administrator NAME-admin [default: the host name]
     #[arg(long)]
     name: Option<String>,
     /// The address at which other machines reach this machine's servers [default: the source address of the route to
@@ -43,8 +45,8 @@ pub(crate) struct Machine {
     #[arg(long = "disk", value_name = "DIR", value_parser = directories::parser(), help_heading = "Storage")]
     disks: Vec<PathBuf>,
     /// Serve metrics and the status page on this machine's address, without authentication. The ports are 9001 for the
-    /// metadata server, 9101 for the chunk server and 9201 for the client that --mount starts. Each additional client
-    /// gets the next free port.
+    /// metadata server, 9101 for the chunk server, 9301 for the S3 gateway and 9201 for the client that --mount starts.
+    /// Each additional client gets the next free port.
     #[arg(long, help_heading = "Network")]
     metrics: bool,
     /// The directory for configuration files, certificates and keys.
@@ -57,6 +59,9 @@ pub(crate) struct Machine {
     /// Print the commands that start the services, instead of running them.
     #[arg(long)]
     no_start: bool,
+    /// Whether the client that this command sets up is an S3 gateway.
+    #[arg(skip)]
+    is_gateway: bool,
 }
 
 /// A server, client or administrator that is configured on this machine.
@@ -72,14 +77,27 @@ pub(crate) struct OwnProgram {
     pub(crate) is_kept: bool,
 }
 
-impl OwnProgram {
-    /// Returns the name of the systemd unit that runs the program.
-    pub(crate) fn unit(&self) -> Option<String> {
-        units::name(self.role, &self.instance)
-    }
-}
-
 impl Machine {
+    /// Returns the same machine, with either an S3 gateway or a mount as its client.
+    pub(crate) fn with_gateway(&self, is_gateway: bool) -> Self {
+        Self { is_gateway, ..self.clone() }
+    }
+
+    /// Returns whether the program with this role is an S3 gateway.
+    pub(crate) fn is_gateway(&self, role: Role) -> bool {
+        self.is_gateway && role == Role::Mount
+    }
+
+    /// Returns the name of the binary for a role, which is also the name of its unit template.
+    pub(crate) fn executable(&self, role: Role) -> Option<&'static str> {
+        if self.is_gateway(role) { Some("cairn-s3") } else { units::executable(role) }
+    }
+
+    /// Returns the name of the systemd unit that runs a program with the configuration `INSTANCE.toml`.
+    pub(crate) fn unit(&self, role: Role, instance: &str) -> Option<String> {
+        self.executable(role).map(|template| format!("{template}@{instance}"))
+    }
+
     /// Formats the options that differ from their defaults as on a command line, with a space before each option.
     pub(crate) fn options(&self) -> String {
         let path = |option: &str, path: &Path| format!(" {option} {}", ShellPath(path));
@@ -111,7 +129,7 @@ impl Machine {
 
     /// Returns the name of this machine's program that has the given role.
     pub(crate) fn name(&self, role: Role) -> Result<String, ControlError> {
-        self.name_with(&name_ending(role))
+        if self.is_gateway(role) { self.name_with("-s3") } else { self.name_with(&name_ending(role)) }
     }
 
     fn name_with(&self, ending: &str) -> Result<String, ControlError> {
@@ -150,8 +168,8 @@ impl Machine {
         let has = |role| programs.iter().any(|program| program.role == role);
         let no_chunk_server = "this command adds no chunk server: omit the option, or use a token created with `--for \
             chunk`";
-        let no_metrics = "only servers and a client set up with --mount serve metrics: omit the option";
-        let serves_metrics = has(Role::Metadata) || has(Role::Chunk) || has_mount_point;
+        let no_metrics = "only servers, gateways and a client set up with --mount serve metrics: omit the option";
+        let serves_metrics = has(Role::Metadata) || has(Role::Chunk) || has_mount_point || self.is_gateway;
         let options = [
             ("--disk", !self.disks.is_empty() && !has(Role::Chunk), no_chunk_server),
             ("--failure-domain", self.failure_domain.is_some() && !has(Role::Chunk), no_chunk_server),
@@ -238,6 +256,10 @@ impl Machine {
         // A client's configuration gets no metrics address. Several clients may share the configuration, and only one
         // of them could bind the port.
         config.metrics = self.metrics_address(role, address).filter(|_| role != Role::Mount);
+        if self.is_gateway(role) {
+            config.listen = Some(SocketAddr::new(address, GATEWAY_PORTS.0));
+            config.metrics = self.metrics.then_some(SocketAddr::new(address, GATEWAY_PORTS.1));
+        }
         config.status_page_hosts = (role == Role::Metadata).then(Vec::new);
         if role == Role::Chunk {
             (config.disks, config.failure_domain) = (self.disks.clone(), self.failure_domain.clone());

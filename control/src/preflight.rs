@@ -33,10 +33,11 @@ pub(crate) fn check(
             check_storage(machine, program, data, cluster)?;
         }
         if !program.is_kept {
-            check_addresses(machine, config)?;
+            check_addresses(machine, config, machine.is_gateway(program.role))?;
         }
-        if machine.uses_units() && (program.role != Role::Mount || has_mount_point) {
-            program.unit().iter().try_for_each(|unit| units::check_installed(unit))?;
+        if machine.uses_units() && (program.role != Role::Mount || has_mount_point || machine.is_gateway(program.role))
+        {
+            machine.unit(program.role, &program.instance).iter().try_for_each(|unit| units::check_installed(unit))?;
         }
     }
     check_writable(machine.config_directory())
@@ -78,10 +79,11 @@ fn check_storage(machine: &Machine, server: &OwnProgram, data: &Path, cluster: C
     Ok(())
 }
 
-fn check_addresses(machine: &Machine, config: &NodeConfig) -> Result<(), ControlError> {
+fn check_addresses(machine: &Machine, config: &NodeConfig, is_gateway: bool) -> Result<(), ControlError> {
     let Some(listen) = config.listen else { return Ok(()) };
     let refuse = |reason: String| ControlError::Failed { name: config.name.clone(), reason };
-    if listen.ip().is_loopback() && !config.metadata.iter().any(|server| server.ip().is_loopback()) {
+    // The cluster does not connect to a gateway.
+    if !is_gateway && listen.ip().is_loopback() && !config.metadata.iter().any(|server| server.ip().is_loopback()) {
         return Err(refuse(format!(
             "the cluster cannot reach the loopback address {listen}: specify a different \
             --address"
@@ -94,7 +96,8 @@ fn check_addresses(machine: &Machine, config: &NodeConfig) -> Result<(), Control
     }
     let remedy = "specify a different --address (`ip address` lists this machine's addresses), or stop the program \
         that uses the port";
-    UdpSocket::bind(listen).map_err(|error| refuse(format!("it cannot listen on {listen}: {error}; {remedy}")))?;
+    let bound = if is_gateway { TcpListener::bind(listen).map(drop) } else { UdpSocket::bind(listen).map(drop) };
+    bound.map_err(|error| refuse(format!("it cannot listen on {listen}: {error}; {remedy}")))?;
     if let Some(metrics) = config.metrics {
         TcpListener::bind(metrics)
             .map_err(|error| refuse(format!("it cannot serve metrics on {metrics}: {error}; {remedy}")))?;
@@ -130,7 +133,7 @@ mod tests {
     fn a_server_at_a_loopback_address_cannot_join_other_machines() {
         let (machine, metadata) = (machine(&["--name=a", "--no-start"]), ["192.0.2.1:7001".parse().unwrap()]);
         let check = |address: [u8; 4]| {
-            check_addresses(&machine, &machine.configure(Role::Chunk, address.into(), &metadata).unwrap().config)
+            check_addresses(&machine, &machine.configure(Role::Chunk, address.into(), &metadata).unwrap().config, false)
         };
         check([192, 0, 2, 2]).unwrap();
         assert!(check([127, 0, 1, 1]).unwrap_err().to_string().contains("loopback"));

@@ -8,6 +8,7 @@ use cairn_proto::ids::TokenId;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest};
 use cairn_proto::protocol::join_token::{JoinToken, TokenError};
 use cairn_proto::protocol::joining::TokenStatus;
 use cairn_runtime::help_text::examples;
@@ -17,6 +18,7 @@ use serde::Serialize;
 use crate::admin_client::AdminClient;
 use crate::error::ControlError;
 use crate::output;
+use crate::s3::requests;
 use crate::target::Target;
 
 const CREATE: &str = "create a token";
@@ -35,6 +37,7 @@ pub(crate) enum TokenCommand {
     #[command(after_help = examples(&[
         ("Let three more servers join", "cairnctl token create --for server --uses 3"),
         ("Let one client read one directory", "cairnctl token create --for mount --folder /teams/one --read-only"),
+        ("Let two machines join as S3 gateways", "cairnctl token create --for gateway --uses 2"),
     ]))]
     Create(CreateArguments),
     /// List the tokens that can still be used.
@@ -70,6 +73,8 @@ pub(crate) enum TokenRole {
     Chunk,
     /// A client, which mounts the file system.
     Mount,
+    /// An S3 gateway, which is a client that can read the secrets of access keys.
+    Gateway,
     /// An administrator.
     Admin,
 }
@@ -80,7 +85,7 @@ impl TokenRole {
             Self::Server => vec![Role::Metadata, Role::Chunk],
             Self::Metadata => vec![Role::Metadata],
             Self::Chunk => vec![Role::Chunk],
-            Self::Mount => vec![Role::Mount],
+            Self::Mount | Self::Gateway => vec![Role::Mount],
             Self::Admin => vec![Role::Admin],
         }
     }
@@ -122,11 +127,14 @@ struct TokenView {
     /// The root directory for clients, or null if that directory was deleted.
     folder: Option<String>,
     read_only: bool,
+    /// Whether the clients become S3 gateways.
+    gateway: bool,
 }
 
 impl TokenView {
-    fn of(status: TokenStatus) -> Self {
+    fn of(status: TokenStatus, for_gateways: &[TokenId]) -> Self {
         Self {
+            gateway: for_gateways.contains(&status.token),
             token: status.token.to_string(),
             roles: status.terms.roles.iter().map(|role| role.as_str()).collect(),
             uses: status.terms.uses,
@@ -138,7 +146,8 @@ impl TokenView {
 
     fn text(&self) -> String {
         let until = Timestamp { seconds: self.until_s, nanos: 0 };
-        let mut text = format!("{}  {}  {} left, until {until}", self.token, self.roles.join(" and "), self.uses);
+        let roles = if self.gateway { "gateway".to_owned() } else { self.roles.join(" and ") };
+        let mut text = format!("{}  {roles}  {} left, until {until}", self.token, self.uses);
         if self.roles.contains(&Role::Mount.as_str()) {
             let folder = self.folder.as_deref().unwrap_or("(deleted directory)");
             text.push_str(&format!("  {}{}", Printable(folder), if self.read_only { "  read-only" } else { "" }));
@@ -151,24 +160,25 @@ impl TokenView {
 pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
     match command {
         TokenCommand::Create(arguments) => {
-            let message = AdminRequest::CreateToken {
-                roles: arguments.programs.roles(),
-                uses: arguments.uses,
-                valid_s: arguments.hours * 3600,
-                folder: arguments.folder.as_os_str().as_encoded_bytes().to_vec(),
-                read_only: arguments.read_only,
-                users: (u32::from(arguments.squash_root), u32::MAX),
+            let CreateArguments { uses, read_only, programs, .. } = *arguments;
+            let (valid_s, users) = (arguments.hours * 3600, (u32::from(arguments.squash_root), u32::MAX));
+            let folder = arguments.folder.as_os_str().as_encoded_bytes().to_vec();
+            let message = match programs {
+                TokenRole::Gateway => {
+                    AdminRequest::Catalog(CatalogRequest::CreateToken { uses, valid_s, folder, read_only, users })
+                }
+                _ => AdminRequest::CreateToken { roles: programs.roles(), uses, valid_s, folder, read_only, users },
             };
             output::line(create(&arguments.target.client()?, &message).await?);
             Ok(())
         }
         TokenCommand::List { target, json } => {
-            let what = "list tokens";
-            let AdminReply::Tokens(tokens) = target.client()?.request_from_leader(what, &AdminRequest::Tokens).await?
-            else {
+            let (client, what) = (target.client()?, "list tokens");
+            let AdminReply::Tokens(tokens) = client.request_from_leader(what, &AdminRequest::Tokens).await? else {
                 return Err(ControlError::UnexpectedResponse { what });
             };
-            let tokens: Vec<TokenView> = tokens.into_iter().map(TokenView::of).collect();
+            let for_gateways = requests::summary(&client).await?.tokens;
+            let tokens: Vec<TokenView> = tokens.into_iter().map(|token| TokenView::of(token, &for_gateways)).collect();
             output::write_list(&tokens, *json, TokenView::text);
             Ok(())
         }
@@ -192,7 +202,7 @@ fn parse_identifier(text: &str) -> Result<TokenId, String> {
 
 async fn create(client: &AdminClient, message: &AdminRequest) -> Result<String, ControlError> {
     match client.request_from_leader(CREATE, message).await? {
-        AdminReply::Token(token) => Ok(token.to_string()),
+        AdminReply::Token(token) | AdminReply::Catalog(CatalogReply::Token(token)) => Ok(token.to_string()),
         _ => Err(ControlError::UnexpectedResponse { what: CREATE }),
     }
 }

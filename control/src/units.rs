@@ -44,11 +44,6 @@ pub(crate) fn executable(role: Role) -> Option<&'static str> {
     }
 }
 
-/// Returns the name of the unit that runs a program with the configuration `INSTANCE.toml`.
-pub(crate) fn name(role: Role, instance: &str) -> Option<String> {
-    executable(role).map(|template| format!("{template}@{instance}"))
-}
-
 /// Fails if the unit's template is not installed.
 pub(crate) fn check_installed(unit: &str) -> Result<(), ControlError> {
     systemctl("cat", &[unit.to_owned()]).map_err(|error| ControlError::Failed {

@@ -17,6 +17,9 @@ pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
     let _lock = layout.lock()?;
     let settings = Settings::load(&layout)?;
     let mut progress = Progress::new();
+    if let Some(gateway) = &settings.gateway {
+        stop(&layout, &mut progress, "S3 gateway", std::slice::from_ref(&gateway.name))?;
+    }
     for mount in settings.mount.iter().rev() {
         progress.step(format!("unmounting {}", mount.path.display()));
         if let Unmounted::Lazily(why) = unmount_bounded(&mount.path)? {

@@ -1,5 +1,5 @@
 //! The directory layout of a local cluster: `DIR/NAME` for a server's data, `DIR/run/NAME.pid`, `DIR/log/NAME.log`,
-//! `DIR/config/NAME.toml`, `DIR/pki` and `DIR/cluster.toml`. Other modules get these paths from here.
+//! `DIR/config/NAME.toml`, `DIR/pki`, `DIR/s3.env` and `DIR/cluster.toml`. Other modules get these paths from here.
 
 use std::fs::{self, File};
 use std::io;
@@ -50,6 +50,11 @@ impl Layout {
     /// Returns the path of the cluster's settings file.
     pub(crate) fn cluster_file(&self) -> PathBuf {
         self.dir.join("cluster.toml")
+    }
+
+    /// Returns the path of the shell script that sets the environment for S3 clients.
+    pub(crate) fn s3_environment(&self) -> PathBuf {
+        self.dir.join("s3.env")
     }
 
     /// Returns the directory that contains the CA, the certificates and the keys.

@@ -2,6 +2,7 @@
 //! nothing about the servers' internals. It starts the processes, queries them as an administrator, and stops them.
 
 mod down;
+mod gateway;
 mod layout;
 mod mount_point;
 mod ports;
@@ -41,6 +42,7 @@ pub(crate) enum DevCommand {
             "Start the smallest possible cluster",
             "cairnctl dev up --data /tmp/small --mount /mnt/small --meta 1 --chunk 1",
         ),
+        ("Also start an S3 gateway", "cairnctl dev up --data /tmp/cairn --mount /mnt/cairn --s3"),
     ]))]
     Up {
         #[command(flatten)]
@@ -49,6 +51,10 @@ pub(crate) enum DevCommand {
         /// runs again [default: only those from earlier runs]
         #[arg(long, value_name = "DIR")]
         mount: Option<PathBuf>,
+        /// Start an S3 gateway, and print its endpoint and an access key. Later runs of the command start the gateway
+        /// again.
+        #[arg(long)]
+        s3: bool,
         /// The number of metadata servers in a new cluster: 1, 3 or 5 [default: 3]
         #[arg(long, value_name = "N", help_heading = "New cluster")]
         meta: Option<u64>,
@@ -114,9 +120,9 @@ pub(crate) struct DataDirectory {
 /// Runs a `dev` command.
 pub(crate) async fn run(command: DevCommand) -> Result<(), ControlError> {
     match command {
-        DevCommand::Up { data, mount, meta, chunk, replicas, address } => {
+        DevCommand::Up { data, mount, s3, meta, chunk, replicas, address } => {
             let sizes = Sizes { meta, chunk, replicas };
-            up::up(&data.data, mount.as_deref(), RequestedSettings { sizes, address }).await
+            up::up(&data.data, mount.as_deref(), s3, RequestedSettings { sizes, address }).await
         }
         DevCommand::Mount { data, mount } => up::mount(&data.data, &mount).await,
         DevCommand::Status { data, json } => status::status(&data.data, json).await,

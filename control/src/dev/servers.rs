@@ -51,6 +51,11 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
         issue(Role::Mount, &mount.name)?;
         written.push(base(layout, settings, &mount.name, Some(mount.metrics)));
     }
+    if let Some(gateway) = &settings.gateway {
+        issue(Role::Mount, &gateway.name)?;
+        let config = base(layout, settings, &gateway.name, Some(gateway.metrics));
+        written.push(NodeConfig { listen: Some(gateway.address), ..config });
+    }
     for config in written {
         let path = layout.config(&config.name);
         let text = config.to_toml().map_err(|e| ControlError::BadFile { path: path.clone(), reason: e.to_string() })?;

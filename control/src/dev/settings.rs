@@ -50,6 +50,9 @@ pub(crate) struct Settings {
     /// The mounts.
     #[serde(default)]
     pub(crate) mount: Vec<MountEntry>,
+    /// The S3 gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gateway: Option<ServerEntry>,
 }
 
 /// A metadata server.
@@ -72,7 +75,7 @@ pub(crate) struct MetadataEntry {
     pub(crate) formatted: bool,
 }
 
-/// A chunk server.
+/// A chunk server or an S3 gateway.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServerEntry {
     /// The server's name, such as chunk1.
@@ -134,7 +137,14 @@ impl Settings {
         let chunk = (1..=chunk)
             .map(|number| Ok(ServerEntry { name: format!("chunk{number}"), address: next()?, metrics: next()? }))
             .collect::<Result<_, ControlError>>()?;
-        Ok(Self { cluster: ClusterId::random(), replicas: replicas as u8, metadata, chunk, mount: Vec::new() })
+        Ok(Self {
+            cluster: ClusterId::random(),
+            replicas: replicas as u8,
+            metadata,
+            chunk,
+            mount: Vec::new(),
+            gateway: None,
+        })
     }
 
     /// Reads the settings of an existing cluster.
@@ -188,11 +198,21 @@ impl Settings {
         Ok(name)
     }
 
+    /// Records that the cluster has an S3 gateway.
+    pub(crate) fn remember_gateway(&mut self) -> Result<(), ControlError> {
+        if self.gateway.is_none() {
+            let host = self.metadata.first().map_or_else(random_host, |server| server.metrics.ip());
+            let free = free_addresses(host, 2, &self.addresses())?;
+            self.gateway = Some(ServerEntry { name: "gateway1".to_owned(), address: free[0], metrics: free[1] });
+        }
+        Ok(())
+    }
+
     /// Returns the addresses of all processes of the cluster, whether or not they are running.
     fn addresses(&self) -> Vec<SocketAddr> {
         let metadata = self.metadata.iter().flat_map(|server| [server.address, server.metrics]);
-        let chunk = self.chunk.iter().flat_map(|server| [server.address, server.metrics]);
-        metadata.chain(chunk).chain(self.mount.iter().map(|mount| mount.metrics)).collect()
+        let others = self.chunk.iter().chain(&self.gateway).flat_map(|server| [server.address, server.metrics]);
+        metadata.chain(others).chain(self.mount.iter().map(|mount| mount.metrics)).collect()
     }
 
     /// Returns the addresses of the metadata servers.
@@ -238,6 +258,7 @@ mod tests {
         assert_eq!(settings.remember_mount(Path::new("/mnt/a b")).unwrap(), "mount1");
         assert_eq!(settings.remember_mount(Path::new("/mnt/c")).unwrap(), "mount2");
         assert_eq!(settings.remember_mount(Path::new("/mnt/a b")).unwrap(), "mount1");
+        settings.remember_gateway().unwrap();
         settings.save(&layout).unwrap();
         assert_eq!(Settings::load(&layout).unwrap(), settings);
     }
@@ -246,11 +267,12 @@ mod tests {
     fn addresses_are_all_different() {
         let mut settings = Settings::new(of(Sizes { meta: Some(5), chunk: Some(9), replicas: Some(3) })).unwrap();
         settings.remember_mount(Path::new("/mnt/a")).unwrap();
+        settings.remember_gateway().unwrap();
         let mut all = settings.addresses();
         let count = all.len();
         all.sort_unstable();
         all.dedup();
-        assert_eq!((all.len(), count), (29, 29));
+        assert_eq!((all.len(), count), (31, 31));
     }
 
     #[test]

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use super::admin_client;
 use super::layout::Layout;
 use super::mount_point::is_mounted;
 use super::process::running;
 use super::settings::{MountEntry, Settings};
+use super::{admin_client, gateway};
 use crate::error::ControlError;
 use crate::output;
 use cairn_admin::cluster_report::{Assessed, MountReport, NodeReport, Report};
@@ -60,6 +60,7 @@ pub(crate) async fn report(layout: &Layout, settings: &Settings) -> Result<Repor
     }
     report.target = format!("--data {}", ShellPath(layout.dir()));
     report.mounts = Some(settings.mount.iter().map(|mount| mount_report(layout, mount)).collect());
+    report.gateway = settings.gateway.as_ref().map(|entry| gateway::report(layout, entry));
     Ok(report)
 }
 

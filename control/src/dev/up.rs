@@ -14,7 +14,7 @@ use super::mount_point::{self, is_mounted};
 use super::process::{self, program, raise_file_limit, running};
 use super::servers::{self, DirectoryState};
 use super::settings::{MountEntry, RequestedSettings, Settings};
-use super::{admin_client, ready};
+use super::{admin_client, gateway, ready};
 use crate::error::{ControlError, Failure};
 use crate::output;
 use crate::progress::Progress;
@@ -24,7 +24,12 @@ const PORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the local cluster that is stored in the directory `data`. Processes that are already running are left alone.
 /// Creates the cluster if it does not exist.
-pub(crate) async fn up(data: &Path, mount: Option<&Path>, requested: RequestedSettings) -> Result<(), ControlError> {
+pub(crate) async fn up(
+    data: &Path,
+    mount: Option<&Path>,
+    s3: bool,
+    requested: RequestedSettings,
+) -> Result<(), ControlError> {
     let mut progress = Progress::new();
     let existing = data.join("cluster.toml").exists();
     // The numbers of servers and replicas are validated before anything is written.
@@ -43,6 +48,10 @@ pub(crate) async fn up(data: &Path, mount: Option<&Path>, requested: RequestedSe
     settings.check(requested, &layout)?;
     if let Some(path) = mount {
         settings.remember_mount(&mount_point::absolute(path)?)?;
+    }
+    if s3 {
+        program("cairn-s3")?;
+        settings.remember_gateway()?;
     }
     settings.save(&layout)?;
     servers::prepare(&layout, &settings)?;
@@ -64,7 +73,20 @@ pub(crate) async fn up(data: &Path, mount: Option<&Path>, requested: RequestedSe
             failures.push(failure);
         }
     }
+    let mut s3_usage = None;
+    if let Some(entry) = &settings.gateway {
+        progress.step("starting the S3 gateway");
+        match gateway::start(&layout, entry, &client).await {
+            Ok(usage) => s3_usage = Some(usage),
+            Err(ControlError::NotReady(failed)) => failures.extend(failed),
+            Err(error) => {
+                let (name, reason) = (entry.name.clone(), error.to_string());
+                failures.push(Failure { name, reason, log: None, last_lines: Vec::new() });
+            }
+        }
+    }
     progress.finish();
+    s3_usage.into_iter().for_each(output::line);
     output::line(summary(&layout, &settings));
     if failures.is_empty() { Ok(()) } else { Err(ControlError::NotReady(failures)) }
 }

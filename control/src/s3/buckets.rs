@@ -1,0 +1,99 @@
+//! `cairnctl s3 bucket …`: manages buckets. The JSON field names are a stable interface: fields may be added, but are
+//! never renamed.
+
+use std::path::PathBuf;
+
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest};
+use cairn_runtime::help_text::examples;
+use clap::Subcommand;
+use serde::Serialize;
+
+use super::requests;
+use crate::admin_client::AdminClient;
+use crate::error::ControlError;
+use crate::output;
+use crate::target::Target;
+
+/// `cairnctl s3 bucket …`
+#[derive(Subcommand)]
+pub(crate) enum BucketCommand {
+    /// Serve an existing directory as a bucket.
+    ///
+    /// The bucket follows its directory when the directory is renamed, and ends when the directory is removed.
+    #[command(after_help = examples(&[("Serve a directory as s3://lake", "cairnctl s3 bucket add lake /teams/lake")]))]
+    Add {
+        #[command(flatten)]
+        target: Target,
+        /// The name of the bucket.
+        name: String,
+        /// The directory, given as a path from the root of the Cairn file system.
+        path: PathBuf,
+    },
+    /// List the buckets, including those that S3 clients have created.
+    #[command(after_help = examples(&[("Show the buckets with their directories", "cairnctl s3 bucket list")]))]
+    List {
+        #[command(flatten)]
+        target: Target,
+        /// Print the output as JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Stop serving a directory as a bucket.
+    ///
+    /// The directory and its files remain.
+    #[command(after_help = examples(&[("Stop serving s3://lake", "cairnctl s3 bucket remove lake")]))]
+    Remove {
+        #[command(flatten)]
+        target: Target,
+        /// The name of the bucket.
+        name: String,
+    },
+}
+
+#[derive(Serialize)]
+struct BucketView {
+    name: String,
+    /// The directory, or null if it is nested too deeply to have a path.
+    path: Option<String>,
+    /// The time at which the bucket was added, in seconds since 1970.
+    created_s: i64,
+}
+
+/// Runs an `s3 bucket` command.
+pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
+    match command {
+        BucketCommand::Add { target, name, path } => {
+            let request =
+                CatalogRequest::AddBucket { name: name.clone(), path: path.as_os_str().as_encoded_bytes().to_vec() };
+            requests::execute(&target.client()?, "add the bucket", request).await?;
+            output::line(format!("the gateways serve {} as s3://{name}", Printable(&path.to_string_lossy())));
+        }
+        BucketCommand::List { target, json } => {
+            let text = |view: &BucketView| format!("{}  {}", view.name, Printable(view.path.as_deref().unwrap_or("?")));
+            output::write_list(&list(&target.client()?).await?, *json, text);
+        }
+        BucketCommand::Remove { target, name } => {
+            let request = CatalogRequest::RemoveBucket(name.clone());
+            requests::execute(&target.client()?, "remove the bucket", request).await?;
+            output::line(format!("removed the bucket {name}; its directory and its files remain"));
+        }
+    }
+    Ok(())
+}
+
+async fn list(client: &AdminClient) -> Result<Vec<BucketView>, ControlError> {
+    let (mut all, what) = (Vec::<BucketView>::new(), "list the buckets");
+    loop {
+        let after = all.last().map(|bucket| bucket.name.clone()).unwrap_or_default();
+        match requests::ask(client, what, CatalogRequest::Buckets { after }).await? {
+            CatalogReply::Buckets(page) if page.is_empty() => return Ok(all),
+            CatalogReply::Buckets(page) => all.extend(page.into_iter().map(|(bucket, path)| BucketView {
+                name: bucket.name,
+                path: path.as_deref().map(output::directory_text),
+                created_s: bucket.created.seconds,
+            })),
+            _ => return Err(ControlError::UnexpectedResponse { what }),
+        }
+    }
+}

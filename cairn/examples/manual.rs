@@ -26,6 +26,7 @@ fn main() -> io::Result<()> {
         cairn_meta::arguments::Arguments::command(),
         cairn_chunk::arguments::Arguments::command(),
         cairn_mount::arguments::Arguments::command(),
+        cairn_s3::arguments::Arguments::command(),
         cairn_control::command(),
     ];
     for program in programs {

@@ -10,7 +10,7 @@ use crate::cluster::{
 };
 use cairn_net::exit_status;
 use cairn_net::identity::{Identity, IdentityError};
-use cairn_net::membership::{KnownServers, follow_access_list, keep_renewed};
+use cairn_net::membership::{KnownServers, RENEWED, follow_access_list, keep_renewed};
 use cairn_net::transport::Transport;
 use cairn_net::transport::local::LocalTransport;
 use cairn_net::transport::quic::{QuicError, QuicTransport};
@@ -87,12 +87,28 @@ impl Connector {
         mount_point: &Path,
         settings: MountSettings,
     ) -> Result<Self, StartError> {
-        let identity = Identity::load(&config.identity)?;
+        Self::with_state(config, folder, mount_point, settings, None)
+    }
+
+    /// Works like `new`. If `state` is given, the renewed certificate and the addresses of the metadata servers are
+    /// saved in that directory, so the configuration's directory may be read-only.
+    pub fn with_state(
+        config: &NodeConfig,
+        folder: &Path,
+        mount_point: &Path,
+        settings: MountSettings,
+        state: Option<&Path>,
+    ) -> Result<Self, StartError> {
+        let renewed = state.map(|state| state.join(RENEWED));
+        let identity = match &renewed {
+            Some(renewed) => Identity::load_renewed(&config.identity, renewed)?,
+            None => Identity::load(&config.identity)?,
+        };
         identity.watch(Arc::new(SystemClock));
         let transport: Arc<dyn Transport> = Arc::new(QuicTransport::new(&identity)?);
         // Other processes may use the same files. A renewal keeps the key and replaces the file atomically, so it does
         // not matter which of them renews the certificate.
-        let (file, clock) = (config.identity.certificate.clone(), Arc::new(SystemClock));
+        let (file, clock) = (renewed.unwrap_or_else(|| config.identity.certificate.clone()), Arc::new(SystemClock));
         let servers = KnownServers::kept_beside(&file, config.metadata.clone());
         let known = servers.clone();
         keep_renewed(&identity, transport.clone(), move || known.list(), file, clock);

@@ -1,4 +1,4 @@
-//! The TOML configuration file. All four binaries share one flat structure, so that a file can be validated as a whole
+//! The TOML configuration file. All five binaries share one flat structure, so that a file can be validated as a whole
 //! and unknown keys can be rejected. This module reads and validates configuration files, but does not open the paths
 //! that a configuration names. Configuration files are written by `cairnctl`, with [`NodeConfig::to_toml`] and
 //! `durable_file`.
@@ -21,7 +21,7 @@ pub struct NodeConfig {
     /// The data directory (servers only).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<PathBuf>,
-    /// UDP address of the QUIC endpoint (servers only).
+    /// The UDP address of a server's QUIC endpoint, or the TCP address of an S3 gateway.
     #[serde(default, deserialize_with = "address::read_one", skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
     /// The TCP address of the Prometheus endpoint. The endpoint is disabled if this is absent.

@@ -25,9 +25,9 @@ use cairn_proto::printable::{Printable, PrintableJson};
 
 /// The default filter suppresses openraft's replication warnings. openraft logs two warnings for every entry that it
 /// cannot send to a dead member. That amounts to 60,000 lines per minute about a failure that the cluster status
-/// already shows.
+/// already shows. The filter also silences s3s, which logs every missing object as an error.
 const DEFAULT_FILTER: &str = "info,openraft::core::heartbeat=error,openraft::replication=error,\
-                              openraft::engine::handler::replication_handler=error";
+                              openraft::engine::handler::replication_handler=error,s3s=off";
 
 /// Starts logging and metrics. Every daemon calls this first. `program` and `name` appear in the first log line and as
 /// labels on every metric. A second call in the same process has no effect.

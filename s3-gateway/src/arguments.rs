@@ -1,0 +1,64 @@
+//! The command line of `cairn-s3`.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use cairn_runtime::address;
+use cairn_runtime::help_text::examples;
+use clap::{Parser, value_parser};
+
+use crate::limits::UPLOAD_IDLE;
+
+/// The longest timeout of a connection that can be set, in seconds.
+const MAX_TIMEOUT_S: u64 = 86_400;
+
+/// Serve the files of a Cairn cluster to S3 clients.
+#[derive(Debug, Parser)]
+#[command(name = "cairn-s3", version = cairn_runtime::program_version::text())]
+#[command(after_help = examples(&[
+    ("Serve HTTP to this machine only", "cairn-s3 --config /etc/cairn/gateway1.toml"),
+    (
+        "Serve HTTPS on all addresses",
+        "cairn-s3 --config /etc/cairn/gateway1.toml --listen 0.0.0.0:9000 --tls-certificate s3.pem --tls-key s3.key",
+    ),
+]))]
+pub struct Arguments {
+    /// Read the configuration from this TOML file. Its certificate must be that of a gateway
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+    /// Save the renewed cluster certificate and the addresses of the metadata servers in this existing directory
+    /// [default: the directory of the certificate]
+    #[arg(long, value_name = "DIR")]
+    pub state_dir: Option<PathBuf>,
+    /// Accept S3 requests at this address [default: `listen` in the configuration, or 127.0.0.1:9000]
+    #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
+    pub listen: Option<SocketAddr>,
+    /// Serve HTTPS with the certificate chain in this PEM file [default: serve HTTP]
+    #[arg(long, requires = "tls_key", value_name = "FILE", help_heading = "Network")]
+    pub tls_certificate: Option<PathBuf>,
+    /// The PEM file with the private key of --tls-certificate [default: none]
+    #[arg(long, requires = "tls_certificate", value_name = "FILE", help_heading = "Network")]
+    pub tls_key: Option<PathBuf>,
+    /// Connect to the metadata servers at these comma-separated addresses [default: `metadata` in the configuration]
+    #[arg(long, value_delimiter = ',', value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
+    pub metadata: Vec<SocketAddr>,
+    /// Serve Prometheus metrics and health checks at this address [default: `metrics` in the configuration, or none]
+    #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
+    pub metrics: Option<SocketAddr>,
+    /// Refuse further connections while this many are open
+    #[arg(long, default_value_t = 1024, value_name = "N", help_heading = "Limits")]
+    #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
+    pub max_connections: u32,
+    /// Close a connection if the headers of its next request are not complete after this many seconds
+    #[arg(long, default_value_t = 20, value_name = "SECONDS", help_heading = "Limits")]
+    #[arg(value_parser = value_parser!(u64).range(1..=MAX_TIMEOUT_S))]
+    pub header_timeout: u64,
+    /// End a request if its client sends no more of the body, or accepts no more of the response, for this many seconds
+    #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Limits")]
+    #[arg(value_parser = value_parser!(u64).range(1..=MAX_TIMEOUT_S))]
+    pub idle_timeout: u64,
+    /// Remove a multipart upload that has received no part for this many seconds
+    #[arg(long, default_value_t = UPLOAD_IDLE.as_secs(), value_name = "SECONDS", help_heading = "Limits")]
+    #[arg(value_parser = value_parser!(u64).range(1..=u64::from(u32::MAX)))]
+    pub upload_expiry: u64,
+}

@@ -1,0 +1,45 @@
+//! Sends the gateway's requests about the catalog to the metadata leader.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cairn_client::cluster::ClientError;
+use cairn_client::serving::Serving;
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::catalog::{GatewayReply, GatewayRequest};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use tokio::time::{sleep, timeout};
+
+const WHAT: &str = "use the catalog of access keys and buckets";
+/// The time that a request may take, including the wait for a new session.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a request is repeated in a new session.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// The owner of the catalog.
+#[async_trait]
+pub(super) trait Source: Send + Sync {
+    async fn ask(&self, request: GatewayRequest) -> Result<GatewayReply, ClientError>;
+}
+
+#[async_trait]
+impl Source for Serving {
+    async fn ask(&self, request: GatewayRequest) -> Result<GatewayReply, ClientError> {
+        let attempts = async {
+            loop {
+                let core = self.ready().await;
+                let message = MetadataRequest::Gateway { session: core.backend().session(), request: request.clone() };
+                match core.backend().ask(RequestId::random(), WHAT, message).await {
+                    // Every request is idempotent.
+                    Err(ClientError::SessionFenced { .. }) => sleep(RETRY_DELAY).await,
+                    Err(error) => return Err(error),
+                    Ok(MetadataReply::Gateway(reply)) => return reply.map_err(ClientError::Fs),
+                    Ok(_) => return Err(FsError::Io.into()),
+                }
+            }
+        };
+        let tried = "the metadata servers".to_owned();
+        timeout(TIMEOUT, attempts).await.unwrap_or(Err(ClientError::TimedOut { what: WHAT, waited: TIMEOUT, tried }))
+    }
+}

@@ -87,7 +87,7 @@ soon() {
 take_packages() {
     local package file newest unpacked="$WORK/unpacked"
     mkdir -p "$WORK"/packages/{old,new}
-    for package in server mount control; do
+    for package in server mount s3 control; do
         newest=''
         for file in "$1/cairn-$package"_*.deb; do [ "$newest" -nt "$file" ] || newest=$file; done
         [ -e "$newest" ] || refuse "$1 has no package cairn-$package" "Run: deploy/package"

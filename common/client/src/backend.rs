@@ -14,6 +14,7 @@ use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SnapshotId};
 use cairn_proto::name::Name;
+use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
@@ -82,6 +83,11 @@ pub trait Backend: Send + Sync + 'static {
         terms: PutTerms,
         room: SpaceAllowance,
     ) -> Result<Placed, ClientError>;
+    /// Returns the newest cached partition table. A backend without chunk servers returns the empty table.
+    fn partition_table(&self) -> Arc<PartitionTable> {
+        Arc::default()
+    }
+
     /// Returns whether the cluster has pools other than the default pool.
     fn has_folder_pools(&self) -> bool {
         false
@@ -247,6 +253,10 @@ impl Backend for Cluster {
         room: SpaceAllowance,
     ) -> Result<Placed, ClientError> {
         self.chunks.put(request, block, bytes, terms, room).await
+    }
+
+    fn partition_table(&self) -> Arc<PartitionTable> {
+        self.metadata.table()
     }
 
     fn has_folder_pools(&self) -> bool {

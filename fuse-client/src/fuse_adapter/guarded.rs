@@ -3,7 +3,7 @@
 //!
 //! Every request passes through the table in this module. The table therefore also diverts the requests about
 //! snapshots, so that the handlers for live files never see an inode number of a snapshot. The only exception is
-//! the source of a copy.
+//! the source of a copy. The table diverts the requests about virtual extended attributes, too.
 
 use std::ffi::OsStr;
 use std::io;
@@ -25,6 +25,7 @@ use fuser::{
 use super::FuseAdapter;
 use super::readers::Readers;
 use super::snapshot_reads::lock_in_snapshot;
+use super::virtual_xattrs::is_virtual;
 
 /// The adapter with protection against panics.
 pub struct Guarded {
@@ -57,17 +58,17 @@ impl Guarded {
 /// by calling other handlers. For example, fuser splits a batch of FORGETs into single calls, each of which is guarded
 /// separately.
 ///
-/// A request that meets the condition after `if` is handled by the expression after `=>` instead.
+/// A request that meets a condition after `if` is handled by the expression after the first such condition instead.
 macro_rules! guarded {
     (
         |$adapter:ident, $request:ident|
-        $($name:ident($($argument:ident: $kind:ty),*) $(if $condition:expr => $diverted:expr)?;)*
+        $($name:ident($($argument:ident: $kind:ty),*) $(if $condition:expr => $diverted:expr),*;)*
     ) => {
         $(fn $name(&self, $request: &Request, $($argument: $kind),*) {
             self.begin(stringify!($name), |$adapter| {
                 $(if $condition {
                     return $diverted;
-                })?
+                })*
                 $adapter.$name($request, $($argument),*)
             });
         })*
@@ -148,12 +149,16 @@ impl fuser::Filesystem for Guarded {
         fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
         statfs(ino: INodeNo, reply: ReplyStatfs);
         setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty)
-            if in_snapshot(ino) => reply.error(Errno::EROFS);
+            if in_snapshot(ino) => reply.error(Errno::EROFS),
+            if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
         getxattr(ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr)
+            if is_virtual(name) => adapter.virtual_xattr(request, ino, name, size, reply),
             if in_snapshot(ino) => adapter.snapshot_xattr(ino, name, size, reply);
         listxattr(ino: INodeNo, size: u32, reply: ReplyXattr)
             if in_snapshot(ino) => adapter.snapshot_xattr_names(request, ino, size, reply);
-        removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty) if in_snapshot(ino) => reply.error(Errno::EROFS);
+        removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty)
+            if in_snapshot(ino) => reply.error(Errno::EROFS),
+            if is_virtual(name) => reply.error(Errno::EOPNOTSUPP);
         access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);
         create(
             parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner,

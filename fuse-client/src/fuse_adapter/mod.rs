@@ -15,6 +15,7 @@ mod dispatch;
 pub mod guarded;
 mod kernel;
 mod listing;
+mod locations;
 mod lock_waiters;
 mod locks;
 mod making;
@@ -23,6 +24,7 @@ pub mod mount;
 mod mount_call;
 pub mod mount_point;
 mod name_ttls;
+mod no_replace;
 pub mod notifier;
 mod readers;
 mod recent_replies;
@@ -35,6 +37,7 @@ mod snapshot_names;
 mod snapshot_reads;
 mod space;
 mod unmounting;
+mod virtual_xattrs;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -46,6 +49,7 @@ use fuser::{Errno, Request};
 use self::abilities::Abilities;
 use self::cpu_affinity::CpuAffinity;
 use self::kernel::Kernel;
+use self::no_replace::NoReplaceThreads;
 use self::space::Space;
 use self::unmounting::UnmountGuard;
 use cairn_client::detached_call::Bound;
@@ -64,6 +68,7 @@ pub struct FuseAdapter {
     cpu_affinity: Arc<CpuAffinity>,
     space: Arc<Space>,
     unmount_guard: Arc<UnmountGuard>,
+    no_replace: NoReplaceThreads,
     abilities: Abilities,
     /// Whether the kernel has unmounted the file system.
     ended: Arc<AtomicBool>,
@@ -76,8 +81,20 @@ impl FuseAdapter {
         let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
         let (unmount_guard, abilities, ended) = (Arc::default(), Abilities::default(), Arc::default());
         let serving = Arc::new(Serving::new(filesystem));
-        let snapshots = Arc::default();
-        Self { serving, snapshots, runtime, bound, kernel, cpu_affinity, space, unmount_guard, abilities, ended }
+        let (snapshots, no_replace) = Default::default();
+        Self {
+            serving,
+            snapshots,
+            runtime,
+            bound,
+            kernel,
+            cpu_affinity,
+            space,
+            unmount_guard,
+            no_replace,
+            abilities,
+            ended,
+        }
     }
 
     /// Returns the object that holds the current `Filesystem`. The `Filesystem` is replaced when the client opens a new

@@ -261,7 +261,7 @@ impl fuser::Filesystem for FuseAdapter {
     ) {
         let (from, to) = (checked!(name(child), reply), checked!(name(newname), reply));
         let mode = if flags.is_empty() {
-            RenameMode::Replace
+            if self.no_replace.contains(req.pid()) { RenameMode::NoReplace } else { RenameMode::Replace }
         } else if flags == RenameFlags::RENAME_NOREPLACE {
             RenameMode::NoReplace
         } else if flags == RenameFlags::RENAME_EXCHANGE {

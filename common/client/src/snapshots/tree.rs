@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, XattrPresence};
@@ -111,6 +111,12 @@ impl SnapshotTree {
     /// Records that the kernel has dropped references that [`Node::count_lookup`] has counted.
     pub fn forget(&self, number: InodeId, lookups: u64) {
         self.tags.forget(number, lookups);
+    }
+
+    /// Returns the snapshot that contains an inode, and the inode's number in the cluster.
+    pub fn origin(&self, number: InodeId) -> Result<(SnapshotId, InodeId)> {
+        let (tag, inode) = self.tags.resolve(number)?;
+        Ok((tag.snapshot, inode))
     }
 
     /// Returns the target of a symlink.

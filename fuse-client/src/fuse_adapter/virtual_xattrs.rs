@@ -1,0 +1,28 @@
+//! The extended attributes in the `user.` namespace that the adapter serves itself. They are not listed, and they
+//! cannot be changed.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+use fuser::{Errno, INodeNo, ReplyXattr, Request};
+
+use super::replies::reply_xattr;
+use super::{FuseAdapter, locations, no_replace};
+
+/// Returns whether the name belongs to a virtual attribute.
+pub(super) fn is_virtual(name: &OsStr) -> bool {
+    name.as_bytes() == no_replace::NAME || name.as_bytes().starts_with(locations::PREFIX)
+}
+
+impl FuseAdapter {
+    /// Handles GETXATTR for a name for which [`is_virtual`] holds.
+    pub(super) fn virtual_xattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        match name.as_bytes().strip_prefix(locations::PREFIX) {
+            Some(offset) => self.show_locations(InodeId(ino.0), offset, size, reply),
+            None if self.no_replace.add(request.pid()) => reply_xattr(reply, size, Ok(Bytes::from_static(b"1"))),
+            None => reply.error(Errno::EOPNOTSUPP),
+        }
+    }
+}

@@ -23,7 +23,8 @@ use cairn_proto::partition_table::{DiskLocation, PartitionTable};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange};
 use cairn_proto::protocol::{Service, ServiceError};
 use cairn_runtime::telemetry::metric_names::{
-    MOUNT_FAILOVERS, MOUNT_GET_BYTES, MOUNT_LOCAL_READ_BYTES, MOUNT_VERIFICATION_FAILURES,
+    MOUNT_FAILOVERS, MOUNT_GET_BYTES, MOUNT_LOCAL_READ_BYTES, MOUNT_SAME_MACHINE_READ_BYTES,
+    MOUNT_VERIFICATION_FAILURES,
 };
 
 /// The initial and the maximum delay between two rounds. In one round, the client tries each replica.
@@ -213,12 +214,18 @@ fn candidates(shared: &Shared, table: &PartitionTable, block: &BlockId) -> Vec<(
         .map(|(disk, location)| {
             let (trouble, reads) = shared.health.rank(location.address);
             let is_backfilling = !row.current.contains(&disk);
-            let is_far = is_far(&location);
-            ((trouble, is_backfilling, is_far, reads, rand::random::<u16>()), disk, location)
+            let (is_remote, is_far) = (!is_here(shared, location.address), is_far(&location));
+            ((trouble, is_backfilling, is_remote, is_far, reads, rand::random::<u16>()), disk, location)
         })
         .collect();
     ranked.sort_by_key(|(rank, ..)| *rank);
     ranked.into_iter().map(|(_, disk, location)| (disk, location)).collect()
+}
+
+/// Returns whether a server runs on this machine. Such a server is preferred even if it does not let this client read
+/// its files. A client that is set not to bypass the network treats all servers as remote.
+fn is_here(shared: &Shared, server: SocketAddr) -> bool {
+    shared.settings.reads_local_files && shared.health.is_here(server)
 }
 
 /// Makes one attempt to read from one replica, and verifies the result.
@@ -251,6 +258,9 @@ async fn read_replica(
     };
     shared.health.answered(address);
     metrics::counter!(MOUNT_GET_BYTES).increment(payload.len() as u64);
+    if is_here(shared, address) {
+        metrics::counter!(MOUNT_SAME_MACHINE_READ_BYTES).increment(payload.len() as u64);
+    }
     shared.hedges.answered(payload.len() as u64, begun.elapsed());
     let bad = |what: &str| {
         tracing::warn!(%request, %block, %disk, server = location.name, what, "bad replica; reading from another one");
@@ -375,9 +385,10 @@ impl ChunkClient {
     }
 }
 
-/// Adds a local read to the metrics, including the metric for all bytes read from chunk servers. Always returns true.
+/// Adds a local read to the metrics, including the metrics that also count network reads. Always returns true.
 fn count_local(read: &[u8]) -> bool {
     metrics::counter!(MOUNT_GET_BYTES).increment(read.len() as u64);
+    metrics::counter!(MOUNT_SAME_MACHINE_READ_BYTES).increment(read.len() as u64);
     metrics::counter!(MOUNT_LOCAL_READ_BYTES).increment(read.len() as u64);
     true
 }

@@ -1,8 +1,9 @@
 //! Tracks which chunk servers failed recently, which are lagging, and which are busy. As a result, a dead server delays
 //! only one request per second instead of every request. A server that keeps lagging is avoided for longer each time.
+//! This module also remembers which servers run on this machine.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ struct Record {
     failed_at: Option<Instant>,
     lag: Option<Lag>,
     reads: u32,
+    /// Whether the server runs on this machine, once that has been determined.
+    is_here: Option<bool>,
 }
 
 /// The period for which a server is avoided because it was much slower than the others.
@@ -81,11 +84,23 @@ impl ServerHealth {
         self.servers.lock().get(&address).map_or((0, 0), |record| (record.trouble(Instant::now()), record.reads))
     }
 
+    /// Returns whether the server runs on this machine, which means that its address belongs to the client's network
+    /// namespace.
+    pub fn is_here(&self, address: SocketAddr) -> bool {
+        *self.servers.lock().entry(address).or_default().is_here.get_or_insert_with(|| is_own_address(address.ip()))
+    }
+
     /// Counts a read as in flight until the guard is dropped.
     pub fn reading(&self, address: SocketAddr) -> Reading<'_> {
         self.servers.lock().entry(address).or_default().reads += 1;
         Reading { health: self, address }
     }
+}
+
+/// Returns whether an address belongs to this machine. No packet is sent. Binding alone would prove nothing on a
+/// machine that sets `ip_nonlocal_bind`, but the kernel finds no route from a foreign IPv4 address.
+fn is_own_address(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).and_then(|socket| socket.connect(socket.local_addr()?)).is_ok()
 }
 
 /// A guard that represents a read in flight.

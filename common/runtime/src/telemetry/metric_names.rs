@@ -113,6 +113,7 @@ metrics! {
     MOUNT_PUT_BYTES = "cairn_mount_put_bytes_total", Counter, Bytes, "Block bytes sent to chunk servers, counting every replica.";
     MOUNT_GET_BYTES = "cairn_mount_get_bytes_total", Counter, Bytes, "Block bytes received from chunk servers.";
     MOUNT_LOCAL_READ_BYTES = "cairn_mount_local_read_bytes_total", Counter, Bytes, "Block bytes read directly from the files of chunk servers on the same machine. They also count as received.";
+    MOUNT_SAME_MACHINE_READ_BYTES = "cairn_mount_same_machine_read_bytes_total", Counter, Bytes, "Block bytes received from chunk servers on the same machine, from their files or in responses.";
     MOUNT_FAILOVERS = "cairn_mount_failovers_total", Counter, Count, "Requests retried on another server, by kind (metadata, chunk).";
     MOUNT_VERIFICATION_FAILURES = "cairn_mount_verification_failures_total", Counter, Count, "Responses whose data did not match the block hash, so that the client tried another replica.";
     MOUNT_OPEN_FILES = "cairn_mount_open_files", Gauge, Count, "Files that applications have open.";
@@ -134,6 +135,13 @@ metrics! {
     REPAIR_QUEUE_BLOCKS = "cairn_repair_queue_blocks", Gauge, Count, "Blocks known to have too few replicas.";
     REPAIR_COPIED_BLOCKS = "cairn_repair_copied_blocks_total", Counter, Count, "Blocks copied to restore replicas.";
     REPAIR_FAILURES = "cairn_repair_failures_total", Counter, Count, "Attempts to copy a block that failed and will be retried.";
+
+    S3_REQUESTS = "cairn_s3_requests_total", Counter, Count, "Responses of the S3 gateway, by operation and HTTP status.";
+    S3_REQUEST_SECONDS = "cairn_s3_request_seconds", Histogram, Seconds, "Time from the headers of a request to the headers of its response, by operation.";
+    S3_BYTES = "cairn_s3_bytes_total", Counter, Bytes, "Bytes of HTTP traffic, including headers, by direction (received, sent).";
+    S3_CONNECTIONS = "cairn_s3_connections", Gauge, Count, "Open connections of S3 clients.";
+    S3_LIMITS = "cairn_s3_limits_total", Counter, Count, "Connections that the gateway refused or closed, by limit (connections, header_size, header_time, idle_time).";
+    S3_CATALOG_FETCHES = "cairn_s3_catalog_fetches_total", Counter, Count, "Requests for the access keys and buckets that the gateway sent to the leader.";
 }
 
 /// Returns the names of all metrics.

@@ -29,8 +29,8 @@ use crate::store::files::Files;
 #[derive(Clone, Copy, Debug)]
 pub struct Operation(pub &'static str);
 
-/// Returns the settings for the gateway's session. Every change is stored before its request is answered, and the caches
-/// leave most of the memory to the transfers.
+/// Returns the settings for the gateway's session. Every change is stored before its request is answered, and the
+/// caches leave most of the memory to the transfers.
 pub fn mount_settings() -> MountSettings {
     let defaults = MountSettings::default();
     MountSettings {
@@ -127,6 +127,7 @@ impl Gateway {
             StatusCode::OK if response.headers().contains_key(header::CONTENT_RANGE) => {
                 *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             }
+            StatusCode::OK if routed.0.get() == Some(&"GetObjectAttributes") => unquote_etag(response.body_mut()),
             status if status.is_success() => {}
             status => {
                 if let Some(failure) = body.take_failure(status == StatusCode::INTERNAL_SERVER_ERROR) {
@@ -166,6 +167,13 @@ fn preflight(headers: &HeaderMap, is_allowed: bool) -> Result<Response<Body>> {
         refuse!(AccessDenied, "No CORS rule of the bucket allows this request. Add one with PutBucketCors.");
     }
     Ok(Response::new(Body::empty()))
+}
+
+/// GetObjectAttributes is the only call whose ETag has no quotation marks, which `s3s` always adds.
+fn unquote_etag(body: &mut Body) {
+    if let Some(document) = body.bytes() {
+        *body = String::from_utf8_lossy(&document).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>").into();
+    }
 }
 
 fn error_response(error: S3Error) -> Response<Body> {

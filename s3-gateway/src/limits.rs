@@ -1,5 +1,5 @@
-//! The limits of the S3 calls. `docs/s3-compatibility.md` lists them for users. Where Amazon S3 has a limit, the gateway
-//! has the same one.
+//! The limits of the S3 calls. `docs/s3-compatibility.md` lists them for users. Where Amazon S3 has a limit, the
+//! gateway has the same one.
 
 use std::time::Duration;
 

@@ -24,7 +24,8 @@ pub(super) struct Level {
     scanned: VecDeque<ScannedEntry>,
     /// The name at which the next scan begins, or `None` at the end of the directory.
     from: Option<Vec<u8>>,
-    /// The directories that are held back. Each name is a prefix of the next name, so the last one has the smallest key.
+    /// The directories that are held back. Each name is a prefix of the next name, so the last one has the smallest
+    /// key.
     held: Vec<ScannedEntry>,
 }
 

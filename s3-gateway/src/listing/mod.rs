@@ -1,4 +1,5 @@
-//! Lists the keys of a bucket in byte order. The work and the memory for a page do not depend on the size of the bucket.
+//! Lists the keys of a bucket in byte order. The work and the memory for a page do not depend on the size of the
+//! bucket.
 
 mod level;
 #[cfg(test)]

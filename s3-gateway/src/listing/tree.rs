@@ -12,12 +12,12 @@ use crate::store::permissions::{READ, SEARCH, permits, require};
 
 /// The directories of a bucket.
 pub(crate) trait Tree: Sync {
-    /// Returns the attributes and the label of the directory at a path, which is empty or ends with a slash. Fails if the
-    /// user may not list the directory.
+    /// Returns the attributes and the label of the directory at a path, which is empty or ends with a slash. Fails if
+    /// the user may not list the directory.
     fn directory(&self, path: &str) -> impl Future<Output = Result<Option<(Attributes, Bytes)>>> + Send;
 
-    /// Returns up to `limit` entries from a name on, and whether they are the last ones. Returns `None` if the directory
-    /// has been removed.
+    /// Returns up to `limit` entries from a name on, and whether they are the last ones. Returns `None` if the
+    /// directory has been removed.
     fn entries(
         &self,
         directory: InodeId,

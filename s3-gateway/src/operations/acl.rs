@@ -1,5 +1,5 @@
-//! Implements the operations on S3 ACLs. The S3 ACL of every bucket and object is `private`, which grants nothing beyond
-//! what the mode and the POSIX ACL allow. Any other S3 ACL is refused.
+//! Implements the operations on S3 ACLs. The S3 ACL of every bucket and object is `private`, which grants nothing
+//! beyond what the mode and the POSIX ACL allow. Any other S3 ACL is refused.
 
 use cairn_proto::protocol::metadata::Attributes;
 use s3s::S3Request;

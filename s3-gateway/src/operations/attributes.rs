@@ -13,14 +13,15 @@ use crate::store::key::Key;
 use crate::store::object::{describe, retry_contended};
 use crate::store::part_table::{self, PartEntry};
 
-pub(super) async fn get_object_attributes(
+pub(super) async fn get(
     request: S3Request<GetObjectAttributesInput>,
     bucket: &OpenBucket,
 ) -> Result<GetObjectAttributesOutput> {
     let (input, key) = (&request.input, Key::parse(&request.input.key)?);
     retry_contended(|| async {
         let (object, _) = describe(bucket, &key).await?;
-        let mut output = GetObjectAttributesOutput { last_modified: Some(object.modified().into()), ..Default::default() };
+        let mut output =
+            GetObjectAttributesOutput { last_modified: Some(object.modified().into()), ..Default::default() };
         for wanted in input.object_attributes.iter().flat_map(|names| names.as_str().split(',')).map(str::trim) {
             match wanted {
                 "ETag" => output.e_tag = object.label.e_tag(),
@@ -33,7 +34,7 @@ pub(super) async fn get_object_attributes(
                 }
                 _ => refuse!(
                     InvalidArgument,
-                    "An object has no attribute {wanted}. Ask for ETag, ObjectSize, StorageClass, Checksum or ObjectParts."
+                    "There is no attribute {wanted}. Use ETag, ObjectSize, StorageClass, Checksum or ObjectParts."
                 ),
             }
         }

@@ -20,7 +20,7 @@ use crate::request::payload::Declared;
 use crate::store::bucket::{self, OpenBucket, is_reachable};
 use crate::store::files::Files;
 use crate::store::key::{UPLOADS_DIRECTORY, name};
-use crate::store::object::date;
+use crate::store::object::{date, retry_contended};
 use crate::store::permissions::{SEARCH, WRITE, owns, require, require_removal};
 use crate::store::uploads;
 
@@ -109,7 +109,7 @@ pub(super) async fn delete_bucket(
         bucket.clone().refresh().await?;
         refuse!(
             AccessDenied,
-            "The bucket is the folder of the access key, or a directory with another name. Use `cairnctl s3 bucket remove`."
+            "The bucket is the key's folder, or its directory has another name. Use `cairnctl s3 bucket remove`."
         );
     }
     require_removal(files, &parent, root).await?;
@@ -129,11 +129,15 @@ pub(super) async fn delete_bucket(
         }
         uploads::tidy(bucket).await?;
     }
-    match files.remove(parent.inode, &name, root).await {
-        Err(ClientError::Fs(FsError::NotEmpty)) => Err(not_empty().into()),
-        Err(ClientError::Fs(FsError::NotFound)) => Err(no_such_bucket().into()),
-        removed => Ok(removed.map(|()| DeleteBucketOutput::default())?),
-    }
+    retry_contended(|| async {
+        // The removal of the uploads has changed the directory's version.
+        let now = files.attributes(root.inode).await?.filter(|now| now.links > 0).ok_or_else(no_such_bucket)?;
+        match files.remove(parent.inode, &name, &now).await {
+            Err(ClientError::Fs(FsError::NotEmpty)) => Err(not_empty().into()),
+            removed => Ok(removed.map(|()| DeleteBucketOutput::default())?),
+        }
+    })
+    .await
 }
 
 pub(super) async fn list_buckets(

@@ -105,7 +105,8 @@ impl Completion<'_> {
         Ok(label)
     }
 
-    /// Returns the label of the object if this completion has already succeeded, and the client has missed the response.
+    /// Returns the label of the object if this completion has already succeeded, and the client has missed the
+    /// response.
     async fn earlier_result(&self) -> Option<Label> {
         let Destination { bucket, key, .. } = self.destination;
         let Object { label, attributes } = object::find(bucket, key).await.ok()?;

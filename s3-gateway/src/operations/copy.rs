@@ -1,5 +1,5 @@
-//! Implements CopyObject and UploadPartCopy. A copy shares the blocks of its source. Its data is read only if the client
-//! asks for a checksum that the source does not have.
+//! Implements CopyObject and UploadPartCopy. A copy shares the blocks of its source. Its data is read only if the
+//! client asks for a checksum that the source does not have.
 
 use std::ops::Range;
 

@@ -65,8 +65,8 @@ pub(super) async fn head_object(
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
 
-/// Reads each piece while the previous one is being sent. If the file changes, the stream fails, and the client receives
-/// fewer bytes than Content-Length has announced.
+/// Reads each piece while the previous one is being sent. If the file changes, the stream fails, and the client
+/// receives fewer bytes than Content-Length has announced.
 fn stream_from(reader: Reader, first: Bytes, mut range: Range<u64>) -> StreamingBlob {
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     tokio::spawn(async move {

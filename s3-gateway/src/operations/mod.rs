@@ -63,7 +63,7 @@ operations! {
         list_objects(ListObjectsInput) -> ListObjectsOutput = list::list_objects;
         list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output = list::list_objects_v2;
         list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput = list::list_object_versions;
-        get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput = attributes::get_object_attributes;
+        get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput = attributes::get;
         create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput = multipart::create;
         upload_part(UploadPartInput) -> UploadPartOutput = multipart::upload_part;
         list_parts(ListPartsInput) -> ListPartsOutput = multipart::list_parts;

@@ -65,7 +65,7 @@ const VALUES: &[(&str, Names)] = &[
     ("x-amz-storage-class", &["STANDARD"]),
     ("x-amz-bucket-object-lock-enabled", &["false", "False"]),
     ("x-amz-optional-object-attributes", &["RestoreStatus"]),
-    ("x-amz-checksum-mode", &["ENABLED"]),
+    ("x-amz-checksum-mode", &["ENABLED", "enabled"]),
     ("x-amz-metadata-directive", &["COPY", "REPLACE"]),
     ("x-amz-tagging-directive", &["COPY", "REPLACE"]),
     ("versionId", &["null"]),

@@ -75,12 +75,13 @@ mod tests {
 
     #[test]
     fn the_stored_form_never_changes() {
-        let stored = br#"{"etag":"0a-2","checksum":{"algorithm":"crc64nvme","value":"AA=="},"multipart":{"upload":"u","parts":2}}"#;
+        let stored = br#"{"etag":"0a-2","checksum":{"algorithm":"crc64nvme","value":"AA=="},"#;
+        let stored = [&stored[..], br#""multipart":{"upload":"u","parts":2}}"#].concat();
         let checksum = Some(Checksum::new(Algorithm::Crc64Nvme, &[0]));
         let label =
             Label { etag: "0a-2".into(), checksum, multipart: Some(Multipart { upload: "u".into(), parts: 2 }) };
         assert_eq!(label.encode(), stored[..]);
-        assert_eq!(Label::decode(stored), Some(label));
+        assert_eq!(Label::decode(&stored), Some(label));
     }
 
     #[test]

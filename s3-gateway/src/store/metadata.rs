@@ -109,7 +109,7 @@ pub(crate) fn encode_tags(tags: &[Tag], most: usize) -> Result<Bytes> {
         if !(1..=TAG_KEY_CHARACTERS).contains(&key.chars().count()) || value.chars().count() > TAG_VALUE_CHARACTERS {
             refuse!(
                 InvalidTag,
-                "A tag needs a key of 1 to {TAG_KEY_CHARACTERS} characters and a value of at most {TAG_VALUE_CHARACTERS}."
+                "Use 1 to {TAG_KEY_CHARACTERS} characters in a tag's key, and up to {TAG_VALUE_CHARACTERS} in its value."
             );
         }
         if sorted.insert(key, value).is_some() {

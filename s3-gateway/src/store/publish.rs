@@ -44,8 +44,8 @@ impl Destination<'_> {
         }
     }
 
-    /// Creates the unnamed file for the data. Missing directories are not made yet, so a failed upload leaves none. They
-    /// will inherit from the same directory as the file does.
+    /// Creates the unnamed file for the data. Missing directories are not made yet, so a failed upload leaves none.
+    /// They will inherit from the same directory as the file does.
     pub(crate) async fn create_file(&self) -> Result<OpenFile> {
         let mut bucket = self.bucket.clone();
         for _ in 0..ATTEMPTS {
@@ -190,7 +190,7 @@ fn is_race(failure: &Failure) -> bool {
 }
 
 fn clash() -> S3Error {
-    let message = "A key is a path, so the same name cannot be both an object and a prefix, as in `a` and `a/b`. Delete \
-                   the other one, or use another key.";
+    let message = "A key is a path, so the same name cannot be both an object and a prefix, as in `a` and `a/b`. \
+                   Delete the other one, or use another key.";
     custom("PathConflict", StatusCode::CONFLICT, message.into())
 }

@@ -32,7 +32,10 @@ async fn try_delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> 
         entry = object.attributes;
     }
     require_removal(files, directory, &entry).await?;
-    let removed = if key.is_directory || !conditions.is_empty() || directory.mode & 0o1000 != 0 {
+    let removed = if key.is_directory {
+        // The data version of a directory changes with its entries, but the object that it stands for does not.
+        files.remove_directory(directory.inode, &key.name).await
+    } else if !conditions.is_empty() || directory.mode & 0o1000 != 0 {
         files.remove(directory.inode, &key.name, &entry).await
     } else {
         // A file that is being written must not make an unconditional DELETE fail.
@@ -40,8 +43,8 @@ async fn try_delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> 
     };
     match removed {
         Err(ClientError::Fs(FsError::NotEmpty)) => make_implicit(files, directory, &key.name, &entry).await?,
-        // A directory has taken the name, so the file is gone.
-        Err(ClientError::Fs(FsError::IsDirectory)) => {}
+        // An entry of the other kind has taken the name, so the object is gone.
+        Err(ClientError::Fs(FsError::IsDirectory | FsError::NotDirectory)) => {}
         removed => removed?,
     }
     prune(files, &trail.directories, &key.parents).await;

@@ -1,0 +1,100 @@
+"""The memory and the time that the gateway needs."""
+
+import hashlib
+import http.client
+import os
+import ssl
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from multipart import FIRST, UploadTest, transferred
+from support import AUTHORITY, MIB, S3, SECOND_ENDPOINT, BucketTest, encoded, sign
+
+
+class Memory(BucketTest):
+    def test_64_uploads_at_once_and_then_64_downloads(self):
+        mebibytes, barrier = int(os.environ["MEBIBYTES"]), threading.Barrier(64)
+        context, noise = ssl.create_default_context(cafile=AUTHORITY), os.urandom(MIB + 4096)
+
+        def request(method, number, headers, body=None):
+            path = f"/{self.bucket}/{number}"
+            connection = http.client.HTTPSConnection(SECOND_ENDPOINT.split("//")[1], context=context, timeout=300)
+            self.addCleanup(connection.close)
+            connection.request(method, path, body, dict(sign(method, SECOND_ENDPOINT + path, headers).headers))
+            return connection.getresponse()
+
+        def piece(number, index):
+            # Equal blocks would be stored only once.
+            return noise[number * 64 + index :][:MIB]
+
+        def upload(number):
+            def body():
+                # Each object is a single chunk, and no upload ends before all have sent half of their data.
+                yield b"%x\r\n" % (mebibytes * MIB)
+                for index in range(mebibytes):
+                    if index == mebibytes // 2:
+                        barrier.wait(300)
+                    yield piece(number, index)
+                yield b"\r\n0\r\nx-amz-checksum-sha1:%b\r\n\r\n" % checksum
+
+            digest = hashlib.sha1()
+            for index in range(mebibytes):
+                digest.update(piece(number, index))
+            checksum = encoded(digest.digest()).encode()
+            headers = {
+                "X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+                "x-amz-trailer": "x-amz-checksum-sha1",
+            }
+            response = request("PUT", number, {**headers, "x-amz-decoded-content-length": str(mebibytes * MIB)}, body())
+            self.assertEqual(response.status, 200, response.read())
+
+        def download(number):
+            response = request("GET", number, {})
+            barrier.wait(300)
+            self.assertTrue(all(response.read(MIB) == piece(number, index) for index in range(mebibytes)))
+
+        with ThreadPoolExecutor(64) as pool:
+            for transfer in (upload, download):
+                list(pool.map(transfer, range(64)))
+                status = Path(f"/proc/{os.environ['SECOND_PID']}/status").read_text()
+                peak = int(status.split("VmHWM:")[1].split()[0]) >> 10
+                print(f"peak memory after the {transfer.__name__}s: {peak} MiB", file=sys.stderr)
+                self.assertLess(peak, 512)
+
+
+class Time(UploadTest):
+    def test_1000_parts_are_completed_within_5_seconds(self):
+        self.put("source", FIRST)
+        upload, before = self.start(), transferred()
+
+        def copy(number):
+            result = S3.upload_part_copy(**upload, PartNumber=number, CopySource=self.at("source"))
+            return {"PartNumber": number, "ETag": result["CopyPartResult"]["ETag"]}
+
+        with ThreadPoolExecutor(8) as pool:
+            parts = list(pool.map(copy, range(1, 1001)))
+        began = time.monotonic()
+        self.complete(upload, parts)
+        took = time.monotonic() - began
+        print(f"1,000 parts were completed in {took:.2f} s", file=sys.stderr)
+        self.assertEqual((transferred(), self.head("k")["ContentLength"]), (before, 1000 * len(FIRST)))
+        # These parts are described by different extended attributes.
+        self.assertTrue(all(self.get("k", PartNumber=number) == FIRST for number in (500, 501, 1000)))
+        self.assertLess(took, 5)
+
+    def test_a_page_of_a_large_directory_takes_less_than_50_ms(self):
+        for number in range(50_000):
+            os.close(os.open(self.directory / f"k{number:05}", os.O_CREAT | os.O_WRONLY))
+        self.assertEqual(len(self.keys()), 50_000)
+        times = []
+        for start in range(0, 49_000, 2000):
+            began = time.monotonic()
+            response = self.raw("GET", f"?list-type=2&start-after=k{start:05}")
+            times.append(time.monotonic() - began)
+            self.assertEqual(response.data.count(b"<Key>"), 1000)
+        median = sorted(times)[len(times) // 2]
+        print(f"a page of 1,000 keys took {median * 1000:.1f} ms", file=sys.stderr)
+        self.assertLess(median, 0.05)

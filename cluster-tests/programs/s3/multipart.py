@@ -1,0 +1,148 @@
+"""Multipart uploads."""
+
+import hashlib
+import os
+import time
+import zlib
+
+from support import MIB, S3, SECOND, BucketTest, counter, encoded, wait_until
+
+FIRST = os.urandom(5 * MIB)
+
+
+class UploadTest(BucketTest):
+    def start(self, key="k", **more):
+        return {**self.at(key), "UploadId": S3.create_multipart_upload(**self.at(key), **more)["UploadId"]}
+
+    def add(self, upload, number, data, s3=S3, **more):
+        return {"PartNumber": number, "ETag": s3.upload_part(**upload, PartNumber=number, Body=data, **more)["ETag"]}
+
+    def complete(self, upload, parts, s3=S3, **more):
+        return s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts}, **more)
+
+    def uploads(self, **more):
+        pages = S3.get_paginator("list_multipart_uploads").paginate(Bucket=self.bucket, **more)
+        return [(entry["Key"], entry["UploadId"]) for page in pages for entry in page.get("Uploads", [])]
+
+
+def transferred():
+    return counter("CHUNK", "cairn_chunk_puts_total"), counter("CHUNK", "cairn_chunk_gets_total")
+
+
+class Uploads(UploadTest):
+    def test_any_gateway_continues_an_upload_and_completes_it_without_a_transfer(self):
+        upload, pieces = self.start("d/k", Metadata={"a": "1"}, Tagging="t=1"), [FIRST + b"odd", FIRST[::-1], b"end"]
+        self.add(upload, 7, b"replaced")
+        self.add(upload, 8, b"not listed")
+        parts = [self.add(upload, *part) for part in zip((1, 7, 10_000), pieces, (S3, SECOND, S3))]
+        pages = S3.get_paginator("list_parts").paginate(**upload, PaginationConfig={"PageSize": 3})
+        self.assertEqual([[part["PartNumber"] for part in page["Parts"]] for page in pages], [[1, 7, 8], [10_000]])
+        self.assertEqual(self.keys(), [])
+        before = transferred()
+        etag = self.complete(upload, parts, SECOND)["ETag"]
+        S3.copy_object(**self.at("copy"), CopySource=self.at("d/k"))
+        self.assertEqual(transferred(), before)
+        self.assertEqual(
+            etag, f'"{hashlib.md5(b"".join(hashlib.md5(piece).digest() for piece in pieces)).hexdigest()}-3"'
+        )
+        self.assertEqual(self.complete(upload, parts, IfNoneMatch="*")["ETag"], etag, "a repeated completion succeeds")
+        self.refused("NoSuchUpload", self.complete, upload, parts[:1])
+        self.assertEqual(sorted(os.listdir(self.directory)), ["copy", "d"])
+        self.assertEqual((self.directory / "d/k").read_bytes(), b"".join(pieces))
+        self.assertEqual(self.get("copy"), b"".join(pieces))
+        self.assertEqual([self.get("d/k", PartNumber=number) for number in (1, 2, 3)], pieces)
+        self.refused("InvalidPart", self.get, "d/k", PartNumber=4)
+        self.assertEqual((self.head("d/k")["Metadata"], self.head("d/k", PartNumber=1)["PartsCount"]), ({"a": "1"}, 3))
+        with open(self.directory / "d/k", "ab") as file:
+            file.write(b"more")
+        self.refused("InvalidPart", self.get, "d/k", PartNumber=2)
+
+    def test_a_wrong_completion_changes_nothing(self):
+        upload = self.start()
+        for number in (0, 10_001):
+            self.refused("InvalidArgument", self.add, upload, number, b"")
+        small, first, last = self.add(upload, 1, FIRST[1:]), self.add(upload, 2, FIRST), self.add(upload, 3, b"")
+        self.refused("EntityTooSmall", self.complete, upload, [small, last])
+        self.refused("InvalidPartOrder", self.complete, upload, [last, first])
+        self.refused("InvalidPartOrder", self.complete, upload, [first, first])
+        self.refused("InvalidPart", self.complete, upload, [{**first, "ETag": small["ETag"]}])
+        self.refused("InvalidRequest", self.complete, upload, [first], MpuObjectSize=1)
+        self.refused("NoSuchUpload", self.complete, {**upload, "Key": "other"}, [first])
+        self.refused("NoSuchUpload", self.complete, {**upload, "UploadId": ".."}, [first])
+        etag = self.put("k")["ETag"]
+        self.refused("PreconditionFailed", self.complete, upload, [first], IfNoneMatch="*")
+        (self.directory / ".cairn-uploads" / upload["UploadId"] / "00001").write_bytes(b"changed")
+        self.refused("InvalidPart", self.complete, upload, [small])
+        self.assertEqual(self.get("k"), b"data")
+        self.complete(upload, [first, last], IfMatch=etag, MpuObjectSize=len(FIRST))
+        self.assertEqual(self.get("k"), FIRST)
+
+    def test_checksums_of_the_whole_and_of_the_parts(self):
+        pieces = [FIRST, b"end"]
+        whole = encoded(zlib.crc32(b"".join(pieces)).to_bytes(4, "big"))
+        composite = (
+            encoded(hashlib.sha256(b"".join(hashlib.sha256(piece).digest() for piece in pieces)).digest()) + "-2"
+        )
+        for name, kind, value in (("CRC32", "FULL_OBJECT", whole), ("SHA256", "COMPOSITE", composite)):
+            upload, field = self.start(ChecksumAlgorithm=name, ChecksumType=kind), "Checksum" + name
+            self.refused("InvalidRequest", self.add, upload, 1, b"", ChecksumAlgorithm="SHA1")
+            parts = [self.add(upload, number, piece, ChecksumAlgorithm=name) for number, piece in enumerate(pieces, 1)]
+            self.refused("BadDigest", self.complete, upload, parts, **{field: "AAAAAA=="})
+            self.assertEqual(self.complete(upload, parts, **{field: value})[field], value)
+            found = S3.get_object_attributes(**self.at("k"), ObjectAttributes=["Checksum", "ObjectParts", "ETag"])
+            self.assertEqual(found["ETag"], self.head("k")["ETag"].strip('"'))
+            self.assertEqual(found["Checksum"], {field: value, "ChecksumType": kind})
+            self.assertEqual([part["Size"] for part in found["ObjectParts"]["Parts"]], [len(FIRST), 3])
+            # boto3 compares the data with the checksum in the response.
+            self.assertEqual((self.get("k"), self.get("k", PartNumber=2)), (b"".join(pieces), b"end"))
+
+    def test_parts_are_copied_from_any_offset(self):
+        data = FIRST + FIRST[:100]
+        with open(self.directory / "source", "wb") as file:
+            file.write(data)
+            os.fsync(file.fileno())
+
+        def copy(upload, number, first, last):
+            range_ = {"CopySource": self.at("source"), "CopySourceRange": f"bytes={first}-{last}"}
+            return {
+                "PartNumber": number,
+                "ETag": S3.upload_part_copy(**upload, PartNumber=number, **range_)["CopyPartResult"]["ETag"],
+            }
+
+        before, upload = transferred(), self.start()
+        self.refused("InvalidRange", copy, upload, 1, 0, len(data))
+        self.complete(upload, [copy(upload, 1, 3, len(data) - 1), copy(upload, 2, 1, 9000)])
+        self.assertEqual(transferred(), before)
+        self.assertEqual(self.get("k"), data[3:] + data[1:9001])
+        upload = self.start(ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")
+        result = self.complete(upload, [copy(upload, 1, 5, 7)])
+        self.assertEqual(result["ChecksumCRC32"], encoded(zlib.crc32(data[5:8]).to_bytes(4, "big")))
+
+    def test_uploads_are_listed_by_key(self):
+        longest = "/".join(["n" * 204] * 5)
+        started = [self.start(key) for key in ("b", "a/2", longest, "b", "a-1", "a/1")]
+        expected = sorted((upload["Key"], upload["UploadId"]) for upload in started)
+        for size in (1, 4, 1000):
+            self.assertEqual(self.uploads(PaginationConfig={"PageSize": size}), expected)
+        page = S3.list_multipart_uploads(Bucket=self.bucket, Prefix="a", Delimiter="/")
+        self.assertEqual(
+            ([entry["Key"] for entry in page["Uploads"]], page["CommonPrefixes"]), (["a-1"], [{"Prefix": "a/"}])
+        )
+        for upload in started:
+            SECOND.abort_multipart_upload(**upload)
+        self.refused("NoSuchUpload", self.add, started[0], 1, b"late")
+        self.assertEqual(os.listdir(self.directory), [])
+
+
+class Expiry(UploadTest):
+    """The second gateway removes uploads after four idle seconds."""
+
+    def test_only_idle_uploads_are_removed(self):
+        idle, busy = self.start("idle"), self.start("busy")
+        self.add(idle, 1, bytes(10_000))
+        while len(self.uploads()) == 2:
+            self.add(busy, 1, b"data")
+            self.assertLess(time.time() - self.directory.stat().st_mtime, 60)
+            time.sleep(0.2)
+        self.assertEqual(self.uploads(), [("busy", busy["UploadId"])])
+        wait_until("the end of the uploads", lambda: not os.listdir(self.directory))

@@ -1,0 +1,51 @@
+//! What the calls of S3 do, as boto3 and a mount see it.
+
+use cairn_cluster_tests::harness::{Seed, Shape, size};
+
+use super::support::{Gateways, pass};
+
+#[test]
+fn objects_and_buckets_behave_as_documented() {
+    let gateways = Gateways::start();
+    pass(gateways.python("objects").args(["buckets", "protocol"]));
+}
+
+#[test]
+fn multipart_uploads_and_copies_move_no_bytes() {
+    let gateways = Gateways::start();
+    gateways.cluster.switch_defragmentation_off();
+    pass(&mut gateways.python("multipart.Uploads"));
+}
+
+#[test]
+fn idle_uploads_expire() {
+    pass(&mut Gateways::with(Shape::of(1), &["--upload-expiry", "4"]).python("multipart.Expiry"));
+}
+
+#[test]
+fn modes_acls_and_quotas_apply() {
+    pass(&mut Gateways::start().python("permissions"));
+}
+
+#[test]
+fn known_failures_of_other_gateways_do_not_happen() {
+    pass(&mut Gateways::start().python("must_not_happen"));
+}
+
+#[test]
+fn listings_equal_the_sorted_keys() {
+    let (Seed(seed), rounds) = (Seed::new("listings"), size("CAIRN_S3_LISTINGS", (2, 20, 200)));
+    let gateways = Gateways::start();
+    pass(gateways.python("listings").env("SEED", seed.to_string()).env("ROUNDS", rounds.to_string()));
+}
+
+#[test]
+fn memory_stays_below_512_mib_with_64_uploads() {
+    let mebibytes = size("CAIRN_S3_UPLOAD_MIB", (10, 32, 64));
+    pass(Gateways::start().python("costs.Memory").env("MEBIBYTES", mebibytes.to_string()));
+}
+
+#[test]
+fn many_parts_are_completed_and_large_directories_are_listed_in_time() {
+    pass(&mut Gateways::start().python("costs.Time"));
+}

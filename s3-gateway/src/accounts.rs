@@ -49,9 +49,6 @@ pub trait Catalog: Send + Sync + 'static {
     /// Returns all buckets, sorted by name. The result is not cached.
     async fn buckets(&self) -> Result<Vec<Bucket>, ClientError>;
 
-    /// Adds a bucket. Fails with `Exists` if the name is in use.
+    /// Adds a bucket. Fails with `Exists` if the name is in use. Removing the directory removes the bucket.
     async fn add_bucket(&self, name: &str, directory: InodeId) -> Result<(), ClientError>;
-
-    /// Removes a bucket. Fails with `NotFound` unless the name refers to this directory.
-    async fn remove_bucket(&self, name: &str, directory: InodeId) -> Result<(), ClientError>;
 }

@@ -322,7 +322,8 @@ impl DevCluster {
 
     /// Prints the end of every log.
     pub fn show_logs(&self) {
-        for name in self.everything() {
+        let gateway = self.config("gateway1").exists().then(|| "gateway1".to_owned());
+        for name in self.everything().into_iter().chain(gateway) {
             let log = self.log(&name);
             let lines: Vec<&str> = log.lines().collect();
             eprintln!("--- end of {name}.log");

@@ -31,7 +31,7 @@ fn the_product_is_built_without_test_code() {
 #[test]
 fn a_machine_that_only_mounts_needs_no_rocksdb() {
     assert!(crates_built(&["-p", "cairn"]).contains("rocksdb"));
-    assert!(!crates_built(&["-p", "cairn-mount", "-p", "cairn-control"]).contains("rocksdb"));
+    assert!(!crates_built(&["-p", "cairn-mount", "-p", "cairn-s3", "-p", "cairn-control"]).contains("rocksdb"));
 }
 
 #[test]

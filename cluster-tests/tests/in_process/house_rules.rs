@@ -11,7 +11,7 @@ use cairn_cluster_tests::house_rules::{
 
 /// Folders of the workspace that hold Rust code.
 const CRATES: &[&str] =
-    &["common", "metadata-server", "chunk-server", "fuse-client", "control", "cluster-tests", "cairn"];
+    &["common", "metadata-server", "chunk-server", "fuse-client", "control", "s3-gateway", "cluster-tests", "cairn"];
 /// Most production lines of a file.
 const MAX_LINES: usize = 800;
 /// Half of the files are no longer than this, in production lines.
@@ -42,7 +42,7 @@ const PURE: &[&str] = &[
 ];
 const EVERYWHERE: &[&str] = &[""];
 const SERVERS_AND_MOUNT: &[&str] =
-    &["common/", "metadata-server/src/", "chunk-server/src/", "fuse-client/src/", "control/src/"];
+    &["common/", "metadata-server/src/", "chunk-server/src/", "fuse-client/src/", "control/src/", "s3-gateway/src/"];
 /// Test code throughout: it may do what programs may not.
 const TESTS: &str = "cluster-tests/";
 
@@ -99,7 +99,13 @@ const BANS: &[Ban] = &[
         word: "anyhow",
         within: SERVERS_AND_MOUNT,
         // Programs' outermost layer, where an error is only shown.
-        except: &["metadata-server/src/main.rs", "chunk-server/src/main.rs", "fuse-client/src/main.rs", "control/src/"],
+        except: &[
+            "metadata-server/src/main.rs",
+            "chunk-server/src/main.rs",
+            "fuse-client/src/main.rs",
+            "s3-gateway/src/main.rs",
+            "control/src/",
+        ],
         instead: "a thiserror enum of the boundary",
     },
     // One-way directions inside a crate.
@@ -138,6 +144,7 @@ const BANS: &[Ban] = &[
         word: "crate::filesystem",
         within: &["common/client/src/"],
         except: &[
+            "common/client/src/calls.rs",
             "common/client/src/filesystem",
             "common/client/src/paths",
             "common/client/src/serving.rs",
@@ -178,7 +185,12 @@ const BANS: &[Ban] = &[
         word: "spawn_blocking(",
         within: SERVERS_AND_MOUNT,
         // A simulation has one thread. The programs' outermost layer is not in it, nor are threads that end.
-        except: &["common/runtime/src/blocking.rs", "chunk-server/src/main.rs", "fuse-client/src/main.rs"],
+        except: &[
+            "common/runtime/src/blocking.rs",
+            "chunk-server/src/main.rs",
+            "fuse-client/src/main.rs",
+            "s3-gateway/src/main.rs",
+        ],
         instead: "cairn_runtime::blocking::run, which a simulation runs on its only thread",
     },
     // Never.
@@ -190,7 +202,13 @@ const BANS: &[Ban] = &[
     Ban {
         word: "process::exit(",
         within: SERVERS_AND_MOUNT,
-        except: &["metadata-server/src/main.rs", "chunk-server/src/main.rs", "fuse-client/src/main.rs", "control/src/"],
+        except: &[
+            "metadata-server/src/main.rs",
+            "chunk-server/src/main.rs",
+            "fuse-client/src/main.rs",
+            "s3-gateway/src/main.rs",
+            "control/src/",
+        ],
         instead: "an error up to main",
     },
     Ban {
@@ -318,6 +336,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("metadata-server", &["proto", "runtime", "net", "admin"]),
     ("chunk-server", &["proto", "runtime", "net"]),
     ("fuse-client", &["proto", "runtime", "net", "client"]),
+    ("s3-gateway", &["proto", "runtime", "net", "client"]),
     ("control", &["proto", "runtime", "net", "admin", "client", "transfer"]),
 ];
 

@@ -1,0 +1,269 @@
+//! What administrators do with gateways: access keys, buckets, grants, joining, and the systemd unit.
+
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::thread::{scope, sleep};
+use std::time::Instant;
+
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnGateway, S3Connection, S3Key, Shape, TlsFiles, free_address, own_loopback, program, said, wait_for,
+};
+use cairn_net::identity::{ClusterAuthority, Validity};
+use cairn_net::membership::RENEWED;
+use cairn_proto::protocol::Role;
+use cairn_runtime::config;
+use cairn_runtime::telemetry::metric_names::{S3_CATALOG_FETCHES, S3_REQUESTS};
+use cairn_s3::catalog::{FETCH_SPACING, MAX_AGE};
+use serde_json::{Value, json};
+
+use crate::installed_machine::InstalledMachine;
+use crate::machines::{BOUND, Machines, failed, succeeded};
+
+fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
+    serde_json::from_str(&cluster.administer(&[arguments, &["--json"]].concat())).expect("JSON")
+}
+
+/// Runs a gateway that must fail to start, and returns its exit status and its log.
+fn failed_start(config: &Path, flags: &[&str]) -> (i32, String) {
+    let mut command = Command::new("timeout");
+    command.arg("60").arg(program("cairn-s3")).arg("--config").arg(config).args(["--metrics", "127.0.0.1:0"]);
+    said(command.args(flags))
+}
+
+#[test]
+fn a_local_cluster_has_a_gateway_that_stops_and_starts_with_it() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    assert!(!cluster.administer(&["status"]).contains("\ns3 "));
+    let s3 = cluster.start_s3();
+    s3.key.request(s3.address, "PUT", "/demo", "").success();
+    s3.key.request(s3.address, "PUT", "/demo/a", "text").success();
+    assert_eq!(fs::read_to_string(cluster.mount(1).join("demo/a")).expect("read"), "text");
+    let status = cluster.administer(&["status"]);
+    assert!(status.contains("\ns3        1 gateway connected, 1 access key, 1 bucket\n"), "{status}");
+    assert!(status.contains(&s3.endpoint), "{status}");
+    assert_eq!(cluster.counter("gateway1", S3_REQUESTS, r#"operation="PutObject",status="200""#), 1.0);
+    let state = || json_of(&cluster, &["dev", "status"])["gateway"]["state"].clone();
+    assert_eq!(state(), "up");
+
+    cluster.down();
+    assert!(state() == "down" && cluster.pid("gateway1").is_none());
+    let printed = cluster.administer(&["dev", "up"]);
+    assert!([&s3.endpoint, &s3.key.id, &s3.key.secret].iter().all(|part| printed.contains(*part)), "{printed}");
+    assert_eq!(s3.key.request(s3.address, "GET", "/demo/a", "").success(), "text");
+
+    let (config, tls) = (cluster.config("gateway1"), TlsFiles::create(&cluster.outside(), s3.address.ip()));
+    let (code, log) = failed_start(&config, &[]);
+    assert!(code == 1 && log.contains(&format!("cannot listen on {}", s3.address)), "{log}");
+    let [authority, certificate, key] = [&tls.authority, &tls.certificate, &tls.key].map(|path| path.to_str().unwrap());
+    for (certificate, key, wrong) in
+        [(key, key, "--tls-certificate"), (certificate, "/missing", "--tls-key"), (authority, key, "--tls-key")]
+    {
+        let (code, log) = failed_start(&config, &["--tls-certificate", certificate, "--tls-key", key]);
+        assert!(code == 78 && log.contains(&format!("cannot use {wrong}")), "{log}");
+    }
+    assert_eq!(json_of(&cluster, &["status"])["s3"]["sessions"].as_array().expect("a list").len(), 1);
+}
+
+#[test]
+fn keys_work_at_once_and_stop_soon_after_their_removal() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    cluster.start_s3();
+    let mut command = Command::new(program("cairn-s3"));
+    command.arg("--config").arg(cluster.config("gateway1")).env("CAIRN_LOG", "debug");
+    let gateway = OwnGateway::start(command, &cluster.outside());
+    fs::create_dir(cluster.mount(1).join("teams")).expect("mkdir");
+    let key = cluster.create_s3_key("ann", &["--user", "7:8", "--groups", "9,10", "--folder", "/teams", "--read-only"]);
+    key.request(gateway.address, "GET", "/", "").success();
+    let mut listed = json_of(&cluster, &["s3", "key", "list"])[0].clone();
+    assert!(listed["created_s"].take().as_i64() > Some(0));
+    let expected = json!({
+        "name": "ann", "id": key.id, "uid": 7, "gid": 8, "groups": [9, 10], "folder": "/teams", "read_only": true,
+        "created_s": null,
+    });
+    assert_eq!(listed, expected);
+    let text = cluster.administer(&["s3", "key", "list"]);
+    assert!(text.starts_with(&format!("ann  {}  /teams  user 7:8  groups 9,10  read-only\n", key.id)), "{text}");
+
+    let create = |name, more: &[&'static str]| [&["s3", "key", "create", name, "--user", "1"], more].concat();
+    cluster.assert_refused(&create("ann", &[]), "the access key ann exists");
+    cluster.assert_refused(&create("a b", &[]), "must be 1 to 63 letters");
+    cluster.assert_refused(&create("bob", &["--folder", "/missing"]), "missing");
+    let groups = |count: usize| vec!["--groups=1"; count];
+    cluster.assert_refused(&create("bob", &groups(33)), "at most 32 supplementary groups");
+    cluster.administer(&create("bob", &groups(32)));
+
+    let (begun, fetches) = (Instant::now(), || gateway.metric(S3_CATALOG_FETCHES, ""));
+    let before = fetches();
+    scope(|threads| {
+        for client in 0..30 {
+            let (unknown, address) = (S3Key { id: format!("unknown{client}"), ..key.clone() }, gateway.address);
+            threads.spawn(move || {
+                (0..20).for_each(|_| unknown.request(address, "GET", "/", "").assert_error(403, "InvalidAccessKeyId"));
+            });
+        }
+    });
+    let fetched = fetches() - before;
+    assert!(fetched <= 1.0 + begun.elapsed().div_duration_f64(FETCH_SPACING), "{fetched} in {:?}", begun.elapsed());
+
+    cluster.administer(&["s3", "key", "remove", "ann"]);
+    sleep(MAX_AGE);
+    key.request(gateway.address, "GET", "/", "").assert_error(403, "InvalidAccessKeyId");
+    cluster.assert_refused(&["s3", "key", "remove", "ann"], "there is no access key");
+    let logs = gateway.log() + &cluster.log("meta1");
+    assert!(logs.contains("ListBuckets") && logs.contains(&key.id), "{logs}");
+    assert!(!logs.contains(&key.secret) && !logs.contains("Signature="), "{logs}");
+}
+
+#[test]
+fn a_bucket_is_a_name_for_a_directory() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (s3, mount) = (cluster.start_s3(), cluster.mount(1));
+    let get = |key: &S3Key, path| key.request(s3.address, "GET", path, "");
+    fs::create_dir_all(mount.join("teams/lake"))
+        .and_then(|()| fs::write(mount.join("teams/lake/a"), "a"))
+        .expect("write");
+    cluster.administer(&["s3", "bucket", "add", "lake", "/teams/lake"]);
+    let team = cluster.create_s3_key("team", &["--user", "0", "--folder", "/teams"]);
+    assert_eq!(get(&team, "/lake/a").success(), "a");
+    team.request(s3.address, "PUT", "/made", "").success();
+    assert_eq!(cluster.administer(&["s3", "bucket", "list"]), "lake  /teams/lake\nmade  /teams/made\n");
+    for (name, path, reason) in [
+        ("lake", "/teams", "the bucket lake exists"),
+        ("other", "/teams/lake", "already the bucket lake"),
+        ("other", "/teams/lake/a", "not a directory"),
+        ("Other", "/teams", "lowercase letters"),
+    ] {
+        cluster.assert_refused(&["s3", "bucket", "add", name, path], reason);
+    }
+
+    fs::rename(mount.join("teams/lake"), mount.join("moved")).expect("rename");
+    fs::remove_dir(mount.join("teams/made")).expect("rmdir");
+    team.request(s3.address, "PUT", "/made/a", "a").assert_error(404, "NoSuchBucket");
+    get(&team, "/lake/a").assert_error(403, "AccessDenied");
+    assert!(!get(&team, "/").success().contains("lake"));
+    assert_eq!(get(&s3.key, "/lake/a").success(), "a");
+    let listed = json_of(&cluster, &["s3", "bucket", "list"]);
+    assert_eq!(listed, json!([{ "name": "lake", "path": "/moved", "created_s": listed[0]["created_s"].as_i64() }]));
+
+    cluster.administer(&["s3", "bucket", "remove", "lake"]);
+    sleep(MAX_AGE);
+    get(&s3.key, "/lake/a").assert_error(404, "NoSuchBucket");
+    assert!(mount.join("moved/a").exists() && !mount.join("teams/made").exists());
+    cluster.assert_refused(&["s3", "bucket", "remove", "lake"], "there is no bucket");
+}
+
+#[test]
+fn a_metadata_backup_restores_keys_and_buckets_under_a_running_gateway() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (s3, backup) = (cluster.start_s3(), cluster.outside().join("backup"));
+    let list = |key: &S3Key| key.request(s3.address, "GET", "/", "");
+    s3.key.request(s3.address, "PUT", "/before", "").success();
+    cluster.administer(&["meta", "backup", backup.to_str().unwrap()]);
+    let later = cluster.create_s3_key("later", &["--user", "0"]);
+    later.request(s3.address, "PUT", "/after", "").success();
+
+    cluster.kill9("meta1");
+    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
+    let mut restore = Command::new(program("cairnctl"));
+    succeeded(&restore.args(["meta", "restore", "--config"]).args([cluster.config("meta1"), backup]).output().unwrap());
+    cluster.prepare_start("meta1").go();
+    let buckets = wait_for("the gateway", BOUND, || Some(list(&s3.key)).filter(|listed| listed.status == 200)).body;
+    assert!(buckets.contains("before") && !buckets.contains("after"), "{buckets}");
+    list(&later).assert_error(403, "InvalidAccessKeyId");
+}
+
+#[test]
+fn only_a_gateway_reads_secrets_and_only_within_its_grant() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let s3 = cluster.start_s3();
+    let (code, log) = failed_start(&cluster.config("mount1"), &["--listen", &free_address(own_loopback()).to_string()]);
+    assert!(code == 1 && log.contains("run `cairnctl grant add mount1 --gateway`"), "{log}");
+
+    fs::create_dir_all(cluster.mount(1).join("teams")).expect("mkdir");
+    let team = cluster.create_s3_key("team", &["--user", "0", "--folder", "/teams"]);
+    cluster.administer(&["grant", "add", "gateway1", "--gateway", "--folder", "/teams"]);
+    assert_eq!(cluster.administer(&["grant", "list"]), "gateway1  /teams  S3 gateway\n");
+    sleep(MAX_AGE);
+    s3.key.request(s3.address, "GET", "/", "").assert_error(403, "InvalidAccessKeyId");
+    team.request(s3.address, "PUT", "/lake", "").success();
+    team.request(s3.address, "PUT", "/lake/a", "a").success();
+    assert_eq!(fs::read_to_string(cluster.mount(1).join("teams/lake/a")).expect("read"), "a");
+
+    let readiness = || {
+        let mut connection = S3Connection::open(s3.metrics);
+        connection.send("GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n");
+        connection.response()
+    };
+    readiness().success();
+    cluster.administer(&["grant", "add", "gateway1", "--folder", "/teams"]);
+    sleep(MAX_AGE);
+    assert!(team.request(s3.address, "GET", "/lake/a", "").status >= 400);
+    let refused = readiness();
+    assert!(refused.status == 503 && refused.body.contains("is not a gateway"), "{refused:?}");
+    cluster.administer(&["grant", "add", "gateway1", "--gateway", "--folder", "/teams"]);
+    wait_for("readiness", BOUND, || (readiness().status == 200).then_some(()));
+    assert_eq!(team.request(s3.address, "GET", "/lake/a", "").success(), "a");
+}
+
+#[test]
+fn a_machine_joins_as_a_gateway_and_renews_its_certificate() {
+    let mut machines = Machines::with_cluster(1);
+    let token = machines.token(&["--for", "gateway"]);
+    assert!(succeeded(&machines.administrator(&["token", "list"])).contains("  gateway  1 left"));
+    let join = |more: &[&str]| machines.command(2, &[&["join", &token], more].concat()).output().expect("it starts");
+    assert!(failed(&join(&["--mount", machines.path("point").to_str().unwrap()])).contains("--for mount"));
+    let printed = succeeded(&join(&[]));
+    assert!(failed(&join(&[])).contains("m2-s3"));
+    let address = config::load(&machines.path("m2/etc/m2-s3.toml")).expect("configuration").listen.expect("an address");
+    assert!(address.port() == 9000 && printed.contains(&format!("http://{address}")), "{printed}");
+    machines.start(&printed);
+    wait_for("the gateway", BOUND, || TcpStream::connect(address).ok());
+    let key = succeeded(&machines.administrator(&["s3", "key", "create", "a", "--user", "0", "--json"]));
+    serde_json::from_str::<S3Key>(&key).expect("a key").request(address, "PUT", "/lake", "").success();
+
+    let mount = machines.token(&["--for", "mount"]);
+    succeeded(&machines.command(2, &["join", &mount]).output().expect("cairnctl starts"));
+    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])), "m2-mount  /\nm2-s3  /  S3 gateway\n");
+
+    // A certificate that has lived for more than half of its time is renewed into the state directory.
+    let (config, state) = (machines.path("m2/etc/m2-s3.toml"), machines.path("m2/state"));
+    machines.stop(&config);
+    let authority = machines.path("m1/etc/authority");
+    let authority = ClusterAuthority::load(&authority.join("ca.pem"), &authority.join("ca.key")).expect("authority");
+    let short = authority.issue_for(Role::Mount, "m2-s3", Validity { from_s: -9 * 86_400, until_s: 86_400 });
+    short.expect("a certificate").write(&config.with_extension("pem"), &config.with_extension("key")).expect("write");
+    let configured = || fs::read(config.with_extension("pem")).expect("read");
+    let before = configured();
+    fs::create_dir(&state).expect("mkdir");
+    let mut command = Command::new(program("cairn-s3"));
+    command.arg("--config").arg(&config).arg("--state-dir").arg(&state);
+    let _gateway = OwnGateway::start(command, &machines.path("m2"));
+    wait_for("the renewed certificate", BOUND, || state.join(RENEWED).exists().then_some(()));
+    assert_eq!(configured(), before);
+}
+
+#[test]
+fn the_unit_runs_a_gateway_without_privileges() {
+    let (machine, host) = (InstalledMachine::start(""), own_loopback());
+    let gateway = SocketAddr::new(host, 9000);
+    machine.must("getent passwd cairn-s3 || useradd --system cairn-s3");
+    machine.must(&format!("cairnctl cluster create --name a --address {host} --replicas 1"));
+    machine.soon("cairnctl status --check && cairnctl token create --for gateway >/srv/token");
+    machine.must(&format!("cairnctl join --name a --address {host} --metrics </srv/token"));
+    let key = machine.must("cairnctl s3 key create a --user 0 --json");
+    let key: S3Key = serde_json::from_str(&key).expect("a key");
+    let content = "0123456789".repeat(1 << 20);
+    key.request(gateway, "PUT", "/lake", "").success();
+    key.request(gateway, "PUT", "/lake/a", &content).success();
+    let process = machine.must(
+        r#"cd "/proc/$(systemctl show -P MainPID cairn-s3@a-s3)"; stat -c %U .; grep CapBnd status; ls root/dev"#,
+    );
+    assert!(process.starts_with("cairn-s3\nCapBnd:\t0000000000000000\n") && !process.contains("fuse"), "{process}");
+    machine
+        .must("systemctl restart cairn-s3@a-s3; systemctl is-enabled cairn-s3@a-s3; grep :9301 /etc/cairn/a-s3.toml");
+    assert!(key.request(gateway, "GET", "/lake/a", "").success() == content);
+    assert_eq!(machine.must("journalctl -q -p warning -t cairn-s3"), "");
+    machine.power_off();
+}

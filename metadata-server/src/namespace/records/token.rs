@@ -18,7 +18,7 @@ pub(crate) struct Token {
 impl Record for Token {
     const NAME: &'static str = "token";
 
-    /// Version 2 marks a token for gateways. It has the fields of version 1.
+    /// Version 2 marks a token for gateways. It has the fields of version 1, followed by the byte 1.
     fn version(&self) -> u8 {
         if self.is_for_gateways { 2 } else { Self::VERSION }
     }
@@ -30,12 +30,16 @@ impl Record for Token {
         out.u32(*uses);
         out.time(*until);
         write_grant(grant, out);
+        if self.is_for_gateways {
+            out.u8(1);
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
         let programs = if matches!(version, 1 | 2) { input.u8()? } else { return None };
         let roles = (0..).zip(ROLES).filter(|(place, _)| programs & 1 << place != 0).map(|(_, role)| role).collect();
         let terms = TokenTerms { roles, uses: input.u32()?, until: input.time()?, grant: read_grant(input)? };
-        Some(Self { terms, is_for_gateways: version == 2 })
+        let is_for_gateways = version == 2;
+        (!is_for_gateways || input.u8()? == 1).then_some(Self { terms, is_for_gateways })
     }
 }

@@ -177,7 +177,7 @@ fn sessions_are_what_they_were() {
     let terms = TokenTerms { roles: vec![Role::Metadata, Role::Mount], uses: 3, until, grant };
     let golden = "01 05 00000003 0000000000000005 00000006 0000000000000007 01 00000001 00000009";
     plain(&Token { terms: terms.clone(), is_for_gateways: false }, golden);
-    plain(&Token { terms, is_for_gateways: true }, &golden.replacen("01", "02", 1));
+    plain(&Token { terms, is_for_gateways: true }, &format!("02{} 01", &golden[2..]));
     let (first, last) = (CommitSequence(7), CommitSequence(8));
     plain(
         &Backup { made: time(5, 6), until, first, last },

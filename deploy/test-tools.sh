@@ -10,6 +10,12 @@ RUFF_VERSION=0.17.8
 # These two are test suites for POSIX file systems.
 PJDFSTEST_VERSION=0.2.2
 FSX_VERSION=0.3.2
+# The S3 clients with which the gateway is tested.
+S3_CLIENTS=(boto3==1.45.8 awscli==1.46.3)
+S3_DATA_CLIENTS=(pyarrow==27.0.0 deltalake==1.7.0)
+export CAIRN_S3_CLIENTS=${CAIRN_S3_CLIENTS:-$TOOLS/s3}
+PYSPARK_VERSION=4.3.0
+export SPARK_HOME=${SPARK_HOME:-$TOOLS/spark/pyspark}
 
 # install_crate NAME VERSION OPTIMIZATION-LEVEL. Most tools run for a moment only, and compile much faster at level 0.
 install_crate() {
@@ -34,18 +40,39 @@ install_prometheus() {
     rm -rf "$directory"
 }
 
+# install_s3_clients REQUIREMENT... installs Python packages into the environment that the S3 tests use.
+install_s3_clients() {
+    packages python3-venv
+    [ -x "$CAIRN_S3_CLIENTS/bin/pip" ] || python3 -m venv "$CAIRN_S3_CLIENTS"
+    "$CAIRN_S3_CLIENTS/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir "$@"
+}
+
+# PySpark contains all of Spark, and Hadoop's client libraries.
+install_spark() {
+    command -v javac >/dev/null || packages default-jdk-headless
+    [ ! -x "$SPARK_HOME/bin/spark-submit" ] || return 0
+    [ "$SPARK_HOME" = "$TOOLS/spark/pyspark" ] || refuse "SPARK_HOME does not contain Spark" "Correct it, or unset it."
+    packages python3-venv
+    python3 -m venv "$TOOLS/python"
+    "$TOOLS/python/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir --no-compile --upgrade \
+        --target "$TOOLS/spark" "pyspark==$PYSPARK_VERSION"
+}
+
 install_default_tools() {
     mkdir -p "$TOOLS/bin"
-    packages acl attr btrfs-progs git iproute2 python3 qemu-user rsync shellcheck xfsprogs zstd
+    packages acl attr btrfs-progs git iproute2 python3 qemu-user rclone restic rsync shellcheck xfsprogs zstd
     { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
     install_crate cargo-nextest $NEXTEST_VERSION 0
     install_crate cargo-deny $DENY_VERSION 0
     install_crate pjdfstest $PJDFSTEST_VERSION 0
     install_crate fsx $FSX_VERSION 1
     command -v ruff >/dev/null || install_ruff
+    install_s3_clients "${S3_CLIENTS[@]}"
 }
 
 install_release_tools() {
     packages chromium postgresql
+    install_s3_clients "${S3_DATA_CLIENTS[@]}"
+    install_spark
     { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus
 }

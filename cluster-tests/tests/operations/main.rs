@@ -2,6 +2,7 @@
 
 mod authentication;
 mod backups;
+mod block_locations;
 mod boot_and_shutdown;
 mod defrag;
 mod drained_server;
@@ -12,6 +13,7 @@ mod folder_replicas;
 mod former_servers;
 mod generated_namespace;
 mod grants;
+mod hadoop;
 mod health;
 mod health_checks;
 mod identities;
@@ -37,6 +39,7 @@ mod raw_text;
 mod released;
 mod repair;
 mod rolling_upgrade;
+mod s3;
 mod service_manager;
 mod snapshot_copies;
 mod snapshots;

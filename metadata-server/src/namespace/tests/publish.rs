@@ -97,7 +97,6 @@ fn expected(condition: &Condition, old: Option<(Attributes, &Bytes)>) -> Result<
 fn publications_and_removals_follow_the_model() {
     for seed in 0..40 {
         eprintln!("seed {seed}");
-        Tunables { server_page_entries: 1 + seed as u32 % 9, ..Tunables::PRODUCTION }.install();
         let (mut files, rng) = (Files::new(), &mut StdRng::seed_from_u64(seed));
         let mut model: BTreeMap<String, (InodeId, Bytes)> = BTreeMap::new();
         for _ in 0..150 {
@@ -146,9 +145,12 @@ fn publications_and_removals_follow_the_model() {
                     model.extend(result.ok().map(|new| (name.to_owned(), (new.inode, label))));
                 }
             }
+            Tunables { server_page_entries: 1 + seed as u32 % 9, ..Tunables::PRODUCTION }.install();
             let limit = rng.random_range(1..8);
             let page = limit.min(tunables().server_page_entries.div_ceil(2)) as usize;
             assert_eq!(files.scan(limit), (model.clone(), model.len().div_ceil(page).max(1)));
+            // The model of snapshots reads each directory in one page.
+            Tunables::PRODUCTION.install();
         }
         files.check();
     }
@@ -178,6 +180,7 @@ fn a_replacement_has_its_own_data_and_attributes_and_the_position_of_the_old_fil
 #[test]
 fn a_publication_beyond_a_limit_or_a_right_changes_nothing() {
     let mut files = Files::new();
+    files.finish_count();
     let inline = |bytes: usize| publication("a", Content::Inline(vec![1; bytes].into()), Condition::Any);
     let labeled = |bytes: usize| Publication { label: vec![1; bytes].into(), ..inline(1) };
     let with = |name: &'static str, bytes: usize| Publication {

@@ -109,7 +109,7 @@ pub(crate) fn encode_tags(tags: &[Tag], most: usize) -> Result<Bytes> {
         if !(1..=TAG_KEY_CHARACTERS).contains(&key.chars().count()) || value.chars().count() > TAG_VALUE_CHARACTERS {
             refuse!(
                 InvalidTag,
-                "Use 1 to {TAG_KEY_CHARACTERS} characters in a tag's key, and up to {TAG_VALUE_CHARACTERS} in its value."
+                "Use 1 to {TAG_KEY_CHARACTERS} characters in a tag's key, and 0 to {TAG_VALUE_CHARACTERS} in its value."
             );
         }
         if sorted.insert(key, value).is_some() {

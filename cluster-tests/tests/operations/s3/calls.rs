@@ -41,7 +41,7 @@ fn listings_equal_the_sorted_keys() {
 
 #[test]
 fn memory_stays_below_512_mib_with_64_uploads() {
-    let mebibytes = size("CAIRN_S3_UPLOAD_MIB", (10, 32, 64));
+    let mebibytes = size("CAIRN_S3_UPLOAD_MIB", (32, 64));
     pass(Gateways::start().python("costs.Memory").env("MEBIBYTES", mebibytes.to_string()));
 }
 

@@ -56,7 +56,7 @@ pub(crate) enum Planted {
     BatchTwice,
     /// A mount gives inodes numbers that it has used already.
     NumbersGivenTwice,
-    /// A directory is removed while another mount makes names in it by itself.
+    /// A directory is removed without a recall of the leases on it and on its parent.
     RemovedUnderHolder,
     /// Defragmentation replaces extents without checking that they still hold the bytes that it has copied.
     DefragWithoutComparison,
@@ -79,7 +79,7 @@ impl Planted {
             Self::DefragWithoutComparison => Story::Defragmentation,
             Self::PastForgotten => Story::WipedMetadata,
             Self::ClocksNotCompared => Story::WrongClocks,
-            Self::LeaseEndsSilently => Story::WatchedNames,
+            Self::LeaseEndsSilently | Self::RemovedUnderHolder => Story::WatchedNames,
             Self::HandoverKeepsLease => Story::SlowServers,
             Self::DeleteWithoutGeneration | Self::CondemnedIsHeld | Self::CommitSkipsFloor | Self::SpaceBeforeIndex => {
                 Story::FewContents

@@ -38,7 +38,10 @@ impl Reader {
             let pause = Duration::from_millis(self.dice.random_range(10..200)) * self.workload.leisure();
             tokio::time::sleep(pause).await;
             // Those stories depend on no query reaching the leader between their steps.
-            if matches!(self.workload.activity(), Activity::WatchNames | Activity::SwapFiles | Activity::ShareContent) {
+            if matches!(
+                self.workload.activity(),
+                Activity::WatchNames | Activity::WatchDirectories | Activity::SwapFiles | Activity::ShareContent
+            ) {
                 continue;
             }
             if let Ok(Some(opened)) = tokio::time::timeout(CALL_TIMEOUT, self.open_any()).await {

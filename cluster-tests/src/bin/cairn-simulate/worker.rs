@@ -59,7 +59,8 @@ impl Worker {
         while self.workload.phase() == Phase::Work {
             match self.workload.activity() {
                 Activity::Anything => self.do_anything().await,
-                Activity::WatchNames | Activity::RemoveOpenFiles => self.watch().await,
+                Activity::WatchNames | Activity::RemoveOpenFiles => self.watch(false).await,
+                Activity::WatchDirectories => self.watch(true).await,
                 Activity::Stream => self.stream().await,
                 Activity::SwapFiles => self.swap_files().await,
                 Activity::ShareContent => self.share_content().await,
@@ -166,14 +167,16 @@ impl Worker {
         }
     }
 
-    /// Looks at all names of files in the root, makes or removes one, and rests.
-    async fn watch(&mut self) {
-        let mut found = Vec::new();
-        for name in (0..FILE_NAMES).map(|number| format!("f{number}")) {
+    /// Looks up the names of files or of directories in the root, creates or removes one, and rests.
+    async fn watch(&mut self, directories: bool) {
+        let (mut found, prefix) = (Vec::new(), if directories { "d" } else { "f" });
+        for name in (0..FILE_NAMES).map(|number| format!("{prefix}{number}")) {
             let reply = self.record(Call::Lookup { directory: ROOT, name: name.clone() }).await;
             found.push((name, matches!(reply, Reply::Node(_))));
         }
         let change = match found.swap_remove(self.dice.random_range(0..found.len())) {
+            (name, true) if directories => Call::RemoveDirectory { directory: ROOT, name },
+            (name, false) if directories => Call::MakeDirectory { directory: ROOT, name },
             (name, true) => Call::Unlink { directory: ROOT, name },
             (name, false) => Call::Create { directory: ROOT, name, exclusive: true },
         };

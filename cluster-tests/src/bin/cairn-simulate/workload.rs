@@ -58,6 +58,8 @@ pub(crate) enum Activity {
     WatchNames,
     /// The same while the readers keep those files open.
     RemoveOpenFiles,
+    /// They watch a few names, and create and remove directories with these names. The readers rest.
+    WatchDirectories,
     /// They pass files from client to client.
     SwapFiles,
     /// They all store the same content at the same time, and remove it again.

@@ -6,7 +6,10 @@ use crate::workload::Activity;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.world.workload.set_activity(Activity::WatchNames);
-    let passed = run.pass(12 * SECOND);
+    let passed = run.pass(12 * SECOND).and_then(|()| {
+        run.world.workload.set_activity(Activity::WatchDirectories);
+        run.pass(6 * SECOND)
+    });
     run.world.workload.set_activity(Activity::Anything);
     passed
 }

@@ -89,11 +89,10 @@ impl AdminClient {
         }
     }
 
-    /// Returns the leader's address. Unlike [`Self::status`], this does not wait for the chunk servers' heartbeats. It
-    /// asks for the summary of leases, which only a confirmed leader provides, and which every version supports.
+    /// Returns the leader's address. Unlike [`Self::status`], this neither waits for heartbeats nor counts open files.
+    /// It asks for the slow disks, which only a leader reports, and which the leader knows without reading anything.
     pub(crate) async fn leader(&self) -> Result<SocketAddr, ControlError> {
-        let message = AdminRequest::Leases(LeasesOf::Cluster);
-        Ok(self.send_to_leader("find the leader", &message, STATUS_TIMEOUT).await?.0)
+        Ok(self.send_to_leader("find the leader", &AdminRequest::SlowDisks, STATUS_TIMEOUT).await?.0)
     }
 
     /// Returns a server's own status, or `None` if the server does not respond.
@@ -304,7 +303,7 @@ impl AdminClient {
     ) -> Result<AdminReply, ControlError> {
         let started = Instant::now();
         loop {
-            let leader = self.leader().await?;
+            let (leader, _) = self.status(STATUS_TIMEOUT).await?;
             match self.request_if_supported(leader, what, message).await {
                 Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. })
                     if started.elapsed() < ELECTION_TIMEOUT =>
@@ -512,7 +511,7 @@ mod tests {
             }
             let is_elected = Instant::now() >= self.elected;
             let reply = match codec::decode(&call.header).unwrap() {
-                AdminRequest::Leases(_) if is_elected || self.flaps => AdminReply::Leases(Box::default()),
+                AdminRequest::Status if is_elected || self.flaps => AdminReply::Status(Box::new(empty_status())),
                 _ if is_elected => AdminReply::Done,
                 _ => {
                     return Err(TransportError::Refused {

@@ -15,7 +15,8 @@ pub(crate) async fn usage(
     what: &'static str,
     directory: &Path,
 ) -> Result<(DirectoryUsage, bool), ControlError> {
-    match client.request_from_leader(what, &AdminRequest::Quota(QuotaRequest::Usage(path_bytes(directory)))).await? {
+    let message = AdminRequest::Quota(QuotaRequest::Usage(path_bytes(directory)));
+    match client.request_if_supported(client.leader().await?, what, &message).await? {
         AdminReply::Quota(QuotaReply::Usage { usage, is_counting }) => Ok((usage, is_counting)),
         _ => Err(ControlError::UnexpectedResponse { what }),
     }

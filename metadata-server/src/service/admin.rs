@@ -63,8 +63,6 @@ pub(super) async fn handle(
         }
         AdminRequest::Leases(of) => {
             let leader = current.get()?;
-            // Commands find the leader with this request or with `Status`, before they change anything.
-            leader.second_group.check()?;
             Ok(AdminReply::Leases(Box::new(lease_report::report(context, &leader, &of).await?)))
         }
         AdminRequest::Locks { path } => {
@@ -89,7 +87,10 @@ pub(super) async fn handle(
         }
         AdminRequest::SlowDisks => {
             let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
-            Ok(AdminReply::SlowDisks(current.get()?.chunk_servers.slow_disks(timeout, now)))
+            let leader = current.get()?;
+            // Commands find the leader with this request or with `Status`, before they change anything.
+            leader.second_group.check()?;
+            Ok(AdminReply::SlowDisks(leader.chunk_servers.slow_disks(timeout, now)))
         }
         AdminRequest::Space => Ok(AdminReply::Space(block_report::space(context, &*current.get()?)?)),
         AdminRequest::Check { disk, after, repair } => {

@@ -12,7 +12,7 @@ use cairn_proto::protocol::metadata::{Query, QueryResult};
 use tokio::time::Instant;
 
 use super::queries::recall_exclusive;
-use crate::leader::context::{Context, broken};
+use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::cluster::SessionRecord;
 use crate::namespace::{self, cluster};
@@ -39,13 +39,13 @@ pub(super) async fn report(
     match of {
         LeasesOf::Cluster => {
             for record in cluster::sessions(&*view).map_err(broken)? {
-                report.sessions.push(session(context, leader, &*view, record)?);
+                report.sessions.push(session(context, leader, record).await?);
             }
         }
         LeasesOf::Session(id) => {
             let record = cluster::session(&*view, *id).map_err(broken)?.ok_or_else(|| no_session(*id))?;
             report.held = held(leader, &*view, *id)?;
-            report.sessions.push(session(context, leader, &*view, record)?);
+            report.sessions.push(session(context, leader, record).await?);
         }
         LeasesOf::Path(path) => {
             let found = resolve(context, leader, path).await?;
@@ -60,20 +60,23 @@ pub(super) fn no_session(session: SessionId) -> ServiceError {
     ServiceError::Invalid { reason: format!("there is no session {session}") }
 }
 
-fn session(
+async fn session(
     context: &Context,
     leader: &Leader,
-    view: &dyn ReadView,
     record: SessionRecord,
 ) -> Result<SessionLeaseStatus, ServiceError> {
-    let (id, now) = (record.session, context.clock.monotonic());
-    let exclusive = cluster::held_exclusively(view, id, usize::MAX).map_err(broken)?.len() as u64;
+    let (id, view) = (record.session, context.group.view());
+    // A session may hold very many files, so the counts must not occupy a thread that serves requests.
+    let count =
+        move || Ok((cluster::held_exclusively(&*view, id, usize::MAX)?.len() as u64, cluster::open_files(&*view, id)?));
+    let (exclusive, open_files) = read_state(count).await?;
+    let now = context.clock.monotonic();
     let leases = leader.leases.with(|table| table.session(id));
     Ok(SessionLeaseStatus {
         session: id,
         client: record.client,
         silent_ms: leader.sessions.silence(id, now).map(|silence| silence.as_millis() as u64),
-        open_files: cluster::open_files(view, id).map_err(broken)?,
+        open_files,
         checked_in: leases.as_ref().is_some_and(|leases| leases.checked_in),
         valid_ms: leases.as_ref().map_or(0, |leases| leases.expiry.saturating_sub(now).as_millis() as u64),
         shared: leases.as_ref().map_or(0, |leases| leases.held as u64),

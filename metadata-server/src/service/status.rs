@@ -11,7 +11,7 @@ use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use futures::future::join_all;
 
-use crate::leader::context::{Context, broken};
+use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::namespace::cluster;
@@ -34,10 +34,11 @@ pub(super) async fn cluster_status(context: &Context, leader: &Leader) -> Result
     let table = context.table.table(&*view).map_err(broken)?;
     let mut sessions = Vec::new();
     for session in cluster::sessions(&*view).map_err(broken)? {
-        let idle = leader.sessions.silence(session.session, now);
+        let (id, view) = (session.session, context.group.view());
+        let idle = leader.sessions.silence(id, now);
         sessions.push(SessionStatus {
             session: session.session,
-            open_files: cluster::open_files(&*view, session.session).map_err(broken)?,
+            open_files: read_state(move || cluster::open_files(&*view, id)).await?,
             client: session.client,
             silent_ms: idle.map(|silence| silence.as_millis() as u64),
         });

@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 
 use super::machine::named;
 use super::tree::{Files, ROOT};
-use crate::namespace::command::Action;
+use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 
 const NAMES: [&str; 6] = ["a", "a-b", "a.b", "ab", "b", "é"];
@@ -180,7 +180,6 @@ fn a_replacement_has_its_own_data_and_attributes_and_the_position_of_the_old_fil
 #[test]
 fn a_publication_beyond_a_limit_or_a_right_changes_nothing() {
     let mut files = Files::new();
-    files.finish_count();
     let inline = |bytes: usize| publication("a", Content::Inline(vec![1; bytes].into()), Condition::Any);
     let labeled = |bytes: usize| Publication { label: vec![1; bytes].into(), ..inline(1) };
     let with = |name: &'static str, bytes: usize| Publication {
@@ -191,15 +190,14 @@ fn a_publication_beyond_a_limit_or_a_right_changes_nothing() {
         files.publish(new).unwrap();
     }
     let (linked, private) = (files.file(ROOT, "b").0, files.unnamed(false));
-    files.machine.act(Action::SetQuota {
-        directory: ROOT,
-        quota: Quota { bytes: Some(100), inodes: None },
-        manager: None,
-    });
+    // Usage is counted in units of 512 bytes, so the three files fill this quota.
+    let quota = Quota { bytes: Some(3 * 512), inodes: None };
+    assert_eq!(files.machine.act(Action::SetQuota { directory: ROOT, quota, manager: None }), Outcome::Done);
+    files.publish(inline(512)).unwrap();
     let before = files.scan(9);
     let refusals = [
         (inline(tunables().inline_bytes + 1), FsError::Invalid),
-        (inline(100), FsError::QuotaExceeded),
+        (inline(513), FsError::QuotaExceeded),
         (labeled(LABEL_MAX_BYTES + 1), FsError::TooBig),
         (with("user.a", XATTR_VALUE_MAX_BYTES + 1), FsError::TooBig),
         (with("security.capability", 40), FsError::NotSupported),

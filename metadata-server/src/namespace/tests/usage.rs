@@ -44,7 +44,7 @@ impl Files {
         (bytes, inodes)
     }
 
-    pub(super) fn finish_count(&mut self) {
+    fn finish_count(&mut self) {
         self.machine.act(Action::IndexNames { limit: u32::MAX });
         while reports::is_behind(&self.machine.base).unwrap() {
             self.machine.act(Action::CountUsage { limit: tunables().usage_batch });

@@ -7,6 +7,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::locations::Location;
 use cairn_client::snapshots::{is_tagged, owner_of_snapshots};
 use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use fuser::ReplyXattr;
 
@@ -15,8 +16,6 @@ use super::replies::reply_xattr;
 
 /// The part of the name that precedes the offset.
 pub(super) const PREFIX: &[u8] = b"user.cairn.locations.";
-/// The size of the largest value that Linux passes to an application.
-const VALUE_MAX_BYTES: usize = 64 << 10;
 
 impl FuseAdapter {
     /// Responds with the page that begins at `offset`, which is the end of the attribute's name.
@@ -53,7 +52,7 @@ fn value(locations: &[Location]) -> Bytes {
     for Location { range, servers } in locations {
         let servers: String = servers.iter().map(|server| format!(" {server}")).collect();
         let line = format!("{} {}{servers}\n", range.start, range.end - range.start);
-        if text.len() + line.len() > VALUE_MAX_BYTES {
+        if text.len() + line.len() > XATTR_VALUE_MAX_BYTES {
             break;
         }
         text.push_str(&line);
@@ -79,7 +78,7 @@ mod tests {
         let servers = ["[::1]:7000", "127.0.0.1:7000"].map(|server| server.parse().expect("an address")).to_vec();
         let location = Location { range: 10..110, servers };
         let line = "10 100 [::1]:7000 127.0.0.1:7000\n";
-        let most = VALUE_MAX_BYTES / line.len();
+        let most = XATTR_VALUE_MAX_BYTES / line.len();
         for count in [0, most, most + 1] {
             assert!(value(&vec![location.clone(); count]) == line.repeat(count.min(most)), "{count} ranges");
         }

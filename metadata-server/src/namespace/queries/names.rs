@@ -12,7 +12,7 @@ use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Entry, Opaque};
-use crate::storage::ReadView;
+use crate::storage::{ReadView, StorageError};
 
 pub(super) fn lookup(view: &dyn ReadView, parent: InodeId, name: &Name) -> Result<QueryResult, Fault> {
     name.check()?;
@@ -29,25 +29,34 @@ pub(super) fn neighbors(view: &dyn ReadView, parent: InodeId, name: &Name, limit
     read::directory(view, parent)?;
     let limit = limit.min(tunables().server_page_entries) as usize;
     let (prefix, middle) = (keys::entry(parent, b""), keys::entry(parent, name.as_bytes()));
-    let side = |range, direction| {
-        let (mut names, mut is_all) = (Vec::new(), true);
-        let scanned = read::scan(view, range, direction, &mut |key, value| {
-            if names.len() == limit {
-                is_all = false;
-                return Ok(ControlFlow::Break(()));
-            }
-            let name = Name::new(key[prefix.len()..].to_vec())
-                .map_err(|_| corrupt(format!("directory {parent} contains an invalid file name")))?;
-            names.push((name, records::decode_versioned::<Entry>(value)?.1.inode));
-            Ok(ControlFlow::Continue(()))
-        });
-        scanned.map(|()| (names, is_all))
-    };
+    let side = |range, direction| entries_in(view, parent, range, direction, limit);
     let (mut names, start) = side((prefix.clone(), middle.clone()), Direction::Reverse)?;
     let (following, end) = side((middle, keys::end_of(&prefix)), Direction::Forward)?;
     names.reverse();
     names.extend(following);
     Ok(QueryResult::Neighbors { names, start, end })
+}
+
+/// Returns at most `limit` entries from a range of one directory's keys, and whether the range has no further entries.
+pub(super) fn entries_in(
+    view: &dyn ReadView,
+    directory: InodeId,
+    range: (Vec<u8>, Vec<u8>),
+    direction: Direction,
+    limit: usize,
+) -> Result<(Vec<(Name, InodeId)>, bool), StorageError> {
+    let (mut names, mut is_all, prefix_bytes) = (Vec::new(), true, keys::entry(directory, b"").len());
+    read::scan(view, range, direction, &mut |key, value| {
+        if names.len() == limit {
+            is_all = false;
+            return Ok(ControlFlow::Break(()));
+        }
+        let name = Name::new(key[prefix_bytes..].to_vec())
+            .map_err(|_| corrupt(format!("directory {directory} contains an invalid file name")))?;
+        names.push((name, records::decode_versioned::<Entry>(value)?.1.inode));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok((names, is_all))
 }
 
 pub(super) fn read_link(view: &dyn ReadView, id: InodeId) -> Result<QueryResult, Fault> {

@@ -43,6 +43,14 @@ const PURE: &[&str] = &[
 const EVERYWHERE: &[&str] = &[""];
 const SERVERS_AND_MOUNT: &[&str] =
     &["common/", "metadata-server/src/", "chunk-server/src/", "fuse-client/src/", "control/src/", "s3-gateway/src/"];
+/// The outermost layer of each program, where an error is only shown.
+const OUTERMOST_LAYER: &[&str] = &[
+    "metadata-server/src/main.rs",
+    "chunk-server/src/main.rs",
+    "fuse-client/src/main.rs",
+    "s3-gateway/src/main.rs",
+    "control/src/",
+];
 /// Test code throughout: it may do what programs may not.
 const TESTS: &str = "cluster-tests/";
 
@@ -98,14 +106,7 @@ const BANS: &[Ban] = &[
     Ban {
         word: "anyhow",
         within: SERVERS_AND_MOUNT,
-        // Programs' outermost layer, where an error is only shown.
-        except: &[
-            "metadata-server/src/main.rs",
-            "chunk-server/src/main.rs",
-            "fuse-client/src/main.rs",
-            "s3-gateway/src/main.rs",
-            "control/src/",
-        ],
+        except: OUTERMOST_LAYER,
         instead: "a thiserror enum of the boundary",
     },
     // One-way directions inside a crate.
@@ -199,18 +200,7 @@ const BANS: &[Ban] = &[
     never("dbg!(", "tracing::debug!"),
     never("process::abort(", "an error up to main"),
     never("mem::forget(", "ManuallyDrop with a reason"),
-    Ban {
-        word: "process::exit(",
-        within: SERVERS_AND_MOUNT,
-        except: &[
-            "metadata-server/src/main.rs",
-            "chunk-server/src/main.rs",
-            "fuse-client/src/main.rs",
-            "s3-gateway/src/main.rs",
-            "control/src/",
-        ],
-        instead: "an error up to main",
-    },
+    Ban { word: "process::exit(", within: SERVERS_AND_MOUNT, except: OUTERMOST_LAYER, instead: "an error up to main" },
     Ban {
         word: "unbounded_channel(",
         within: SERVERS_AND_MOUNT,

@@ -62,3 +62,23 @@ pub struct Arguments {
     #[arg(value_parser = value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     pub upload_expiry: u64,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_is_accepted_up_to_its_bounds() {
+        let flags = [
+            ("--max-connections", 1_000_000),
+            ("--header-timeout", MAX_TIMEOUT_S),
+            ("--idle-timeout", MAX_TIMEOUT_S),
+            ("--upload-expiry", u32::MAX.into()),
+        ];
+        for (flag, most) in flags {
+            let is_accepted =
+                |value: u64| Arguments::try_parse_from(["cairn-s3", "--config", "c", flag, &value.to_string()]).is_ok();
+            assert_eq!([0, 1, most, most + 1].map(is_accepted), [false, true, true, false], "{flag}");
+        }
+    }
+}

@@ -1,0 +1,1 @@
+//! The CSI driver, which gives Kubernetes volumes that are directories of a Cairn cluster.

@@ -37,6 +37,7 @@ pub(crate) enum TokenCommand {
     #[command(after_help = examples(&[
         ("Let three more servers join", "cairnctl token create --for server --uses 3"),
         ("Let one client read one directory", "cairnctl token create --for mount --folder /teams/one --read-only"),
+        ("Let the CSI driver join", "cairnctl token create --for mount --folder /volumes --manage --uses 100"),
         ("Let two machines join as S3 gateways", "cairnctl token create --for gateway --uses 2"),
     ]))]
     Create(CreateArguments),
@@ -114,6 +115,10 @@ pub(crate) struct CreateArguments {
     /// Give root on the clients' machines no special privileges. Files that root creates belong to the user `nobody`.
     #[arg(long, help_heading = "Restrictions for clients")]
     squash_root: bool,
+    /// Let the clients set quotas and create snapshots on the directories below their root. This requires `--for
+    /// mount`.
+    #[arg(long, conflicts_with_all = ["read_only", "squash_root"])]
+    manage: bool,
 }
 
 #[derive(Serialize)]
@@ -129,11 +134,14 @@ struct TokenView {
     read_only: bool,
     /// Whether the clients become S3 gateways.
     gateway: bool,
+    /// Whether the clients may set quotas and create snapshots below their directory.
+    manager: bool,
 }
 
 impl TokenView {
-    fn of(status: TokenStatus, for_gateways: &[TokenId]) -> Self {
+    fn of(status: TokenStatus, for_gateways: &[TokenId], for_managers: &[TokenId]) -> Self {
         Self {
+            manager: for_managers.contains(&status.token),
             gateway: for_gateways.contains(&status.token),
             token: status.token.to_string(),
             roles: status.terms.roles.iter().map(|role| role.as_str()).collect(),
@@ -152,6 +160,9 @@ impl TokenView {
             let folder = self.folder.as_deref().unwrap_or("(deleted directory)");
             text.push_str(&format!("  {}{}", Printable(folder), if self.read_only { "  read-only" } else { "" }));
         }
+        if self.manager {
+            text.push_str("  manages quotas and snapshots");
+        }
         text
     }
 }
@@ -164,6 +175,11 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
             let (valid_s, users) = (arguments.hours * 3600, (u32::from(arguments.squash_root), u32::MAX));
             let folder = arguments.folder.as_os_str().as_encoded_bytes().to_vec();
             let message = match programs {
+                TokenRole::Mount if arguments.manage => AdminRequest::CreateManagerToken { uses, valid_s, folder },
+                _ if arguments.manage => {
+                    let reason = "only a client can be a manager: omit the option, or use `--for mount`".to_owned();
+                    return Err(ControlError::NoEffect { option: "--manage", reason });
+                }
                 TokenRole::Gateway => {
                     AdminRequest::Catalog(CatalogRequest::CreateToken { uses, valid_s, folder, read_only, users })
                 }
@@ -178,7 +194,9 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
                 return Err(ControlError::UnexpectedResponse { what });
             };
             let for_gateways = requests::summary(&client).await?.tokens;
-            let tokens: Vec<TokenView> = tokens.into_iter().map(|token| TokenView::of(token, &for_gateways)).collect();
+            let for_managers = for_managers(&client).await?;
+            let tokens: Vec<TokenView> =
+                tokens.into_iter().map(|token| TokenView::of(token, &for_gateways, &for_managers)).collect();
             output::write_list(&tokens, *json, TokenView::text);
             Ok(())
         }
@@ -187,6 +205,17 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), ControlError> {
             output::line("the token can no longer be used to join the cluster");
             Ok(())
         }
+    }
+}
+
+/// Returns the tokens with which clients join as managers. A cluster whose leader predates managers has none.
+async fn for_managers(client: &AdminClient) -> Result<Vec<TokenId>, ControlError> {
+    let what = "list tokens";
+    match client.request_from_leader(what, &AdminRequest::ManagerTokens).await {
+        Ok(AdminReply::ManagerTokens(tokens)) => Ok(tokens),
+        Ok(_) => Err(ControlError::UnexpectedResponse { what }),
+        Err(ControlError::OldLeader { .. }) => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
 }
 

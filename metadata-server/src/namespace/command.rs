@@ -327,6 +327,24 @@ pub enum Action {
     },
     /// Changes the catalog of the S3 gateways. Outcome: `Catalog`.
     ChangeCatalog(CatalogChange),
+    /// Creates a token with which clients join as managers. Outcome: `Done`.
+    PutManagerToken {
+        /// The token.
+        token: TokenId,
+        /// The terms of the token.
+        terms: TokenTerms,
+    },
+}
+
+/// The right that a client receives in addition to its grant when it joins with a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Appointment {
+    /// No further right.
+    None,
+    /// The client may run an S3 gateway.
+    Gateway,
+    /// The client may set quotas and create snapshots below its directory.
+    Manager,
 }
 
 /// A change of the access keys, the buckets or the certificates of the S3 gateways.

@@ -49,7 +49,7 @@ use cairn_proto::protocol::metadata::{Query, QueryResult};
 use cairn_proto::tunables::tunables;
 
 use crate::storage::{ReadView, StorageError, Transaction};
-use command::{Action, Command, Outcome};
+use command::{Action, Appointment, Command, Outcome};
 use ops::Conditions;
 use state::State;
 
@@ -95,7 +95,8 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
             ops::set_weight(state, of, *percent, *partitions).map(|()| Outcome::Done)
         }
         Action::RemoveChunkServer { base, name, nodes } => ops::remove_chunk_server(state, *base, name, nodes),
-        Action::PutToken { token, terms } => ops::put_token(state, *token, terms.as_ref(), false),
+        Action::PutToken { token, terms } => ops::put_token(state, *token, terms.as_ref(), Appointment::None),
+        Action::PutManagerToken { token, terms } => ops::put_token(state, *token, Some(terms), Appointment::Manager),
         Action::UseToken { token, mounts } => ops::use_token(state, *token, mounts),
         Action::RecordKeys { base, keys, token } => ops::record_keys(state, *base, keys, *token),
         Action::RequireKeyRecords => ops::require_records(state).map(|()| Outcome::Done),

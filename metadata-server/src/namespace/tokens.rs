@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use cairn_proto::ids::TokenId;
 use cairn_proto::protocol::joining::TokenTerms;
 
+use super::command::Appointment;
 use super::keys::{self, CLUSTER_WIDE, KeyFields, Table};
 use super::read::{self, Direction};
 use super::records::{self, Token};
@@ -28,5 +29,18 @@ pub fn terms(view: &dyn ReadView, token: TokenId) -> Result<Option<TokenTerms>, 
 
 /// Returns whether the clients that join with a token become gateways.
 pub fn is_for_gateways(view: &dyn ReadView, token: TokenId) -> Result<bool, StorageError> {
-    Ok(read::plain::<Token>(view, &keys::token(token))?.is_some_and(|token| token.is_for_gateways))
+    Ok(appointment(view, token)? == Appointment::Gateway)
+}
+
+/// Returns the tokens with which clients join as managers, including expired ones.
+pub fn for_managers(view: &dyn ReadView) -> Result<Vec<TokenId>, StorageError> {
+    let mut found = Vec::new();
+    for (token, _) in all(view)? {
+        found.extend((appointment(view, token)? == Appointment::Manager).then_some(token));
+    }
+    Ok(found)
+}
+
+fn appointment(view: &dyn ReadView, token: TokenId) -> Result<Appointment, StorageError> {
+    Ok(read::plain::<Token>(view, &keys::token(token))?.map_or(Appointment::None, |token| token.appointment))
 }

@@ -64,7 +64,7 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::IndexNames { .. } => "index_names",
         Action::SetWeight { .. } => "set_weight",
         Action::RemoveChunkServer { .. } => "remove_chunk_server",
-        Action::PutToken { .. } => "put_token",
+        Action::PutToken { .. } | Action::PutManagerToken { .. } => "put_token",
         Action::UseToken { .. } => "use_token",
         Action::RecordKeys { .. } => "record_keys",
         Action::RequireKeyRecords => "require_key_records",

@@ -22,7 +22,7 @@ use crate::leader::defrag;
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::{availability, drain, early_repair};
 use crate::leader::sessions::session_end;
-use crate::namespace::command::{Action, Outcome};
+use crate::namespace::command::{Action, Appointment, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{self, access, cluster};
 
@@ -217,7 +217,19 @@ pub(super) async fn handle(
         AdminRequest::CreateToken { roles, uses, valid_s, folder, read_only, users } => {
             let leader = current.get()?;
             let wanted = tokens::Wanted { roles, uses, valid_s, folder, read_only, users };
-            Ok(AdminReply::Token(Box::new(tokens::create(context, &leader, incoming, wanted, false).await?)))
+            let token = tokens::create(context, &leader, incoming, wanted, Appointment::None).await?;
+            Ok(AdminReply::Token(Box::new(token)))
+        }
+        AdminRequest::CreateManagerToken { uses, valid_s, folder } => {
+            let (leader, roles) = (current.get()?, vec![Role::Mount]);
+            context.require(Feature::Quotas)?;
+            let wanted = tokens::Wanted { roles, uses, valid_s, folder, read_only: false, users: (0, u32::MAX) };
+            let token = tokens::create(context, &leader, incoming, wanted, Appointment::Manager).await?;
+            Ok(AdminReply::Token(Box::new(token)))
+        }
+        AdminRequest::ManagerTokens => {
+            current.get()?;
+            Ok(AdminReply::ManagerTokens(tokens::list_for_managers(context).await?))
         }
         AdminRequest::Tokens => {
             current.get()?;

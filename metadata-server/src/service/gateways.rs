@@ -16,7 +16,7 @@ use super::snapshot_admin::PAGE_PATH_BYTES;
 use super::tokens;
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
-use crate::namespace::command::{Action, CatalogChange, Outcome};
+use crate::namespace::command::{Action, Appointment, CatalogChange, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, catalog};
 
@@ -85,7 +85,8 @@ pub(super) async fn administer(
         CatalogRequest::AppointGateway(certificate) => CatalogChange::AppointGateway { certificate },
         CatalogRequest::CreateToken { uses, valid_s, folder, read_only, users } => {
             let wanted = tokens::Wanted { roles: vec![Role::Mount], uses, valid_s, folder, read_only, users };
-            return Ok(CatalogReply::Token(Box::new(tokens::create(context, leader, incoming, wanted, true).await?)));
+            let token = tokens::create(context, leader, incoming, wanted, Appointment::Gateway).await?;
+            return Ok(CatalogReply::Token(Box::new(token)));
         }
         CatalogRequest::Keys { after } => {
             let view = context.fresh_view().await?;

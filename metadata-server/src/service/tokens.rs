@@ -12,7 +12,7 @@ use cairn_proto::protocol::{Role, ServiceError};
 use super::access_report::{check_users, invalid, resolve_directory};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::namespace::command::{Action, CatalogChange};
+use crate::namespace::command::{Action, Appointment, CatalogChange};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{ancestry, tokens};
 
@@ -26,13 +26,13 @@ pub(super) struct Wanted {
     pub(super) users: (u32, u32),
 }
 
-/// Creates a token. If `is_for_gateways` is set, the clients that join with it become S3 gateways.
+/// Creates a token.
 pub(super) async fn create(
     context: &Context,
     leader: &Arc<Leader>,
     incoming: &Incoming,
     wanted: Wanted,
-    is_for_gateways: bool,
+    appointment: Appointment,
 ) -> Result<JoinToken, ServiceError> {
     context.require(Feature::Tokens)?;
     let own = context.joining_authority()?;
@@ -50,10 +50,11 @@ pub(super) async fn create(
     let secret = TokenSecret::random();
     let (token, terms) = (secret.id(), TokenTerms { roles, uses, until, grant });
     check_restrictions(&terms)?;
-    tracing::warn!(request = incoming.request.0, %token, ?terms, is_for_gateways, "creating a token");
-    let action = match is_for_gateways {
-        true => Action::ChangeCatalog(CatalogChange::PutToken { token, terms }),
-        false => Action::PutToken { token, terms: Some(terms) },
+    tracing::warn!(request = incoming.request.0, %token, ?terms, ?appointment, "creating a token");
+    let action = match appointment {
+        Appointment::Gateway => Action::ChangeCatalog(CatalogChange::PutToken { token, terms }),
+        Appointment::Manager => Action::PutManagerToken { token, terms },
+        Appointment::None => Action::PutToken { token, terms: Some(terms) },
     };
     context.group.propose(incoming.request, action).await?;
     let metadata = context.group.status().members.iter().map(|member| member.member.address).collect();
@@ -82,6 +83,11 @@ pub(super) async fn list(context: &Context) -> Result<Vec<TokenStatus>, ServiceE
         Ok(TokenStatus { token, terms, path })
     });
     all.collect()
+}
+
+/// Lists the tokens with which clients join as managers.
+pub(super) async fn list_for_managers(context: &Context) -> Result<Vec<TokenId>, ServiceError> {
+    tokens::for_managers(&*context.fresh_view().await?).map_err(broken)
 }
 
 /// Removes a token.

@@ -270,6 +270,17 @@ pub enum AdminRequest {
     Managers,
     /// Manages the access keys, buckets and certificates of S3 gateways (leader only). Response: `Catalog`.
     Catalog(CatalogRequest),
+    /// Creates a token with which clients join as managers of a directory (leader only). Response: `Token`.
+    CreateManagerToken {
+        /// As in `CreateToken`.
+        uses: u32,
+        /// As in `CreateToken`.
+        valid_s: u32,
+        /// As in `CreateToken`.
+        folder: Vec<u8>,
+    },
+    /// Lists the tokens with which clients join as managers (leader only). Response: `ManagerTokens`.
+    ManagerTokens,
 }
 
 impl Versioned for AdminRequest {
@@ -319,6 +330,8 @@ impl Versioned for AdminRequest {
             | Self::AppointManager { .. }
             | Self::Managers
             | Self::Catalog(_)
+            | Self::CreateManagerToken { .. }
+            | Self::ManagerTokens
             | Self::AccessStatus => WireVersion::V3,
             _ => WireVersion::V1,
         }
@@ -669,4 +682,6 @@ pub enum AdminReply {
     Managers(Vec<String>),
     /// The response to a request about S3 gateways.
     Catalog(CatalogReply),
+    /// The tokens with which clients join as managers.
+    ManagerTokens(Vec<TokenId>),
 }

@@ -6,7 +6,7 @@ use cairn_proto::protocol::catalog::{AccessKey, MAX_ACCESS_KEYS, MAX_BUCKETS};
 
 use super::access::appoint_gateway;
 use super::tokens::put_token;
-use crate::namespace::command::{CatalogChange, Outcome};
+use crate::namespace::command::{Appointment, CatalogChange, Outcome};
 use crate::namespace::fault::Fault;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
@@ -32,7 +32,9 @@ pub(crate) fn change(state: &mut State<'_, '_>, change: &CatalogChange) -> Resul
                 Err(FsError::NotFound.into())
             }
         }
-        CatalogChange::PutToken { token, terms } => Ok(put_token(state, *token, Some(terms), true).map(drop)?),
+        CatalogChange::PutToken { token, terms } => {
+            Ok(put_token(state, *token, Some(terms), Appointment::Gateway).map(drop)?)
+        }
     });
     Fault::split(result).map(Outcome::Catalog)
 }

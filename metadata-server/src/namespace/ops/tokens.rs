@@ -3,7 +3,7 @@
 use cairn_proto::ids::TokenId;
 use cairn_proto::protocol::joining::TokenTerms;
 
-use crate::namespace::command::Outcome;
+use crate::namespace::command::{Appointment, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::records::Token;
 use crate::namespace::state::State;
@@ -15,7 +15,7 @@ pub(crate) fn put_token(
     state: &mut State<'_, '_>,
     token: TokenId,
     terms: Option<&TokenTerms>,
-    is_for_gateways: bool,
+    appointment: Appointment,
 ) -> Result<Outcome, StorageError> {
     if !state.features()?.has(Feature::Tokens) {
         return Ok(Outcome::Done);
@@ -26,7 +26,7 @@ pub(crate) fn put_token(
         }
     }
     match terms {
-        Some(terms) => state.put(keys::token(token), &Token { terms: terms.clone(), is_for_gateways }),
+        Some(terms) => state.put(keys::token(token), &Token { terms: terms.clone(), appointment }),
         None => state.delete(keys::token(token)),
     }
     Ok(Outcome::Done)
@@ -35,7 +35,7 @@ pub(crate) fn put_token(
 /// Uses a token for a joining machine. `mounts` lists the client certificates that receive the token's grant.
 pub(crate) fn use_token(state: &mut State<'_, '_>, token: TokenId, mounts: &[String]) -> Result<Outcome, StorageError> {
     let key = keys::token(token);
-    let Some(Token { mut terms, is_for_gateways }) = read::plain::<Token>(state.view(), &key)? else {
+    let Some(Token { mut terms, appointment }) = read::plain::<Token>(state.view(), &key)? else {
         return Ok(Outcome::Fenced);
     };
     if terms.until < state.time {
@@ -45,12 +45,14 @@ pub(crate) fn use_token(state: &mut State<'_, '_>, token: TokenId, mounts: &[Str
     let grant = terms.grant;
     match terms.uses {
         0 => state.delete(key),
-        _ => state.put(key, &Token { terms, is_for_gateways }),
+        _ => state.put(key, &Token { terms, appointment }),
     }
     for mount in mounts {
         super::grant(state, mount, Some(grant))?;
-        if is_for_gateways {
-            super::access::appoint_gateway(state, mount)?;
+        match appointment {
+            Appointment::None => {}
+            Appointment::Gateway => super::access::appoint_gateway(state, mount).map(drop)?,
+            Appointment::Manager => super::access::appoint_manager(state, mount).map(drop)?,
         }
     }
     Ok(Outcome::Done)

@@ -5,22 +5,23 @@ use cairn_proto::protocol::joining::TokenTerms;
 use super::Record;
 use super::access::{read_grant, write_grant};
 use super::wire::{Reader, Writer};
+use crate::namespace::command::Appointment;
 use crate::namespace::keys::ROLES;
 
 /// The terms under which machines may join with a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) terms: TokenTerms,
-    /// Whether the clients that join become gateways.
-    pub(crate) is_for_gateways: bool,
+    /// What the clients that join become.
+    pub(crate) appointment: Appointment,
 }
 
 impl Record for Token {
     const NAME: &'static str = "token";
 
-    /// Version 2 marks a token for gateways. It has the fields of version 1, followed by the byte 1.
+    /// Version 2 has the fields of version 1, followed by the byte 1 for gateways or 2 for managers.
     fn version(&self) -> u8 {
-        if self.is_for_gateways { 2 } else { Self::VERSION }
+        if self.appointment == Appointment::None { Self::VERSION } else { 2 }
     }
 
     /// Writes `{roles u8}{uses u32}{until}{grant}`. The first byte has one bit for each role.
@@ -30,8 +31,10 @@ impl Record for Token {
         out.u32(*uses);
         out.time(*until);
         write_grant(grant, out);
-        if self.is_for_gateways {
-            out.u8(1);
+        match self.appointment {
+            Appointment::None => {}
+            Appointment::Gateway => out.u8(1),
+            Appointment::Manager => out.u8(2),
         }
     }
 
@@ -39,7 +42,12 @@ impl Record for Token {
         let programs = if matches!(version, 1 | 2) { input.u8()? } else { return None };
         let roles = (0..).zip(ROLES).filter(|(place, _)| programs & 1 << place != 0).map(|(_, role)| role).collect();
         let terms = TokenTerms { roles, uses: input.u32()?, until: input.time()?, grant: read_grant(input)? };
-        let is_for_gateways = version == 2;
-        (!is_for_gateways || input.u8()? == 1).then_some(Self { terms, is_for_gateways })
+        let appointment = match if version == 2 { Some(input.u8()?) } else { None } {
+            None => Appointment::None,
+            Some(1) => Appointment::Gateway,
+            Some(2) => Appointment::Manager,
+            Some(_) => return None,
+        };
+        Some(Self { terms, appointment })
     }
 }

@@ -21,6 +21,7 @@ use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
 use proptest::prelude::*;
 
+use crate::namespace::command::Appointment;
 use crate::namespace::records::{
     self, Amount, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker,
     Number, OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Release,
@@ -176,8 +177,9 @@ fn sessions_are_what_they_were() {
     let until = Timestamp { seconds: 5, nanos: 6 };
     let terms = TokenTerms { roles: vec![Role::Metadata, Role::Mount], uses: 3, until, grant };
     let golden = "01 05 00000003 0000000000000005 00000006 0000000000000007 01 00000001 00000009";
-    plain(&Token { terms: terms.clone(), is_for_gateways: false }, golden);
-    plain(&Token { terms, is_for_gateways: true }, &format!("02{} 01", &golden[2..]));
+    plain(&Token { terms: terms.clone(), appointment: Appointment::None }, golden);
+    plain(&Token { terms: terms.clone(), appointment: Appointment::Gateway }, &format!("02{} 01", &golden[2..]));
+    plain(&Token { terms, appointment: Appointment::Manager }, &format!("02{} 02", &golden[2..]));
     let (first, last) = (CommitSequence(7), CommitSequence(8));
     plain(
         &Backup { made: time(5, 6), until, first, last },

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use cairn_admin::may_stop;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_runtime::config::NodeConfig;
 use cairn_runtime::durable_file;
 use clap::Args;
 
 use crate::error::ControlError;
-use crate::{chunk_requests, may_stop, output, units};
+use crate::{chunk_requests, output, units};
 
 const WHAT: &str = "check whether the server can be restarted safely";
 

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::io::Write;
 
 use cairn_admin::cluster_report::json_text;
+pub(crate) use cairn_admin::cluster_report::quantity;
 use cairn_proto::printable::PrintableLines;
 use serde::Serialize;
 
@@ -24,11 +25,6 @@ pub(crate) fn write_list<V: Serialize>(views: &[V], json: bool, text: impl Fn(&V
         true => line(json_text(&views)),
         false => views.iter().for_each(|view| line(text(view))),
     }
-}
-
-/// Formats a count with the words that agree with it, such as "1 block is" or "2 blocks are".
-pub(crate) fn quantity(count: u64, singular: &str, plural: &str) -> String {
-    format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
 /// Formats a directory path from the leader for display. The empty path stands for the root.

@@ -1,4 +1,5 @@
-//! `/healthz` and `/readyz` of all three programs, while a cluster loses its servers and gets them back.
+//! `/healthz` and `/readyz` of all three programs, while a cluster loses its servers and gets them back, and
+//! `/may-stop/`.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -72,4 +73,25 @@ fn programs_are_ready_only_while_they_can_work() {
     let _open = fs::File::open(cluster.mount(1)).expect("open");
     unmount(cluster.mount(1), UnmountFlags::DETACH).expect("umount");
     becomes(at("mount1"), (503, "unmounted"));
+}
+
+#[test]
+fn metadata_servers_tell_whether_servers_may_stop() {
+    let cluster = DevCluster::start();
+    let answers = |server: &str, names: &str, (status, text): (u16, &str)| {
+        wait_for(&format!("{status} {text:?} for {names} from {server}"), BOUND, || {
+            let response = request(cluster.metrics_address(server), "GET", &format!("/may-stop/{names}"));
+            response.filter(|(seen, body)| *seen == status && body.contains(text))
+        });
+    };
+    for server in [cluster.leader(), cluster.follower()] {
+        answers(&server, "meta1,chunk1", OK);
+        answers(&server, "meta1,meta2", (503, "only 1 of 3 metadata servers would remain"));
+        answers(&server, "chunk1,chunk2", (503, "writes would block"));
+        answers(&server, "chunk9", (503, "there is no server \"chunk9\""));
+        answers(&server, "", (503, "there is no server"));
+    }
+    answers("chunk1", "chunk1", (503, "ask a metadata server"));
+    cluster.kill9("chunk2");
+    answers("meta1", "chunk1", (503, "writes would block"));
 }

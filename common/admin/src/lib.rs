@@ -1,5 +1,6 @@
 //! The administration code that `cairnctl` and the metadata server share: the cluster report with its health findings,
-//! and the format of backup files.
+//! the check whether servers may be stopped, and the format of backup files.
 
 pub mod backup_file;
 pub mod cluster_report;
+pub mod may_stop;

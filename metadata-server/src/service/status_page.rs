@@ -1,5 +1,6 @@
 //! The status page shows the output of `cairnctl status` in a browser. Every metadata server serves the page, and
-//! followers get the data from the leader. The page is a single file that refreshes its data automatically.
+//! followers get the data from the leader. The page is a single file that refreshes its data automatically. The
+//! same endpoint tells whether servers may be stopped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cairn_admin::cluster_report::{Assessed, Details, Report, json_text};
+use cairn_admin::may_stop::{Verdict, chunk_servers, server_names};
 use cairn_net::transport::{TransportError, request};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::Service;
@@ -28,11 +30,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct StatusPage {
     context: Arc<Context>,
     newest: Mutex<Option<(Instant, String)>>,
+    /// Held during a check of `/may-stop/`, so that anonymous callers cannot make the leader run many checks at once.
+    checking: Mutex<()>,
 }
 
 impl StatusPage {
     pub(super) fn new(context: Arc<Context>) -> Self {
-        Self { context, newest: Mutex::default() }
+        Self { context, newest: Mutex::default(), checking: Mutex::default() }
     }
 
     async fn status_json(&self) -> String {
@@ -85,5 +89,30 @@ impl Pages for StatusPage {
             "/status.json" => Some(Page { content_type: "application/json", body: self.status_json().await }),
             _ => None,
         }
+    }
+
+    async fn may_stop(&self, names: &[String]) -> Result<(), String> {
+        let _checking = self.checking.lock().await;
+        let leader = self.context.group.status().leader.ok_or("no metadata server is the leader")?;
+        let unexpected = || format!("{} sent an unexpected response", leader.name);
+        let status = match self.ask(leader.address, &AdminRequest::Status).await {
+            Ok(AdminReply::Status(status)) => status,
+            Ok(_) => return Err(unexpected()),
+            Err(error) => return Err(error.to_string()),
+        };
+        let known = server_names(&status);
+        if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
+            return Err(format!("there is no server {name:?}: use a name that `cairnctl status` shows"));
+        }
+        let without = match chunk_servers(&status, names) {
+            without if without.is_empty() => None,
+            without => match self.ask(leader.address, &AdminRequest::Availability { without }).await {
+                Ok(AdminReply::Availability(availability)) => Some(availability),
+                Ok(_) => return Err(unexpected()),
+                Err(error) => return Err(error.to_string()),
+            },
+        };
+        let verdict = Verdict::of(&status, names, without.as_ref());
+        if verdict.may_stop { Ok(()) } else { Err(verdict.to_string().replace("\n  ", "; ")) }
     }
 }

@@ -22,4 +22,4 @@ pub use health::{Assessed, Health, assess};
 pub use quotas::{QuotasView, UsageView};
 pub use report::{LocalGatewayReport, MountReport, NodeReport, Report};
 pub use snapshots::SnapshotsView;
-pub use text::{bytes, counted, json_text, some_of};
+pub use text::{bytes, counted, json_text, quantity, some_of};

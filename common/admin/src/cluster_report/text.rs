@@ -24,6 +24,11 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Formats a count with the words that agree with it, such as "1 block is" or "2 blocks are".
+pub fn quantity(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
+}
+
 /// Formats a count with its noun and the form of a verb that agrees with it, as in "1 block has" and "2 blocks have".
 pub(super) fn counted_with(count: u64, noun: &str, (singular, plural): (&str, &str)) -> String {
     format!("{} {}", counted(count, noun), if count == 1 { singular } else { plural })

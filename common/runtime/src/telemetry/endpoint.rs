@@ -22,6 +22,8 @@ use cairn_proto::printable::Printable;
 /// The response to a page request whose host name does not belong to this machine.
 const UNKNOWN_HOST: &str = "The status page is not served under this host name. Use the server's IP address, or add the \
                             name to `status_page_hosts` in its configuration.\n";
+/// The prefix of the paths that ask whether servers may be stopped. The servers' names follow, separated by commas.
+const MAY_STOP: &str = "/may-stop/";
 /// The content security policy of the pages. Their scripts may connect only to this endpoint.
 const PAGE_RIGHTS: &str = "default-src 'none'; connect-src 'self'; img-src data:; script-src 'unsafe-inline'; \
                            style-src 'unsafe-inline'; frame-ancestors 'none'";
@@ -55,6 +57,9 @@ pub struct Page {
 pub trait Pages: Send + Sync + 'static {
     /// Returns the page at `path`, or `None` if there is no such page, in which case the metrics are served.
     async fn page(&self, path: &str) -> Option<Page>;
+
+    /// Checks whether the named servers may be stopped at the same time. The error states why they may not.
+    async fn may_stop(&self, names: &[String]) -> Result<(), String>;
 }
 
 /// What the endpoint serves besides the metrics.
@@ -125,6 +130,7 @@ async fn respond(routes: Arc<Routes>, request: Request<Incoming>) -> Response<Fu
         }
         "/healthz" => checked(routes.health.liveness().await),
         "/readyz" => checked(routes.health.readiness().await),
+        path if path.starts_with(MAY_STOP) => checked(may_stop(&routes, &path[MAY_STOP.len()..]).await),
         _ => page_or_metrics(&routes, &request).await,
     };
     let mut response = Response::new(Full::from(page.body));
@@ -150,6 +156,12 @@ fn checked(result: Result<(), String>) -> (StatusCode, Page) {
         Ok(()) => (StatusCode::OK, plain("ok\n")),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, plain(format!("{}\n", Printable(&reason)))),
     }
+}
+
+/// A program that cannot tell refuses, so that no caller mistakes the metrics for permission.
+async fn may_stop(routes: &Routes, names: &str) -> Result<(), String> {
+    let (pages, _) = routes.pages.get().ok_or("this program cannot tell: ask a metadata server that has started")?;
+    pages.may_stop(&names.split(',').map(str::to_owned).collect::<Vec<_>>()).await
 }
 
 /// Serves the page at the request's path, or the metrics if there is no such page. At `/`, only browsers get the page.
@@ -187,6 +199,10 @@ mod tests {
     impl Pages for Secret {
         async fn page(&self, path: &str) -> Option<Page> {
             matches!(path, "/" | "/status.json").then(|| Page { content_type: "text/plain", body: "secret".to_owned() })
+        }
+
+        async fn may_stop(&self, names: &[String]) -> Result<(), String> {
+            if names.len() == 1 { Ok(()) } else { Err(names.join(" and ")) }
         }
     }
 
@@ -245,6 +261,19 @@ mod tests {
         server.health().stopping();
         expect("/readyz", 503, "the program is stopping\n").await;
         expect("/healthz", 200, "\nok\n").await;
+    }
+
+    #[tokio::test]
+    async fn only_a_program_with_pages_lets_servers_stop() {
+        let server = start().await;
+        let expect = async |names: &str, status: u16, body: &str| {
+            let response = ask(&server, &format!("GET /may-stop/{names} HTTP/1.0\r\n\r\n")).await;
+            assert!(response.contains(&format!(" {status} ")) && response.ends_with(body), "{names}: {response}");
+        };
+        expect("a", 503, "ask a metadata server that has started\n").await;
+        server.show(Arc::new(Secret), Some(&[]));
+        expect("a", 200, "\nok\n").await;
+        expect("a,b", 503, "\na and b\n").await;
     }
 
     #[tokio::test]

@@ -1,0 +1,256 @@
+//! Decides whether servers can be stopped safely, so that applications see at most a brief stall. The reason identifiers
+//! and JSON field names are a stable interface: new ones may be added, but existing ones are never renamed.
+
+use std::fmt;
+
+use cairn_proto::ids::ChunkNodeId;
+use cairn_proto::protocol::admin::{ClusterStatus, MetadataStatus, NodeState};
+use cairn_proto::protocol::availability::Availability;
+use serde::Serialize;
+
+use crate::cluster_report::quantity;
+
+/// A metadata server that lags by more than this many log entries cannot immediately take over from another server.
+const MAX_LAG_ENTRIES: u64 = 10_000;
+
+/// The result of the check.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Verdict {
+    /// Whether the servers may be stopped.
+    pub may_stop: bool,
+    servers: Vec<String>,
+    /// Whether the servers that are to be stopped include a running chunk server.
+    #[serde(skip)]
+    has_data: bool,
+    /// The reasons against stopping the servers. The list is empty if they may be stopped.
+    reasons: Vec<Reason>,
+}
+
+/// A reason against stopping the servers.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Reason {
+    /// A stable identifier for the kind of reason.
+    id: &'static str,
+    text: String,
+}
+
+impl Reason {
+    fn new(id: &'static str, text: String) -> Self {
+        Self { id, text }
+    }
+}
+
+impl Verdict {
+    /// Checks the named servers. `without` is the availability of the data without their [`chunk_servers`], or `None`
+    /// if they include no running chunk server.
+    pub fn of(status: &ClusterStatus, names: &[String], without: Option<&Availability>) -> Self {
+        let mut reasons = metadata_reasons(status, names);
+        reasons.extend(without.into_iter().flat_map(|without| chunk_reasons(without, status.replicas)));
+        Self { may_stop: reasons.is_empty(), servers: names.to_vec(), has_data: without.is_some(), reasons }
+    }
+}
+
+/// Returns the names of all servers of a cluster.
+pub fn server_names(status: &ClusterStatus) -> Vec<&str> {
+    let metadata = status.metadata.iter().map(|server| server.member.name.as_str());
+    metadata.chain(status.chunk.iter().map(|server| server.name.as_str())).collect()
+}
+
+/// Returns the reasons against stopping the named metadata servers. An up-to-date majority must remain.
+fn metadata_reasons(status: &ClusterStatus, names: &[String]) -> Vec<Reason> {
+    let is_named = |server: &&MetadataStatus| names.contains(&server.member.name);
+    // A server that has just stopped is still listed as up. Its clock skew is already missing from the status, so the
+    // code also requires `clock_skew_ms` to be present.
+    let is_up = |server: &&MetadataStatus| server.state == NodeState::Up && server.clock_skew_ms.is_some();
+    let voters: Vec<&MetadataStatus> =
+        status.metadata.iter().filter(|server| server.state != NodeState::Learner).collect();
+    // Stopping a server that is already down changes nothing.
+    if !voters.iter().any(|server| is_named(server) && is_up(server)) {
+        return Vec::new();
+    }
+    let majority = voters.len() / 2 + 1;
+    let left: Vec<&MetadataStatus> = voters.iter().copied().filter(|s| !is_named(s) && is_up(s)).collect();
+    if left.is_empty() {
+        let text = "no metadata server would remain: every operation on a mount would block until a server is running \
+            again"
+            .to_owned();
+        return vec![Reason::new("metadata-quorum", text)];
+    }
+    if left.len() < majority {
+        let text = format!(
+            "only {} of {} would remain, but {} required: every operation on a mount would block",
+            left.len(),
+            quantity(voters.len() as u64, "metadata server", "metadata servers"),
+            quantity(majority as u64, "is", "are")
+        );
+        return vec![Reason::new("metadata-quorum", text)];
+    }
+    let is_near = |server: &&&MetadataStatus| server.lag_entries.is_none_or(|lag| lag <= MAX_LAG_ENTRIES);
+    if left.iter().filter(is_near).count() < majority {
+        let text = "another metadata server is needed for a majority but is still catching up: wait until `cairnctl \
+            status` shows that it is 0 entries behind";
+        return vec![Reason::new("metadata-behind", text.to_owned())];
+    }
+    Vec::new()
+}
+
+/// Returns the named chunk servers that are running.
+pub fn chunk_servers(status: &ClusterStatus, names: &[String]) -> Vec<ChunkNodeId> {
+    let runs = status.chunk.iter().filter(|server| server.state != NodeState::Down && names.contains(&server.name));
+    runs.map(|server| server.node).collect()
+}
+
+/// Returns the reasons against stopping chunk servers, as sentences.
+pub fn chunk_objections(without: &Availability, replicas: u8) -> Vec<String> {
+    chunk_reasons(without, replicas).into_iter().map(|reason| reason.text).collect()
+}
+
+/// Returns the reasons against stopping chunk servers. `without` describes how available the data would be without
+/// those servers.
+fn chunk_reasons(without: &Availability, replicas: u8) -> Vec<Reason> {
+    let mut reasons = Vec::new();
+    let share = |part: u64| format!("{}%", (part * 100).div_ceil(without.partitions.max(1)));
+    if !without.is_complete {
+        let text = "a chunk server has not reported to the leader yet: try again in a few seconds";
+        reasons.push(Reason::new("not-known-yet", text.to_owned()));
+    }
+    if without.partitions == 0 {
+        return reasons;
+    }
+    if without.fewest_copies == 0 {
+        let text = "some data would have no available replica: the affected files would be unreadable until the server \
+            is running again";
+        reasons.push(Reason::new("last-copy", text.to_owned()));
+    }
+    if without.unwritable_partitions > 0 {
+        let text = format!(
+            "writes would block: for {} of the affected data, fewer than {} of {} could be written",
+            share(without.unwritable_partitions),
+            replicas / 2 + 1,
+            quantity(replicas.into(), "replica", "replicas")
+        );
+        reasons.push(Reason::new("write-quorum", text));
+    }
+    if without.short_blocks > 0 {
+        let text = format!(
+            "{} still being repaired and would have too few replicas: wait until `cairnctl status` shows that every \
+             block is fully replicated",
+            quantity(without.short_blocks, "block is", "blocks are")
+        );
+        reasons.push(Reason::new("repair", text));
+    }
+    if without.moving_partitions > 0 {
+        let text = format!(
+            "{} moving to or from the affected disks: wait until `cairnctl status` shows 0 partitions moving",
+            quantity(without.moving_partitions, "partition is", "partitions are")
+        );
+        reasons.push(Reason::new("moving", text));
+    }
+    reasons
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.servers.join(", ");
+        if self.may_stop {
+            write!(f, "yes: applications can continue without {names}")?;
+            return match self.has_data {
+                true => write!(f, ". Restart it within 10 minutes, or its data will be re-replicated to other servers"),
+                false => Ok(()),
+            };
+        }
+        write!(f, "no: {names} must keep running")?;
+        self.reasons.iter().try_for_each(|reason| write!(f, "\n  {}", reason.text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, TableEpoch};
+    use cairn_proto::protocol::admin::MetadataMember;
+
+    use super::*;
+    use crate::cluster_report::json_text;
+
+    /// The lag value that marks a server that has stopped but is not yet considered down.
+    const SILENT: u64 = u64::MAX;
+
+    fn group(states: &[(NodeState, u64)]) -> ClusterStatus {
+        let metadata = (1..).zip(states).map(|(number, (state, lag))| MetadataStatus {
+            member: MetadataMember {
+                node: MetadataNodeId(number),
+                incarnation: Incarnation(1),
+                name: format!("meta{number}"),
+                address: SocketAddr::from(([127, 0, 0, 1], 1)),
+            },
+            state: *state,
+            lag_entries: Some(*lag),
+            clock_skew_ms: (*lag != SILENT).then_some(0),
+        });
+        ClusterStatus {
+            cluster: ClusterId(7),
+            leader: MetadataNodeId(1),
+            term: 1,
+            applied_index: 1,
+            metadata: metadata.collect(),
+            chunk: Vec::new(),
+            table: TableEpoch(1),
+            replicas: 3,
+            moving_partitions: 0,
+            under_replicated_blocks: 0,
+            sessions: Vec::new(),
+            write_reserve: Default::default(),
+            feature_level: 1,
+        }
+    }
+
+    #[test]
+    fn a_majority_of_metadata_servers_must_be_left() {
+        use NodeState::{Down, Learner, Up};
+        let ids = |states: &[(NodeState, u64)], names: &[&str]| -> Vec<&'static str> {
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            metadata_reasons(&group(states), &names).into_iter().map(|reason| reason.id).collect()
+        };
+        let three = [(Up, 0), (Up, 0), (Up, 3)];
+        assert!(ids(&three, &["meta1"]).is_empty() && ids(&three, &["chunk1"]).is_empty());
+        assert_eq!(ids(&three, &["meta1", "meta3"]), ["metadata-quorum"]);
+        assert_eq!(ids(&[(Up, 0)], &["meta1"]), ["metadata-quorum"]);
+        assert_eq!(ids(&[(Up, 0), (Up, 0), (Up, SILENT)], &["meta1"]), ["metadata-quorum"], "it has just stopped");
+        let one_down = [(Up, 0), (Down, 0), (Up, 0)];
+        assert_eq!(ids(&one_down, &["meta1"]), ["metadata-quorum"]);
+        assert!(ids(&one_down, &["meta2"]).is_empty(), "it is down already");
+        assert_eq!(ids(&[(Up, 0), (Up, 90_000), (Up, 0)], &["meta1"]), ["metadata-behind"]);
+        assert_eq!(ids(&[(Up, 0), (Up, 0), (Learner, 0)], &["meta1"]), ["metadata-quorum"], "a learner has no vote");
+    }
+
+    #[test]
+    fn what_the_data_needs_is_said_with_the_reason() {
+        let well = Availability { is_complete: true, partitions: 64, fewest_copies: 2, ..Availability::default() };
+        let ids = |without: Availability| -> Vec<&'static str> {
+            chunk_reasons(&without, 3).into_iter().map(|reason| reason.id).collect()
+        };
+        assert!(ids(well.clone()).is_empty());
+        assert!(ids(Availability { partitions: 0, fewest_copies: 0, ..well.clone() }).is_empty(), "it has no data");
+        assert_eq!(ids(Availability { is_complete: false, ..well.clone() }), ["not-known-yet"]);
+        let last = Availability { fewest_copies: 0, unwritable_partitions: 64, ..well.clone() };
+        assert_eq!(ids(last), ["last-copy", "write-quorum"]);
+        assert_eq!(ids(Availability { short_blocks: 1, moving_partitions: 7, ..well }), ["repair", "moving"]);
+    }
+
+    #[test]
+    fn the_answer_begins_with_yes_or_no() {
+        let verdict = |reasons: Vec<Reason>| Verdict {
+            may_stop: reasons.is_empty(),
+            servers: vec!["chunk2".into()],
+            has_data: true,
+            reasons,
+        };
+        assert!(verdict(Vec::new()).to_string().starts_with("yes: applications can continue without chunk2. Restart"));
+        let no = verdict(vec![Reason::new("repair", "because".into())]);
+        assert_eq!(no.to_string(), "no: chunk2 must keep running\n  because");
+        let json: serde_json::Value = serde_json::from_str(&json_text(&no)).unwrap();
+        assert_eq!((&json["may_stop"], &json["reasons"][0]["id"]), (&false.into(), &"repair".into()));
+    }
+}

@@ -16,6 +16,9 @@ S3_DATA_CLIENTS=(pyarrow==27.0.0 deltalake==1.7.0)
 export CAIRN_S3_CLIENTS=${CAIRN_S3_CLIENTS:-$TOOLS/s3}
 PYSPARK_VERSION=4.3.0
 export SPARK_HOME=${SPARK_HOME:-$TOOLS/spark/pyspark}
+# deploy/kubernetes-node needs a Kubernetes that supports cgroup v1.
+KUBERNETES_VERSION=1.34.3
+HELM_VERSION=4.2.0
 
 # install_crate NAME VERSION OPTIMIZATION-LEVEL. Most tools run for a moment only, and compile much faster at level 0.
 install_crate() {
@@ -58,6 +61,23 @@ install_spark() {
         --target "$TOOLS/spark" "pyspark==$PYSPARK_VERSION"
 }
 
+# Installs the programs of deploy/kubernetes-node. Debian's packages would start servers, so they are only extracted.
+install_kubernetes() {
+    local directory=$TOOLS/kubernetes package
+    packages iptables openssl umoci
+    [ "$(cat "$directory/installed" 2>/dev/null)" != "$KUBERNETES_VERSION $HELM_VERSION" ] || return 0
+    command -v micromamba >/dev/null || refuse "micromamba is not installed, and Debian has no Kubernetes servers" \
+        "Install micromamba, which fetches Kubernetes and Helm from conda-forge, then run this again."
+    rm -rf "$directory"
+    mkdir -p "$directory/debian"
+    micromamba create --quiet --yes --prefix "$directory/conda" --override-channels --channel conda-forge \
+        "kubernetes-"{server,node,client}"=$KUBERNETES_VERSION" "kubernetes-helm=$HELM_VERSION"
+    as_root apt-get update -q
+    (cd "$directory" && apt-get download -q busybox-static containerd containernetworking-plugins etcd-server runc)
+    for package in "$directory"/*.deb; do dpkg-deb -x "$package" "$directory/debian" && rm "$package"; done
+    echo "$KUBERNETES_VERSION $HELM_VERSION" >"$directory/installed"
+}
+
 install_default_tools() {
     mkdir -p "$TOOLS/bin"
     packages acl attr btrfs-progs git iproute2 python3 qemu-user rclone restic rsync shellcheck xfsprogs zstd
@@ -74,5 +94,6 @@ install_release_tools() {
     packages chromium postgresql
     install_s3_clients "${S3_DATA_CLIENTS[@]}"
     install_spark
+    install_kubernetes
     { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus
 }

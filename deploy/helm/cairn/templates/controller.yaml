@@ -1,0 +1,63 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "cairn.metadata" (list . "controller") | nindent 2 }}
+spec:
+  # Only one controller may run at a time. Mounted volumes do not depend on it.
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels:
+      {{- include "cairn.labels" (list . "controller") | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "cairn.labels" (list . "controller") | nindent 8 }}
+    spec:
+      serviceAccountName: {{ .Release.Name }}-controller
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.controller.nodeSelector }}
+      tolerations: {{ toJson .Values.controller.tolerations }}
+      containers:
+        - name: driver
+          {{- include "cairn.image" . | nindent 10 }}
+          command:
+            - cairn-csi
+            - controller
+            - --driver-name={{ .Values.driverName }}
+            - --node-id=$(NODE_NAME)
+            - --state-dir=/var/lib/cairn-csi
+            - --token-file=/run/cairn-token/token
+            - --endpoint=/csi/csi.sock
+            - --metrics={{ .Values.controller.metricsAddress }}
+          env:
+            {{- include "cairn.environment" . | nindent 12 }}
+          {{- include "cairn.unprivileged" . | nindent 10 }}
+          {{- include "cairn.probes" (printf "port: %s" (splitList ":" .Values.controller.metricsAddress | last)) | nindent 10 }}
+          resources: {{ toJson .Values.controller.resources }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: state, mountPath: /var/lib/cairn-csi}
+            - {name: token, mountPath: /run/cairn-token, readOnly: true}
+        {{- range $name := compact (list "provisioner" "resizer" (ternary "snapshotter" "" (eq (include "cairn.hasSnapshots" .) "true"))) }}
+        - name: {{ $name }}
+          image: {{ get $.Values.sidecars $name }}
+          args:
+            - --csi-address=/csi/csi.sock
+            - --timeout=120s
+            - --leader-election
+            {{- if eq $name "resizer" }}
+            # Volumes grow while they are in use, so the resizer need not watch pods.
+            - --handle-volume-inuse-error=false
+            {{- end }}
+          {{- include "cairn.unprivileged" $ | nindent 10 }}
+          # The socket belongs to root.
+            runAsUser: 0
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        {{- end }}
+      volumes:
+        - {name: socket, emptyDir: {}}
+        - name: state
+          hostPath: {path: {{ .Values.stateDirectory }}/controller, type: DirectoryOrCreate}
+        {{- include "cairn.tokenVolume" (list . "controller") | nindent 8 }}

@@ -1,0 +1,78 @@
+{{- /*
+Two pods on each node hold the kernel connection of every mount: `node` serves CSI, and `mounts` runs the clients. A pod
+that is told to stop waits until another one has the connections, so applications survive the replacement of either.
+*/}}
+{{- $kubelet := .Values.kubeletDirectory }}
+{{- range $role := list "node" "mounts" }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  {{- include "cairn.metadata" (list $ $role) | nindent 2 }}
+spec:
+  updateStrategy:
+    type: RollingUpdate
+    {{- if eq $role "mounts" }}
+    # The new pod takes over the mounts while the old one is still running.
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+    {{- else }}
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
+    {{- end }}
+  selector:
+    matchLabels:
+      {{- include "cairn.labels" (list $ $role) | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "cairn.labels" (list $ $role) | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      # Clients reach a chunk server on the same node through a local socket, and inspect the processes that call them.
+      hostNetwork: true
+      hostPID: true
+      # This exceeds the 60 s for which a pod waits for a successor.
+      terminationGracePeriodSeconds: 90
+      priorityClassName: {{ $.Values.node.priorityClassName | quote }}
+      imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
+      nodeSelector: {{ toJson $.Values.node.nodeSelector }}
+      tolerations: {{ toJson $.Values.node.tolerations }}
+      containers:
+        - name: {{ $role }}
+          {{- include "cairn.image" $ | nindent 10 }}
+          command:
+            - cairn-csi
+            - {{ $role }}
+            - --node-id=$(NODE_NAME)
+            - --state-dir=/var/lib/cairn-csi
+            - --token-file=/run/cairn-token/token
+            {{- if eq $role "node" }}
+            - --driver-name={{ $.Values.driverName }}
+            - --endpoint={{ $kubelet }}/plugins/{{ $.Values.driverName }}/csi.sock
+            - --registration-dir={{ $kubelet }}/plugins_registry
+            - --metrics=127.0.0.1:{{ $.Values.node.metricsPort }}
+          {{- include "cairn.probes" (printf "host: 127.0.0.1, port: %v" $.Values.node.metricsPort) | nindent 10 }}
+            {{- else }}
+          # Two of these pods share the node's network during an upgrade, so they cannot have a port.
+          readinessProbe:
+            exec: {command: [cairn-csi, ready, --state-dir=/var/lib/cairn-csi]}
+            periodSeconds: 5
+            timeoutSeconds: 10
+            {{- end }}
+          env:
+            {{- include "cairn.environment" $ | nindent 12 }}
+          securityContext: {privileged: true}
+          resources: {{ toJson (get $.Values $role).resources }}
+          volumeMounts:
+            - {name: kubelet, mountPath: {{ $kubelet }}, mountPropagation: Bidirectional}
+            - {name: state, mountPath: /var/lib/cairn-csi}
+            - {name: token, mountPath: /run/cairn-token, readOnly: true}
+            # A container's own /sys can be read-only, and the clients set their read-ahead there.
+            - {name: sys, mountPath: /sys}
+            - {name: fuse, mountPath: /dev/fuse}
+      volumes:
+        - {name: kubelet, hostPath: {path: {{ $kubelet }}, type: Directory}}
+        - {name: state, hostPath: {path: {{ $.Values.stateDirectory }}/node, type: DirectoryOrCreate}}
+        - {name: sys, hostPath: {path: /sys, type: Directory}}
+        - {name: fuse, hostPath: {path: /dev/fuse, type: CharDevice}}
+        {{- include "cairn.tokenVolume" (list $ "node") | nindent 8 }}
+{{- end }}

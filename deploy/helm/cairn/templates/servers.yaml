@@ -1,0 +1,100 @@
+{{- if .Values.servers.enabled }}
+{{- range $role, $ports := dict "meta" (list 7001 9001) "chunk" (list 7101 9101) }}
+{{- $values := get $.Values.servers $role }}
+{{- $count := include "cairn.serverCount" $values | int }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "cairn.metadata" (list $ $role) | nindent 2 }}
+spec:
+  # A server's name, address and data belong to its node. The host ports keep a second pod off that node.
+  replicas: {{ $count }}
+  serviceName: {{ $.Release.Name }}-{{ $role }}
+  # No metadata server becomes ready alone, so the pods must start together. Upgrades still replace one at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels:
+      {{- include "cairn.labels" (list $ $role) | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "cairn.labels" (list $ $role) | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      hostNetwork: true
+      terminationGracePeriodSeconds: 300
+      imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
+      nodeSelector: {{ toJson $values.nodeSelector }}
+      tolerations: {{ toJson $.Values.servers.tolerations }}
+      containers:
+        - name: {{ $role }}
+          {{- include "cairn.image" $ | nindent 10 }}
+          command: [cairn-pod, {{ $role }}]
+          env:
+            {{- include "cairn.environment" $ | nindent 12 }}
+          ports:
+            - {name: cairn, containerPort: {{ first $ports }}, protocol: UDP}
+            - {name: metrics, containerPort: {{ last $ports }}, protocol: TCP}
+          {{- include "cairn.unprivileged" $ | nindent 10 }}
+          {{- include "cairn.probes" "port: metrics" | nindent 10 }}
+          {{- /* With fewer than three servers, the cluster can never do without one. */}}
+          {{- if ge $count 3 }}
+          lifecycle:
+            preStop:
+              exec: {command: [cairn-pod, await-stop, {{ $role }}]}
+          {{- end }}
+          resources: {{ toJson $values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/cairn}
+            - {name: token, mountPath: /run/cairn-token, readOnly: true}
+      volumes:
+        - {name: data, hostPath: {path: {{ $values.directory }}, type: DirectoryOrCreate}}
+        - name: token
+          secret:
+            secretName: {{ $.Release.Name }}-joining
+            # The first metadata server must run before any token can be created.
+            optional: {{ eq $role "meta" }}
+            defaultMode: 0400
+            items: [{key: {{ $role }}, path: token}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "cairn.metadata" (list $ $role) | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "cairn.labels" (list $ $role) | nindent 6 }}
+{{- end }}
+---
+# The pod in which administrators run cairnctl.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "cairn.metadata" (list . "admin") | nindent 2 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "cairn.labels" (list . "admin") | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "cairn.labels" (list . "admin") | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      tolerations: {{ toJson .Values.servers.tolerations }}
+      containers:
+        - name: admin
+          {{- include "cairn.image" . | nindent 10 }}
+          command: [sh, -c, "trap exit TERM; sleep 2000000000 & wait"]
+          {{- include "cairn.unprivileged" . | nindent 10 }}
+          volumeMounts:
+            - {name: identity, mountPath: /etc/cairn, readOnly: true}
+      volumes:
+        # Cairn refuses a key that all users may read, which is a Secret's default.
+        - {name: identity, secret: {secretName: {{ .Release.Name }}-admin, defaultMode: 0400}}
+{{- end }}

@@ -1,0 +1,79 @@
+# docs/kubernetes.md explains these values.
+
+# The image that deploy/image builds. The default tag is the chart's version.
+image:
+  repository: localhost/cairn
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# To use an existing cluster, set `token` to the output of:
+#   cairnctl token create --for mount --folder /volumes --manage --uses 1000 --hours 8760
+token: ""
+# The same without --manage, for the nodes. The default is `token`.
+nodeToken: ""
+# Instead of `token` and `nodeToken`, the name of a Secret that has the tokens under the keys `controller` and `node`.
+tokenSecret: ""
+
+# A second release in the same Kubernetes cluster needs its own driver name, state directory and node.metricsPort.
+driverName: csi.cairn.dev
+kubeletDirectory: /var/lib/kubelet
+# The directory on each node in which the driver keeps its keys and sockets.
+stateDirectory: /var/lib/cairn-csi
+
+storageClass:
+  create: true
+  name: cairn
+  isDefault: false
+  reclaimPolicy: Delete
+  parameters: {}
+  mountOptions: []
+
+controller:
+  metricsAddress: 0.0.0.0:9402
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+  nodeSelector: {}
+  tolerations: []
+
+sidecars:
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  # This one runs only if the Kubernetes cluster has the VolumeSnapshot API.
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0
+
+node:
+  # A port on the node's loopback address, for the probes.
+  metricsPort: 9401
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  # These three also apply to the pods that run the mounts.
+  nodeSelector: {}
+  tolerations:
+    - operator: Exists
+  priorityClassName: system-node-critical
+
+mounts:
+  # One container runs the clients of all volumes on a node. A memory limit would let one volume interrupt the others.
+  resources:
+    requests: {cpu: 50m, memory: 256Mi}
+
+servers:
+  enabled: false
+  # The replication factor of a new cluster. The default is 3, or the number of chunk servers if that is smaller.
+  replicas: 0
+  tolerations: []
+  meta:
+    # One server runs on each node with these labels.
+    nodeSelector: {cairn/meta: "true"}
+    # The number of those nodes. With 0, Helm counts them, which `helm template` cannot do.
+    count: 0
+    directory: /var/lib/cairn/meta
+    resources:
+      requests: {cpu: 100m, memory: 1Gi}
+  chunk:
+    nodeSelector: {cairn/chunk: "true"}
+    count: 0
+    directory: /var/lib/cairn/chunk
+    resources:
+      requests: {cpu: 100m, memory: 512Mi}

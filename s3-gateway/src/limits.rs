@@ -44,3 +44,5 @@ pub(crate) const ATTEMPTS: usize = 32;
 pub(crate) const CALLS_AT_ONCE: usize = 16;
 /// The size of the pieces in which data is read, hashed and written, in bytes.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
+/// How many pieces of a download are being read or are waiting to be sent.
+pub(crate) const PIECES_AT_ONCE: usize = 3;

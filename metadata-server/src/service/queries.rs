@@ -227,7 +227,8 @@ fn needs_of_holder(query: &Query) -> Option<InodeId> {
 /// on the inode may have unsent changes to that state.
 fn shows_state(query: &Query, inode: InodeId) -> bool {
     match query {
-        Query::Lookup { .. } | Query::Attributes { .. } | Query::Extents { .. } | Query::SomeExtents { .. } => true,
+        Query::Lookup { .. } | Query::Attributes { .. } => true,
+        Query::Extents { .. } | Query::SomeExtents { .. } | Query::Contents { .. } => true,
         // A listing depends only on the directory itself. If another session holds the exclusive lease on a listed
         // inode, that entry is returned without attributes.
         Query::ReadDirectory { inode: directory, .. }

@@ -1,9 +1,11 @@
 //! Implements GetObject and HeadObject.
 
+use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream;
+use futures::{StreamExt, TryStreamExt, stream};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
 use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, StreamingBlob};
@@ -12,13 +14,14 @@ use s3s::{Body, S3Error, S3Request, S3Response, s3_error};
 use crate::accounts::Catalog;
 use crate::checksum::Checksum;
 use crate::failure::{Result, refuse};
+use crate::limits::PIECES_AT_ONCE;
 use crate::request::signature::text;
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::{Conditions, contains, http_date};
 use crate::store::files::Files;
 use crate::store::key::Key;
 use crate::store::metadata::{CONTENT_HEADERS, decode_tags};
-use crate::store::object::{Object, Reader, describe, retry_contended};
+use crate::store::object::{Object, Reader, describe, retry_contended, take_piece};
 use crate::store::part_table;
 
 /// What both operations ask for.
@@ -65,24 +68,19 @@ pub(super) async fn head_object(
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
 
-/// Reads each piece while the previous one is being sent. If the file changes, the stream fails, and the client
+/// Reads the next pieces in parallel while one is being sent. If the file changes, the stream fails, and the client
 /// receives fewer bytes than Content-Length has announced.
 fn stream_from(reader: Reader, first: Bytes, mut range: Range<u64>) -> StreamingBlob {
-    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
-    tokio::spawn(async move {
-        while !range.is_empty()
-            && let Ok(slot) = sender.reserve().await
-        {
-            let piece = reader.next_piece(&mut range).await;
-            if let Err(error) = &piece {
-                tracing::info!(%error, "a download is aborted, because its file has changed or cannot be read");
-                range.end = range.start;
-            }
-            slot.send(piece.map_err(|failure| std::io::Error::other(failure.to_string())));
-        }
+    let reader = Arc::new(reader);
+    let pieces = std::iter::from_fn(move || (!range.is_empty()).then(|| take_piece(&mut range)));
+    let rest = stream::iter(pieces).map(move |piece| {
+        let reader = reader.clone();
+        tokio::spawn(async move { reader.read(piece).await.map_err(|failure| io::Error::other(failure.to_string())) })
     });
-    let rest = stream::poll_fn(move |context| receiver.poll_recv(context));
-    StreamingBlob::wrap(futures::StreamExt::chain(stream::iter([Ok(first)]), rest))
+    let rest = rest.buffered(PIECES_AT_ONCE).map(|read| read?).inspect_err(|error| {
+        tracing::info!(%error, "a download is aborted, because its file has changed or cannot be read");
+    });
+    StreamingBlob::wrap(stream::iter([Ok(first)]).chain(rest))
 }
 
 fn set(headers: &mut HeaderMap, name: &'static str, value: impl Into<Vec<u8>>) -> Result<()> {

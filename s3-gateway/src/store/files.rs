@@ -77,6 +77,19 @@ impl Files {
         if_present(self.calls.run("getxattr", move |core, caller| async move { core.label(caller, inode).await }).await)
     }
 
+    /// Fetches the label of a file, these attributes and its first extent together, unless the label is cached.
+    pub(crate) async fn prefetch(&self, file: &Attributes, xattrs: &[&'static str]) -> Result<()> {
+        if !self.core().lacks_label(file) {
+            return Ok(());
+        }
+        let (inode, xattrs) = (file.inode, xattrs.iter().map(|name| Bytes::from(*name)).collect());
+        let call = move |core: Arc<Filesystem>, caller| async move {
+            core.prefetch_object(caller, inode, xattrs).await;
+            Ok(())
+        };
+        self.calls.run("getxattr", call).await
+    }
+
     pub(crate) async fn xattr(&self, of: &Attributes, name: &str) -> Result<Option<Bytes>> {
         if !of.xattrs.may_have(name.as_bytes()) {
             return Ok(None);

@@ -10,7 +10,7 @@ use super::bucket::OpenBucket;
 use super::files::{Files, OpenFile};
 use super::key::Key;
 use super::label::{EXPLICIT, Label};
-use super::metadata::Metadata;
+use super::metadata::{HEADERS_XATTR, Metadata, TAGS_XATTR};
 use super::permissions::{READ, require};
 use crate::checksum::{Algorithm, Digester, Digests};
 use crate::failure::{Result, contended, if_present, no_such_key};
@@ -88,10 +88,18 @@ pub(crate) async fn find(bucket: &OpenBucket, key: &Key) -> Result<Object> {
 /// Returns an object that the user may read, with its metadata.
 pub(crate) async fn describe(bucket: &OpenBucket, key: &Key) -> Result<(Object, Metadata)> {
     let (files, entry) = (&bucket.files, entry(bucket, key).await?);
+    files.prefetch(&entry, &[HEADERS_XATTR, TAGS_XATTR]).await?;
     let (object, metadata) = futures::join!(Object::of_entry(files, &entry, key), Metadata::of(files, &entry));
     let object = object?.ok_or_else(no_such_key)?;
     require(files, &object.attributes, READ).await?;
     Ok((object, metadata?))
+}
+
+/// Removes the first piece from a range, and returns it. Pieces are aligned, so that they do not straddle blocks.
+pub(crate) fn take_piece(range: &mut Range<u64>) -> Range<u64> {
+    let start = range.start;
+    range.start += (range.end - start).min(PIECE_BYTES as u64 - start % PIECE_BYTES as u64);
+    start..range.start
 }
 
 /// Reads one version of a file. Every call fails with [`contended`] once the file's data has changed.
@@ -109,11 +117,14 @@ impl Reader {
 
     /// Reads the beginning of a range, and removes it from the range.
     pub(crate) async fn next_piece(&self, range: &mut Range<u64>) -> Result<Bytes> {
-        // Aligned pieces do not straddle blocks.
-        let length = (range.end - range.start).min(PIECE_BYTES as u64 - range.start % PIECE_BYTES as u64);
-        let data = self.file.read(range.start, length as u32).await?;
+        self.read(take_piece(range)).await
+    }
+
+    /// Reads a range that [`take_piece`] has returned.
+    pub(crate) async fn read(&self, piece: Range<u64>) -> Result<Bytes> {
+        let length = piece.end - piece.start;
+        let data = self.file.read(piece.start, length as u32).await?;
         self.check(data.len() as u64 == length).await?;
-        range.start += length;
         Ok(data.into())
     }
 

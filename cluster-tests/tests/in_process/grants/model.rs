@@ -200,6 +200,10 @@ impl Model {
                 self.about(*inode, |node| self.is_root() && (!self.is_away(node) || node.open == Some(OpenMode::Write)))
             }
             Query::Xattr { inode, .. } => self.stat(*inode),
+            Query::Contents { inode, xattrs } => {
+                let each = xattrs.iter().map(|name| self.query(&Query::Xattr { inode: *inode, name: name.clone() }));
+                each.fold(self.read(*inode), Verdict::max)
+            }
             Query::Statfs => Allowed,
             Query::LockInTheWay { session, lock } => {
                 only_if(*session == self.session).max(self.any_descriptor(lock.inode))

@@ -184,6 +184,7 @@ pub(super) fn queries(Site { directory, file: inode }: Site, session: SessionId)
         Query::KeptForReaders { session, after: InodeId(0), limit: 10 },
     ];
     all.extend(XATTRS.map(|name| Query::Xattr { inode, name: name.into() }));
+    all.extend(XATTRS.map(|name| Query::Contents { inode, xattrs: vec![name.into()] }));
     all
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NodeKind, Query, QueryResult};
 use cairn_proto::protocol::publication::{
     Condition, Content, LABEL_XATTR, Publication, ScannedEntry, ScannedName, current_label,
 };
@@ -124,6 +124,19 @@ impl Objects {
                 label => state = Some((found, label?)),
             }
         }
+    }
+
+    /// Caches the label of a file, the named extended attributes and, if the file is small, its data. This takes one
+    /// query. Errors are ignored, because the calls that need these values report them.
+    pub async fn prefetch_object(&self, caller: Caller, inode: InodeId, mut xattrs: Vec<Bytes>) {
+        xattrs.push(LABEL_XATTR.into());
+        drop(self.router.query(caller.request, Query::Contents { inode, xattrs }).await);
+    }
+
+    /// Returns whether [`Self::prefetch_object`] would save queries.
+    pub fn lacks_label(&self, file: &Attributes) -> bool {
+        let is_known = || self.shared.leases.read_cached(|cache, time| cache.xattr(file.inode, LABEL_XATTR, time));
+        file.kind == NodeKind::File && file.xattrs.others && is_known().is_none()
     }
 
     /// Returns the attributes of an inode, and the label that belongs to them. The label is empty if there is none.

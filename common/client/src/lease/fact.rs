@@ -155,6 +155,13 @@ impl Fact {
                 };
                 Vec::from_iter(ExtentPage::of(query, result).and_then(fact))
             }
+            (Query::Contents { inode, xattrs }, Ok(QueryResult::Contents { values, extents, data_version })) => {
+                let (inode, version) = (*inode, *data_version);
+                let xattrs = xattrs.iter().cloned().zip(values.iter().cloned());
+                let extents = extents.clone().map(AllExtents::complete);
+                let xattrs = xattrs.map(|(name, value)| Self::Xattr { inode, name, value });
+                xattrs.chain(extents.map(|extents| Self::Extents { inode, version, extents })).collect()
+            }
             _ => Vec::new(),
         }
     }

@@ -457,6 +457,13 @@ pub enum Query {
         /// The maximum number of entries to return. At least 1.
         limit: u32,
     },
+    /// Reads several extended attributes of a file together with its first extent. Response: `Contents`.
+    Contents {
+        /// The file.
+        inode: InodeId,
+        /// The names of the attributes. More than [`super::publication::CONTENTS_XATTRS_MAX`] are `Invalid`.
+        xattrs: Vec<Bytes>,
+    },
 }
 
 /// An entry of a directory.
@@ -486,6 +493,7 @@ impl Query {
             | Self::ReadDirectory { inode, .. }
             | Self::Extents { inode, .. }
             | Self::SomeExtents { inode, .. }
+            | Self::Contents { inode, .. }
             | Self::Xattr { inode, .. }
             | Self::Xattrs { inode }
             | Self::Parent { inode } => Some(*inode),
@@ -546,6 +554,15 @@ pub enum QueryResult {
         entries: Vec<ScannedName>,
         /// True if no entry follows these entries.
         end: bool,
+    },
+    /// Extended attributes and data of a file.
+    Contents {
+        /// The value of each requested attribute, or `None` if it does not exist.
+        values: Vec<Option<Bytes>>,
+        /// All extents of the file, or `None` if it has extents that do not begin at its start.
+        extents: Option<Vec<Extent>>,
+        /// The version of the data.
+        data_version: DataVersion,
     },
 }
 
@@ -737,6 +754,7 @@ impl Versioned for MetadataRequest {
             Self::Mutate { mutation, .. } => mutation.wire_version(),
             Self::MutateFor { mutation, .. } => mutation.wire_version().max(WireVersion::V2),
             Self::Query { query: Query::SomeExtents { .. } | Query::Neighbors { .. } | Query::Scan { .. }, .. }
+            | Self::Query { query: Query::Contents { .. }, .. }
             | Self::RecallsDone { .. } => WireVersion::V3,
             Self::Discard { .. }
             | Self::StillSending { .. }

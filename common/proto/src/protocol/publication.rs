@@ -15,6 +15,8 @@ use crate::name::Name;
 
 /// The size of the largest label, in bytes.
 pub const LABEL_MAX_BYTES: usize = 1 << 10;
+/// The largest number of extended attributes that `Query::Contents` reads. It bounds the size of the response.
+pub const CONTENTS_XATTRS_MAX: usize = 4;
 /// The hidden extended attribute that stores a label, in the form that [`stored_label`] returns.
 pub const LABEL_XATTR: &[u8] = b"system.cairn.label";
 

@@ -1,5 +1,6 @@
 //! Namespace queries. Each query reads one view, changes nothing, and does only the work that its response requires.
 
+mod contents;
 mod extents;
 mod names;
 mod opens;
@@ -33,6 +34,7 @@ pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryR
         Query::SomeExtents { inode, from, to, needed_to, spare } => {
             extents::extents(view, *inode, (*from, *to), *needed_to, *spare)
         }
+        Query::Contents { inode, xattrs } => contents::contents(view, *inode, xattrs),
         Query::Xattr { inode, name } => xattrs::value(view, *inode, name),
         Query::Xattrs { inode } => xattrs::names(view, *inode),
         Query::Statfs => statfs(view),

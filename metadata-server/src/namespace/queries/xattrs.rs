@@ -17,12 +17,15 @@ use crate::namespace::records::Opaque;
 use crate::storage::ReadView;
 
 pub(super) fn value(view: &dyn ReadView, id: InodeId, name: &[u8]) -> Result<QueryResult, Fault> {
+    Ok(QueryResult::Bytes(find(view, id, name)?.ok_or(FsError::NoAttribute)?))
+}
+
+pub(super) fn find(view: &dyn ReadView, id: InodeId, name: &[u8]) -> Result<Option<Bytes>, Fault> {
     check_xattr_name(name)?;
     if read::requested_inode(view, id)?.xattr_list_bytes == 0 {
-        return Err(FsError::NoAttribute.into());
+        return Ok(None);
     }
-    let (_, Opaque(value)) = read::latest(view, &keys::xattr(id, name))?.ok_or(FsError::NoAttribute)?;
-    Ok(QueryResult::Bytes(value))
+    Ok(read::latest(view, &keys::xattr(id, name))?.map(|(_, Opaque(value))| value))
 }
 
 pub(super) fn names(view: &dyn ReadView, id: InodeId) -> Result<QueryResult, Fault> {

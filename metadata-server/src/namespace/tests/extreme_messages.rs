@@ -246,6 +246,7 @@ pub(super) fn query() -> impl Strategy<Value = Query> {
             .prop_map(|(inode, from, to, needed_to, spare)| Query::SomeExtents { inode, from, to, needed_to, spare }),
         (inode(), text()).prop_map(|(inode, name)| Query::Xattr { inode, name }),
         inode().prop_map(|inode| Query::Xattrs { inode }),
+        (inode(), text(), 0..7_usize).prop_map(|(inode, name, n)| Query::Contents { inode, xattrs: vec![name; n] }),
         Just(Query::Statfs),
         inode().prop_map(|inode| Query::Parent { inode }),
         (number(), lock()).prop_map(|(session, lock)| Query::LockInTheWay { session: SessionId(session), lock }),

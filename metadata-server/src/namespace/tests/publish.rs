@@ -8,7 +8,7 @@ use cairn_proto::ids::{DataVersion, InodeId};
 use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NodeKind, OpenMode, Query, QueryResult};
-use cairn_proto::protocol::publication::{Condition, Content, LABEL_MAX_BYTES, Publication};
+use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, LABEL_MAX_BYTES, Publication};
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
@@ -91,6 +91,28 @@ fn expected(condition: &Condition, old: Option<(Attributes, &Bytes)>) -> Result<
         (Condition::Labeled(wanted), Some((_, label))) => wanted == label,
     };
     if is_met { Ok(()) } else { Err(FsError::Stale) }
+}
+
+#[test]
+fn the_contents_of_a_file_have_the_named_attributes_and_all_extents_or_none() {
+    let mut files = Files::new();
+    let (name, value) = (Bytes::from("user.a"), Bytes::from("value"));
+    let new = publication("a", Content::Inline("data".into()), Condition::Any);
+    let inode = files.publish(Publication { xattrs: vec![(name.clone(), value.clone())], ..new }).unwrap().inode;
+    let ask = |files: &Files, xattrs| files.machine.ask(Query::Contents { inode, xattrs });
+    let Ok(QueryResult::Contents { values, extents, .. }) = ask(&files, vec!["user.b".into(), name.clone()]) else {
+        panic!()
+    };
+    assert_eq!(values, [None, Some(value)]);
+    assert!(matches!(&extents.unwrap()[..], [only] if only.content == ExtentContent::Inline("data".into())));
+    assert!(ask(&files, vec![name.clone(); CONTENTS_XATTRS_MAX]).is_ok());
+    assert_eq!(ask(&files, vec![name; CONTENTS_XATTRS_MAX + 1]), Err(FsError::Invalid));
+
+    let inode = files.unnamed(true);
+    let ask = |files: &Files| files.machine.ask(Query::Contents { inode, xattrs: Vec::new() });
+    assert!(matches!(ask(&files), Ok(QueryResult::Contents { extents: Some(_), .. })));
+    files.write(inode, 1 << 30);
+    assert!(matches!(ask(&files), Ok(QueryResult::Contents { extents: None, .. })));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use cairn_proto::protocol::access::{Grant, NOBODY};
 use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
-use cairn_proto::protocol::publication::{Condition, Content, Publication};
+use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, Publication};
 
 use super::check::{Check, NO_INODE, Refusal};
 use crate::namespace::access;
@@ -88,6 +88,13 @@ impl Check<'_> {
                 (inode, Need::Read)
             }
             Query::Xattr { inode, name } => (inode, need_to_read_xattr(name)),
+            Query::Contents { inode, xattrs } => {
+                // The query refuses a longer list, so the rest of it needs no check.
+                for name in xattrs.iter().take(CONTENTS_XATTRS_MAX) {
+                    self.require(inode, need_to_read_xattr(name))?;
+                }
+                (inode, Need::Read)
+            }
             // The client must not see anything above the granted directory, so that directory is reported as its own
             // parent.
             Query::Parent { inode } if *inode == self.grant.folder => {

@@ -202,6 +202,10 @@ impl Backend for MemoryBackend {
         self.metadata.leave_lock_queue(request, ticket).await
     }
 
+    fn metadata(&self) -> &MetadataClient {
+        &self.metadata
+    }
+
     fn session(&self) -> SessionId {
         self.metadata.session()
     }

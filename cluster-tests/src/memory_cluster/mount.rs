@@ -1,14 +1,18 @@
 //! Mounts of the cluster in memory, and calls on them as a program makes them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_client::cluster::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
 use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::handover::Record;
+use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
+use cairn_client::snapshots::SnapshotTree;
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::name::Name;
 use tokio::sync::mpsc;
@@ -28,6 +32,49 @@ pub struct Mount {
     pub session: SessionId,
     /// Until when its leases are valid.
     pub leases: Arc<LeaseClock>,
+    network: Arc<Network>,
+}
+
+impl Mount {
+    /// Loses all further messages of this client, but not those that another client sends about its session.
+    pub fn kill(&self) {
+        self.network.is_dead.store(true, Ordering::SeqCst);
+    }
+
+    /// Starts a successor that continues this mount's session from a record.
+    pub async fn resume(
+        &self,
+        record: &[u8],
+        kernel: Arc<dyn KernelCaches>,
+        snapshots: &SnapshotTree,
+    ) -> Result<Self, ClientError> {
+        let Network { cluster, certificate, .. } = &*self.network;
+        let (record, network) = (Record::decode(record).expect("a record"), network(cluster, certificate));
+        let (events, received) = mpsc::unbounded_channel();
+        let clock = cluster.server.clock();
+        let metadata = MetadataClient::resume(network.clone(), client_settings(), clock, events, &record).await?;
+        let (session, leases) = (metadata.session(), metadata.leases().clone());
+        let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });
+        let settings = self.filesystem.settings().clone();
+        let (filesystem, leftovers) = Filesystem::resume(backend, settings, received, record, snapshots).await;
+        filesystem.set_kernel(kernel);
+        filesystem.drop_leftovers(leftovers).await;
+        Ok(Self { filesystem, session, leases, network })
+    }
+}
+
+fn network(cluster: &Arc<MemoryCluster>, certificate: &'static str) -> Arc<Network> {
+    Arc::new(Network { cluster: cluster.clone(), certificate, is_dead: AtomicBool::new(false) })
+}
+
+fn client_settings() -> MetadataClientSettings {
+    // A session ends when another client of its name opens one.
+    let client = format!("mount {:x}", rand::random::<u64>());
+    MetadataClientSettings {
+        call_timeout: limit(Duration::from_secs(5)),
+        attempt_timeout: Duration::from_secs(5),
+        ..MetadataClientSettings::new(vec![ADDRESS], client)
+    }
 }
 
 /// A mount of the cluster whose leases count already.
@@ -62,23 +109,17 @@ pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> 
 
 /// The same under the name of a certificate, with its grant.
 pub async fn mount_under(cluster: &Arc<MemoryCluster>, certificate: &'static str, settings: MountSettings) -> Mount {
-    // A session ends when another client of its name opens one.
-    let client = format!("mount {:x}", rand::random::<u64>());
-    let client_settings = MetadataClientSettings {
-        call_timeout: limit(Duration::from_secs(5)),
-        attempt_timeout: Duration::from_secs(5),
-        ..MetadataClientSettings::new(vec![ADDRESS], client)
-    };
     let (events, received) = mpsc::unbounded_channel();
-    let network = Arc::new(Network { cluster: cluster.clone(), certificate });
-    let metadata =
-        MetadataClient::open(network, client_settings, cluster.server.clock(), events).await.expect("a session");
+    let network = network(cluster, certificate);
+    let metadata = MetadataClient::open(network.clone(), client_settings(), cluster.server.clock(), events)
+        .await
+        .expect("a session");
     let (session, leases) = (metadata.session(), metadata.leases().clone());
     let settings = settings.under(metadata.grant().await.expect("its grant"));
     let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });
     let filesystem = Filesystem::start(backend, settings, received);
     until("leases count", || leases.read().shared_valid()).await;
-    Mount { filesystem, session, leases }
+    Mount { filesystem, session, leases, network }
 }
 
 /// Waits for something that must come.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -80,6 +80,8 @@ pub(super) struct Network {
     pub(super) cluster: Arc<MemoryCluster>,
     /// The name in the certificate of the mount.
     pub(super) certificate: &'static str,
+    /// Whether the client has died, so that none of its messages arrives any more.
+    pub(super) is_dead: AtomicBool,
 }
 
 #[async_trait]
@@ -93,7 +95,7 @@ impl Transport for Network {
         }
         let session = message.session();
         cluster.delay().await;
-        if cluster.traffic.loses(session) {
+        if cluster.traffic.loses(session) || self.is_dead.load(Ordering::SeqCst) {
             tokio::time::sleep(call.timeout).await;
             return Err(TransportError::NoAnswer { address, reason: "cut off".into() });
         }

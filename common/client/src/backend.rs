@@ -158,6 +158,8 @@ pub trait Backend: Send + Sync + 'static {
     async fn still_sending(&self) -> Result<(), ClientError> {
         Ok(())
     }
+    /// Returns the client of the metadata group, for handing over the session.
+    fn metadata(&self) -> &MetadataClient;
     /// Returns the ID of the session.
     fn session(&self) -> SessionId;
     /// Returns whether the cluster has ended the session. Nothing can be written in a session that has ended.
@@ -326,6 +328,10 @@ impl Backend for Cluster {
 
     async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
         self.metadata.leave_lock_queue(request, ticket).await
+    }
+
+    fn metadata(&self) -> &MetadataClient {
+        &self.metadata
     }
 
     fn session(&self) -> SessionId {

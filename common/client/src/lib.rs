@@ -11,6 +11,7 @@ pub mod detached_call;
 pub mod errno;
 pub mod extent_page;
 pub mod filesystem;
+pub mod handover;
 pub mod kernel_caches;
 pub mod lease;
 pub mod lease_manager;

@@ -2,11 +2,11 @@
 //! that order. Shutdown uses the reverse order.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::cluster::{
-    ChunkClient, ChunkClientSettings, ClientError, MetadataClient, MetadataClientSettings, TableSource,
+    ChunkClient, ChunkClientSettings, ClientError, MetadataClient, MetadataClientSettings, TableSource, succession,
 };
 use cairn_net::exit_status;
 use cairn_net::identity::{Identity, IdentityError};
@@ -15,19 +15,23 @@ use cairn_net::transport::Transport;
 use cairn_net::transport::local::LocalTransport;
 use cairn_net::transport::quic::{QuicError, QuicTransport};
 use cairn_proto::clock::SystemClock;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{ClusterId, InodeId};
 use cairn_runtime::config::NodeConfig;
 use cairn_runtime::telemetry::metric_names::{
     MOUNT_CACHE_HITS, MOUNT_CACHE_MISSES, MOUNT_DIRTY_BYTES, MOUNT_LEASES, MOUNT_OPEN_FILES, MOUNT_WRITE_GRANT_BYTES,
 };
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Cluster};
 use crate::chosen_root::{self, RootError};
 use crate::filesystem::Filesystem;
 use crate::filesystem::session_recovery::KernelLeftovers;
+use crate::handover::{HandoverError, Journal, Record};
+use crate::kernel_caches::KernelCaches;
 use crate::serving::Serving;
 use crate::settings::MountSettings;
+use crate::snapshots::SnapshotTree;
 
 /// The interval at which the client checks whether its session has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -51,6 +55,9 @@ pub enum StartError {
     /// The session was lost immediately after it was opened.
     #[error(transparent)]
     Lost(#[from] ClientError),
+    /// The state of the previous client cannot be taken over.
+    #[error(transparent)]
+    Handover(#[from] HandoverError),
     /// No session could be opened with the cluster.
     #[error("no session with the cluster at {servers}: {error}")]
     Session {
@@ -64,7 +71,11 @@ pub enum StartError {
 impl StartError {
     /// Returns whether this is a configuration error, which makes every start fail until an administrator corrects it.
     pub fn is_configuration_error(&self) -> bool {
-        matches!(self, Self::Identity(error) if exit_status::is_configuration_error(error))
+        match self {
+            Self::Identity(error) => exit_status::is_configuration_error(error),
+            Self::Handover(error) => error.is_final(),
+            _ => false,
+        }
     }
 }
 
@@ -74,8 +85,9 @@ pub struct Connector {
     metadata: MetadataClientSettings,
     settings: MountSettings,
     folder: PathBuf,
+    cluster: ClusterId,
     /// The inode of the mount's root directory, once it has been resolved.
-    root: OnceLock<InodeId>,
+    root: Mutex<Option<InodeId>>,
 }
 
 impl Connector {
@@ -118,22 +130,29 @@ impl Connector {
         let client = format!("{host}:{} ({})", mount_point.display(), config.name);
         let mut metadata = MetadataClientSettings::new(servers, client);
         metadata.call_timeout = settings.call_timeout;
-        Ok(Self { transport, metadata, settings, folder: folder.to_owned(), root: OnceLock::new() })
+        let cluster = identity.peer().cluster;
+        Ok(Self { transport, metadata, settings, folder: folder.to_owned(), cluster, root: Mutex::default() })
+    }
+
+    /// Mounts the directory with this inode number instead of looking up a path.
+    #[must_use]
+    pub fn with_root(self, root: InodeId) -> Self {
+        Self { root: Mutex::new(Some(root)), ..self }
+    }
+
+    /// Returns the inode of the mount's root directory, if it is known already.
+    pub fn root(&self) -> Option<InodeId> {
+        *self.root.lock()
     }
 
     /// Opens a session and starts a `Filesystem` that uses the session.
     pub async fn connect(&self) -> Result<Arc<Filesystem>, StartError> {
-        let transport = self.transport.clone();
         let (events, received) = mpsc::unbounded_channel();
-        let opened =
-            MetadataClient::open(transport.clone(), self.metadata.clone(), Arc::new(SystemClock), events).await;
-        let metadata = opened.map_err(|error| {
-            let servers = self.metadata.servers.list().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            StartError::Session { servers, error }
-        })?;
+        let opened = MetadataClient::open(self.transport.clone(), self.metadata.clone(), Arc::new(SystemClock), events);
+        let metadata = opened.await.map_err(|error| self.no_session(error))?;
         tracing::info!(session = %metadata.session(), "session opened");
-        let root = match self.root.get() {
-            Some(root) => *root,
+        let root = match self.root() {
+            Some(root) => root,
             None => match chosen_root::find(&metadata, &self.folder).await {
                 Ok(root) => root,
                 Err(error) => {
@@ -144,8 +163,20 @@ impl Connector {
                 }
             },
         };
-        metadata.choose_root(*self.root.get_or_init(|| root));
+        metadata.choose_root(*self.root.lock().get_or_insert(root));
         let settings = self.settings.clone().under(metadata.grant().await?);
+        let filesystem = Filesystem::start(self.backend(metadata), settings, received);
+        tokio::spawn(publish_metrics(Arc::downgrade(&filesystem)));
+        Ok(filesystem)
+    }
+
+    fn no_session(&self, error: ClientError) -> StartError {
+        let servers = self.metadata.servers.list().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        StartError::Session { servers, error }
+    }
+
+    fn backend(&self, metadata: MetadataClient) -> Arc<dyn Backend> {
+        let (transport, settings) = (self.transport.clone(), &self.settings);
         let chunk_settings = ChunkClientSettings {
             call_timeout: settings.call_timeout,
             reads_local_files: settings.reads_local_files,
@@ -157,10 +188,66 @@ impl Connector {
             false => transport,
         };
         let chunks = ChunkClient::new(transport, tables, chunk_settings);
-        let backend: Arc<dyn Backend> = Arc::new(Cluster::new(metadata, chunks));
-        let filesystem = Filesystem::start(backend, settings, received);
+        Arc::new(Cluster::new(metadata, chunks))
+    }
+
+    /// Starts the journal of a new mount. Must be called before requests are served. Later sessions continue the
+    /// journal.
+    pub fn keep_journal(&self, journal: &Arc<Journal>, filesystem: &Filesystem, snapshots: &SnapshotTree) {
+        journal.set_cluster(self.cluster);
+        filesystem.keep_journal(journal, snapshots);
+    }
+
+    /// Checks that this process can continue the session of the running client that keeps the journal. This changes
+    /// nothing, and opens the connection to the leader before applications have to wait.
+    pub async fn check(&self, journal: &Journal) -> Result<(), StartError> {
+        journal.check_cluster(self.cluster)?;
+        let checked = succession::check_session(self.transport.clone(), self.metadata.clone(), journal.session()?);
+        checked.await.map_err(|error| self.no_session(error))
+    }
+
+    /// Continues the session of a client that was suspended. That client must not continue, even if this call fails.
+    /// The caller must call [`Filesystem::drop_leftovers`] as soon as it serves requests.
+    pub async fn resume(
+        &self,
+        record: Record,
+        journal: &Arc<Journal>,
+        kernel: Arc<dyn KernelCaches>,
+        snapshots: &SnapshotTree,
+    ) -> Result<(Arc<Filesystem>, KernelLeftovers), StartError> {
+        journal.check_cluster(self.cluster)?;
+        if journal.session()? != record.session.key {
+            let reason = "it belongs to another session than the journal".to_owned();
+            return Err(HandoverError::Unusable { what: "handover record", reason }.into());
+        }
+        *self.root.lock() = Some(record.session.key.root);
+        let (events, received) = mpsc::unbounded_channel();
+        let (transport, clock) = (self.transport.clone(), Arc::new(SystemClock));
+        let resumed = MetadataClient::resume(transport, self.metadata.clone(), clock, events, &record).await;
+        let backend = self.backend(resumed.map_err(|error| self.no_session(error))?);
+        let settings = self.settings.clone().under(record.grant());
+        let (filesystem, leftovers) = Filesystem::resume(backend, settings, received, record, snapshots).await;
+        filesystem.set_kernel(kernel);
+        filesystem.keep_journal(journal, snapshots);
         tokio::spawn(publish_metrics(Arc::downgrade(&filesystem)));
-        Ok(filesystem)
+        Ok((filesystem, leftovers))
+    }
+
+    /// Opens a new session, and takes over the open files of a client that has died. See [`Filesystem::recover`].
+    pub async fn recover(
+        &self,
+        journal: &Arc<Journal>,
+        kernel: Arc<dyn KernelCaches>,
+        snapshots: &SnapshotTree,
+    ) -> Result<(Arc<Filesystem>, KernelLeftovers), StartError> {
+        journal.check_cluster(self.cluster)?;
+        let remains = journal.remains()?;
+        *self.root.lock() = Some(remains.session.root);
+        let filesystem = self.connect().await?;
+        filesystem.set_kernel(kernel);
+        let leftovers = filesystem.recover(&remains, snapshots).await?;
+        filesystem.keep_journal(journal, snapshots);
+        Ok((filesystem, leftovers))
     }
 
     /// Opens a new session whenever the cluster has ended the current session, and retries until that succeeds. A

@@ -28,6 +28,8 @@ struct Inner {
     groups: HashMap<Key, (Bytes, u64)>,
     by_age: BTreeMap<u64, Key>,
     clock: u64,
+    /// The value of `clock` at the last check for use.
+    checked: u64,
     bytes: usize,
 }
 
@@ -66,6 +68,15 @@ impl BlockCache {
             done += length;
         }
         true
+    }
+
+    /// Empties the cache if it has not been used since the previous call.
+    pub fn clear_if_unused(&self) {
+        let mut inner = self.inner.lock();
+        if inner.checked == inner.clock {
+            *inner = Inner::default();
+        }
+        inner.checked = inner.clock;
     }
 
     /// Returns whether the group at `offset` of a block is cached.
@@ -121,6 +132,18 @@ mod tests {
 
     fn id(number: u8) -> BlockId {
         BlockId { pool: PoolId(1), hash: BlockHash([number; 32]) }
+    }
+
+    #[test]
+    fn a_cache_is_emptied_after_a_whole_interval_without_use() {
+        let cache = BlockCache::new(1 << 20);
+        cache.insert(id(1), 0, b"bytes");
+        cache.clear_if_unused();
+        assert!(cache.copy(id(1), 0, &mut [0; 5]));
+        cache.clear_if_unused();
+        assert!(cache.has(id(1), 0));
+        cache.clear_if_unused();
+        assert!(!cache.has(id(1), 0));
     }
 
     /// An allocation that is counted for as long as any part of it is referenced.

@@ -2,7 +2,8 @@
 //! single fetch of a whole block.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use crate::cluster::{ClientError, VerifiedRange};
 use bytes::Bytes;
@@ -20,6 +21,17 @@ type Fetch = Shared<BoxFuture<'static, Result<VerifiedRange, ClientError>>>;
 
 /// The maximum number of whole blocks that are read ahead concurrently.
 const FETCHES_AHEAD_MAX: usize = 8;
+/// The interval at which the client checks whether the cache is in use.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Empties the cache of an idle client to free its memory, until the reader is dropped.
+pub(crate) async fn clear_when_idle(reader: Weak<BlockReader>) {
+    loop {
+        tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        let Some(reader) = reader.upgrade() else { return };
+        reader.cache.clear_if_unused();
+    }
+}
 
 /// Marks a whole block as being fetched. Once this guard is dropped, even by a panic, the next reader starts a new
 /// fetch.

@@ -47,13 +47,23 @@ impl Channel {
         Self { transport, route, settings, answered: Mutex::new(None), root: OnceLock::new() }
     }
 
+    /// Creates a channel that starts with the first of the known servers.
+    pub(super) fn to_known_servers(
+        transport: Arc<dyn Transport>,
+        settings: MetadataClientSettings,
+    ) -> Result<Self, ClientError> {
+        let route = LeaderRoute::new(settings.servers.clone())
+            .ok_or_else(|| ClientError::Refused { reason: "no metadata server address is configured".into() })?;
+        Ok(Self::new(transport, route, settings))
+    }
+
     /// Makes the given directory the caller's root. May be called only once.
     pub(super) fn choose_root(&self, folder: InodeId) {
         let first = self.root.set(folder);
         debug_assert!(first.is_ok(), "it was chosen before");
     }
 
-    fn root(&self) -> InodeId {
+    pub(super) fn root(&self) -> InodeId {
         self.root.get().copied().unwrap_or(InodeId::ROOT)
     }
 

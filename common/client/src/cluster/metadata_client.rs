@@ -3,12 +3,12 @@
 //! The client caches only the partition table, and does not order concurrent calls.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::acknowledgments::Acknowledgments;
@@ -23,8 +23,8 @@ use super::session::{Changed, ClientEvent, Session, unexpected};
 use super::session_tasks;
 use super::slot_pool::{SlotClass, SlotPool};
 use super::space_reservation::SpaceReservation;
-use cairn_net::membership::leader_route::LeaderRoute;
-use cairn_net::membership::table_cache::TableCache;
+use super::succession;
+use crate::handover::{Record, SavedSession, SessionKey};
 use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
 use cairn_proto::clock::Clock;
@@ -94,31 +94,45 @@ impl MetadataClient {
         clock: Arc<dyn Clock>,
         events: mpsc::UnboundedSender<ClientEvent>,
     ) -> Result<Self, ClientError> {
-        let route = LeaderRoute::new(settings.servers.clone())
-            .ok_or_else(|| ClientError::Refused { reason: "no metadata server address is configured".into() })?;
         let message = MetadataRequest::OpenSession { client: settings.client.clone() };
-        let channel = Channel::new(transport, route, settings);
+        let channel = Channel::to_known_servers(transport, settings)?;
         let deadline = channel.deadline();
         let reply = channel.call("open a session", RequestId::random(), &message, deadline).await?;
         let MetadataReply::Session { session, epoch, slots, servers, .. } = reply else {
             return Err(unexpected("open a session", &reply));
         };
         channel.route.learn(&servers);
-        let session = Arc::new(Session {
-            channel,
-            id: session,
-            epoch,
-            tables: TableCache::default(),
-            leases: Arc::new(LeaseClock::new(clock)),
-            reservation: Arc::default(),
-            returns: AtomicU64::new(0),
-            renew_now: Notify::new(),
-            table_fetch: tokio::sync::Mutex::new(()),
-            slots: SlotPool::new(slots.max(1)),
-            asked: AtomicU64::new(0),
-            fenced: watch::Sender::new(false),
-            closed: AtomicBool::new(false),
-        });
+        Self::start(Session::new(channel, (session, epoch), SlotPool::new(slots.max(1)), clock), events).await
+    }
+
+    /// Continues the session of a record. The process that wrote the record must never use the session again.
+    pub async fn resume(
+        transport: Arc<dyn Transport>,
+        settings: MetadataClientSettings,
+        clock: Arc<dyn Clock>,
+        events: mpsc::UnboundedSender<ClientEvent>,
+        record: &Record,
+    ) -> Result<Self, ClientError> {
+        let saved = &record.session;
+        let channel = Channel::to_known_servers(transport, settings)?;
+        channel.choose_root(saved.key.root);
+        // The first of the known servers may be down, and applications are waiting.
+        let first = channel.route.current();
+        if first != saved.leader {
+            channel.route.not_leader(first, Some(saved.leader));
+        }
+        let session = Session::new(channel, (saved.key.id, saved.key.epoch), SlotPool::of(saved.slots.clone()), clock);
+        session.returns.store(saved.lease_returns, Ordering::Relaxed);
+        session.reservation.continue_after(saved.reserve_reports);
+        session.leases.adopt(saved.generation);
+        if saved.is_checked_in {
+            session.leases.check_in(saved.generation);
+        }
+        Self::start(session, events).await
+    }
+
+    async fn start(session: Session, events: mpsc::UnboundedSender<ClientEvent>) -> Result<Self, ClientError> {
+        let session = Arc::new(session);
         tokio::try_join!(session.fetch_table(TableEpoch(0)), learn_time(&session))?;
         let tasks = Arc::new(session_tasks::SessionTasks::start(&session, events));
         Ok(Self { session, acknowledgments: Arc::new(Acknowledgments::new()), _tasks: tasks })
@@ -127,6 +141,41 @@ impl MetadataClient {
     /// Returns the ID of the session.
     pub fn session(&self) -> SessionId {
         self.session.id
+    }
+
+    /// Returns what identifies the session to another process.
+    pub(crate) fn key(&self) -> SessionKey {
+        SessionKey { id: self.session.id, epoch: self.session.epoch, root: self.session.channel.root() }
+    }
+
+    /// If no mutation is in flight, stops sending requests and returns the state of the session.
+    pub(crate) fn freeze(&self) -> Option<SavedSession> {
+        let session = &self.session;
+        let slots = session.slots.freeze()?;
+        // The counters are read afterwards, so that they include every request that can still reach the leader.
+        session.frozen.send_replace(true);
+        let generation = session.leases.read().generation;
+        Some(SavedSession {
+            key: self.key(),
+            leader: session.channel.route.current(),
+            slots,
+            lease_returns: session.returns.load(Ordering::SeqCst),
+            // The keep-alive task may be building a report, which it can still send in a search for the leader.
+            reserve_reports: session.reservation.reports() + 1,
+            generation,
+            is_checked_in: session.leases.checked_in() == generation,
+        })
+    }
+
+    /// Reverses one successful call of [`Self::freeze`].
+    pub(crate) fn thaw(&self) {
+        self.session.frozen.send_replace(false);
+        self.session.slots.thaw();
+    }
+
+    /// Closes the session of a predecessor that has died.
+    pub(crate) async fn close_predecessor(&self, key: SessionKey) -> Result<(), ClientError> {
+        succession::close_session(&self.session.channel, key).await
     }
 
     /// Returns a receiver whose value becomes true when the cluster has ended the session.
@@ -309,6 +358,7 @@ impl MetadataClient {
                 ) => {
                     tracing::error!(%request, slot = %slot.id, %error, "the outcome of a mutation is unknown; its \
                          slot will not be reused");
+                    session.slots.abandon();
                 }
             }
             let _ = answer_to.send(result);

@@ -24,6 +24,7 @@ mod session;
 mod session_tasks;
 pub mod slot_pool;
 pub mod space_reservation;
+pub(crate) mod succession;
 
 pub use block_write::{Placed, PutTerms, SpaceAllowance};
 pub use chunk_client::{ChunkClient, ChunkClientSettings, TableSource, VerifiedRange};

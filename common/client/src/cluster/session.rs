@@ -15,6 +15,7 @@ use super::sender_memory::SenderMemory;
 use super::slot_pool::{Slot, SlotPool};
 use super::space_reservation::SpaceReservation;
 use cairn_net::membership::table_cache::TableCache;
+use cairn_proto::clock::Clock;
 use cairn_proto::ids::{LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::FsError;
@@ -61,9 +62,44 @@ pub(super) struct Session {
     pub(super) asked: AtomicU64,
     pub(super) fenced: watch::Sender<bool>,
     pub(super) closed: AtomicBool,
+    /// Whether the session is being handed over to another process. No request is sent in the meantime.
+    pub(super) frozen: watch::Sender<bool>,
 }
 
 impl Session {
+    /// Creates the state of a session that has no valid leases yet.
+    pub(super) fn new(
+        channel: Channel,
+        (id, epoch): (SessionId, SessionEpoch),
+        slots: SlotPool,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            channel,
+            id,
+            epoch,
+            tables: TableCache::default(),
+            leases: Arc::new(LeaseClock::new(clock)),
+            reservation: Arc::default(),
+            returns: AtomicU64::new(0),
+            renew_now: Notify::new(),
+            table_fetch: tokio::sync::Mutex::new(()),
+            slots,
+            asked: AtomicU64::new(0),
+            fenced: watch::Sender::new(false),
+            closed: AtomicBool::new(false),
+            frozen: watch::Sender::new(false),
+        }
+    }
+
+    /// Waits while the session is frozen.
+    pub(super) async fn until_thawed(&self) {
+        if *self.frozen.borrow() {
+            // The wait cannot fail, because `self` owns the sender.
+            let _ = self.frozen.subscribe().wait_for(|is_frozen| !is_frozen).await;
+        }
+    }
+
     /// Sends one request to the leader. If the response shows that the cluster has ended the session, marks the session
     /// as ended (fenced).
     pub(super) async fn call(
@@ -73,6 +109,7 @@ impl Session {
         message: &MetadataRequest,
         deadline: Instant,
     ) -> Result<MetadataReply, ClientError> {
+        self.until_thawed().await;
         if *self.fenced.borrow() {
             return Err(ClientError::SessionFenced { session: self.id });
         }

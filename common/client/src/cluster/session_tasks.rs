@@ -62,6 +62,7 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
     let mut announced = LeaseGeneration(0);
     let mut route = session.channel.route.subscribe();
     loop {
+        session.until_thawed().await;
         let sent = session.leases.now();
         let carried = session.leases.checked_in();
         let reserve = session.reservation.report(sent);

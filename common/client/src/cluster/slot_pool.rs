@@ -6,6 +6,8 @@
 //! requires mutations. If all slots of two clients were occupied by waiting mutations, neither client could return a
 //! lease. A quarter of the slots is therefore reserved for mutations that never wait for another client.
 
+use std::sync::atomic::{AtomicU16, Ordering};
+
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -60,17 +62,25 @@ pub struct SlotPool {
     available: Semaphore,
     /// Has one permit for each additional [`SlotClass::MayWait`] mutation that may take a slot.
     unreserved: Semaphore,
+    /// The number of slots that are free or will become free.
+    usable: AtomicU16,
 }
 
 impl SlotPool {
     /// Creates the slots of a new session. The first mutation in each slot has sequence number 1.
     pub fn new(slots: u16) -> Self {
-        let free = (0..slots).rev().map(|id| (SlotId(id), 1)).collect();
+        Self::of((0..slots).rev().map(|id| (SlotId(id), 1)).collect())
+    }
+
+    /// Creates a pool of these slots, each with the sequence number of its next mutation.
+    pub(super) fn of(free: Vec<(SlotId, u64)>) -> Self {
+        let slots = u16::try_from(free.len()).unwrap_or(u16::MAX);
         let unreserved = (slots - slots.div_ceil(4)).max(1);
         Self {
             free: Mutex::new(free),
             available: Semaphore::new(slots.into()),
             unreserved: Semaphore::new(unreserved.into()),
+            usable: AtomicU16::new(slots),
         }
     }
 
@@ -107,6 +117,22 @@ impl SlotPool {
             self.unreserved.add_permits(1);
         }
     }
+
+    /// Records that a slot will never be released, because the outcome of its mutation is unknown.
+    pub(super) fn abandon(&self) {
+        self.usable.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// If no slot carries a mutation, returns the slots and hands out none of them until [`Self::thaw`] is called.
+    pub(super) fn freeze(&self) -> Option<Vec<(SlotId, u64)>> {
+        self.available.try_acquire_many(self.usable.load(Ordering::SeqCst).into()).ok()?.forget();
+        Some(self.free.lock().clone())
+    }
+
+    /// Reverses one successful call of [`Self::freeze`].
+    pub(super) fn thaw(&self) {
+        self.available.add_permits(self.usable.load(Ordering::SeqCst).into());
+    }
 }
 
 #[cfg(test)]
@@ -123,6 +149,19 @@ mod tests {
         assert!(pool.take(SlotClass::NeverWaits).now_or_never().is_none(), "one slot, one change");
         pool.settled(slot);
         assert_eq!(pool.take(SlotClass::MayWait).await.sequence, 2);
+    }
+
+    #[tokio::test]
+    async fn a_pool_freezes_only_when_no_slot_is_in_use() {
+        let pool = SlotPool::new(2);
+        let (settled, _unknown) = (pool.take(SlotClass::MayWait).await, pool.take(SlotClass::NeverWaits).await);
+        pool.abandon();
+        assert_eq!(pool.freeze(), None);
+        pool.settled(settled);
+        assert_eq!(pool.freeze(), Some(vec![(SlotId(0), 2)]));
+        assert!(pool.take(SlotClass::NeverWaits).now_or_never().is_none());
+        pool.thaw();
+        assert_eq!(pool.take(SlotClass::NeverWaits).await.sequence, 2);
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub struct SpaceReservation {
 struct State {
     /// The largest reservation that the client uses or requests, in bytes.
     limit: u64,
+    /// The two upper bounds of which `limit` is the smaller: the usual one, and a temporary one.
+    bounds: (u64, Option<u64>),
     used: u64,
     granted: u64,
     /// When the client last encountered full disks, on the clock that keep-alives use.
@@ -69,6 +71,10 @@ impl State {
         if self.full_since.is_some() { 0 } else { self.granted.min(self.limit) }
     }
 
+    fn set_bounds(&mut self, usual: u64, temporary: Option<u64>) {
+        (self.limit, self.bounds) = (usual.min(temporary.unwrap_or(u64::MAX)), (usual, temporary));
+    }
+
     fn is_pressed(&self) -> bool {
         self.used > self.limit_now() / 2
     }
@@ -78,6 +84,7 @@ impl Default for SpaceReservation {
     fn default() -> Self {
         let state = State {
             limit: u64::MAX,
+            bounds: (u64::MAX, None),
             used: 0,
             granted: 0,
             full_since: None,
@@ -94,7 +101,27 @@ impl Default for SpaceReservation {
 impl SpaceReservation {
     /// Sets the client's own upper limit, in bytes. The client never uses or requests more than this.
     pub fn set_limit(&self, bytes: u64) {
-        self.state.lock().limit = bytes;
+        let mut state = self.state.lock();
+        let temporary = state.bounds.1;
+        state.set_bounds(bytes, temporary);
+    }
+
+    /// Lowers the limit to at most `bytes` until this function is called with `None`.
+    pub(crate) fn throttle(&self, bytes: Option<u64>) {
+        let mut state = self.state.lock();
+        let usual = state.bounds.0;
+        state.set_bounds(usual, bytes);
+        self.changed.notify_waiters();
+    }
+
+    /// Returns the number of reports that have been built.
+    pub(super) fn reports(&self) -> u64 {
+        self.state.lock().number
+    }
+
+    /// Continues after the reports of a predecessor. The leader ignores a report whose number is not new.
+    pub(super) fn continue_after(&self, reports: u64) {
+        self.state.lock().number = reports;
     }
 
     /// Returns the number of bytes that are charged.
@@ -351,6 +378,16 @@ mod tests {
         drop((first, second));
         assert_eq!(reservation.report(SECOND).wanted, 64 << 20);
         assert_eq!(reservation.report(SECOND * 20).wanted, IDLE_BYTES);
+    }
+
+    #[test]
+    fn a_throttle_outlasts_changes_of_the_limit() {
+        let reservation = granted(1000);
+        reservation.throttle(Some(100));
+        reservation.set_limit(500);
+        assert!(reservation.try_charge(100).is_some() && reservation.try_charge(101).is_none());
+        reservation.throttle(None);
+        assert!(reservation.try_charge(500).is_some() && reservation.try_charge(501).is_none());
     }
 
     #[tokio::test]

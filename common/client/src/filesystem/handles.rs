@@ -18,6 +18,7 @@ use super::registrations::Registrations;
 use super::shared::Shared;
 use super::updates::Updates;
 use crate::cluster::ClientError;
+use crate::handover::Key;
 use crate::open_files::{FileHandle, FileState, HandleTable, KernelPages, OpenOptions, OpenReference};
 
 /// The files that applications have open, by handle number.
@@ -178,6 +179,7 @@ impl Handles {
         }
         let pages = self.kernel_pages(reference.file(), options, known);
         let (number, handle) = self.table.insert(FileHandle::new(reference, options, pages));
+        handle.enter_in_journal(number);
         if pages == KernelPages::Keep && !options.write {
             self.access_times.opened_to_read(&handle);
         }
@@ -211,6 +213,7 @@ impl Handles {
     /// Releases a handle after its last descriptor has been closed.
     pub fn release(&self, handle: u64) {
         if let Some(closed) = self.table.remove(handle) {
+            self.shared.journal.remove(Key::handle(handle));
             self.locks.release_locks(closed.file().inode, handle);
         }
     }

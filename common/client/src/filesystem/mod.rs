@@ -3,7 +3,7 @@
 //! consistent file system (guarantee P1 in `docs/guarantees.md`).
 //!
 //! [`Filesystem`] forwards each call to a component. A component owns its state, and can call only the components that
-//! are created before it in [`Filesystem::start`].
+//! are created before it in `Filesystem::assemble`.
 
 mod access_pattern;
 pub mod access_times;
@@ -13,6 +13,7 @@ mod delegation_policy;
 pub mod delegations;
 pub mod directories;
 pub mod handles;
+mod handover;
 pub mod kernel_writes;
 pub mod locations;
 pub mod locks;
@@ -51,6 +52,7 @@ use self::delegation_policy::DelegationPolicy;
 use self::delegations::{Delegations, LogPosition};
 use self::directories::{Directories, ListedEntry};
 use self::handles::Handles;
+use self::handover::suspension::{self, Suspension};
 use self::kernel_writes::{KernelWrite, KernelWrites};
 use self::locations::{Location, Locations};
 use self::locks::{Locked, Locks};
@@ -66,13 +68,14 @@ use self::updates::Updates;
 use self::writeback::{SyncScope, Writeback};
 use self::writes::{Place, Writer};
 use crate::backend::Backend;
-use crate::blocks::block_reader::BlockReader;
+use crate::blocks::block_reader::{self, BlockReader};
 use crate::cluster::{ClientError, ClientEvent};
 use crate::detached_call::Bound;
+use crate::handover::{HandoverError, Journal};
 use crate::kernel_caches::KernelCaches;
 use crate::open_files::{FileHandle, OpenOptions};
 use crate::settings::MountSettings;
-use crate::snapshots::SnapshotReader;
+use crate::snapshots::{SnapshotReader, SnapshotTree};
 
 pub use caller::{Caller, CallerGroups};
 
@@ -97,8 +100,8 @@ pub struct Filesystem {
     writer: Arc<Writer>,
     kernel_writes: Arc<KernelWrites>,
     snapshots: SnapshotReader,
-    /// Keeps the recall handler alive, because its background task holds only a weak reference.
-    _recalls: Arc<Recalls>,
+    recalls: Arc<Recalls>,
+    suspension: Suspension,
 }
 
 impl Filesystem {
@@ -109,9 +112,18 @@ impl Filesystem {
         settings: MountSettings,
         events: UnboundedReceiver<ClientEvent>,
     ) -> Arc<Self> {
+        Self::assemble(backend, settings, events, false)
+    }
+
+    fn assemble(
+        backend: Arc<dyn Backend>,
+        settings: MountSettings,
+        events: UnboundedReceiver<ClientEvent>,
+        is_paused: bool,
+    ) -> Arc<Self> {
         let blocks = BlockReader::new(backend.clone(), settings.block_cache_bytes);
         let snapshots = SnapshotReader::new(backend.clone(), blocks.clone(), settings.read_ahead_blocks);
-        let shared = Shared::new(backend, settings);
+        let shared = Shared::new(backend, settings, is_paused);
         let cache = MetadataCache::new(&shared);
         let delegations = Delegations::new(&shared, &cache);
         let router = Router::new(&shared, &cache, &delegations);
@@ -134,13 +146,14 @@ impl Filesystem {
         tokio::spawn(writeback::background_flush::run(Arc::downgrade(&writeback)));
         tokio::spawn(writeback::discard::run(Arc::downgrade(&writeback)));
         tokio::spawn(registrations::release_idle::run(Arc::downgrade(&registrations)));
+        tokio::spawn(block_reader::clear_when_idle(Arc::downgrade(&blocks)));
         tokio::spawn(access_times::run(Arc::downgrade(&access_times)));
         // Without directory delegations, the client does not use the operation log.
         if shared.settings.delays_names {
             tokio::spawn(delegation_policy::background::run(Arc::downgrade(&policy)));
             tokio::spawn(delegation_policy::background::reserve_numbers(Arc::downgrade(&policy)));
         }
-        tokio::spawn(recalls::session_events::run(Arc::downgrade(&recalls), events));
+        tokio::spawn(recalls::session_events::run(Arc::downgrade(&recalls), events, shared.paused.subscribe()));
         Arc::new(Self {
             shared,
             cache,
@@ -160,7 +173,8 @@ impl Filesystem {
             writer,
             kernel_writes,
             snapshots,
-            _recalls: recalls,
+            recalls,
+            suspension: Suspension::default(),
         })
     }
 
@@ -172,6 +186,39 @@ impl Filesystem {
 
     pub(crate) fn kernel(&self) -> Arc<dyn KernelCaches> {
         self.shared.kernel()
+    }
+
+    /// Keeps the open files in the journal from now on, so that a successor can take them over after a crash. Must be
+    /// called before requests are served.
+    pub fn keep_journal(&self, journal: &Arc<Journal>, snapshots: &SnapshotTree) {
+        snapshots.keep_journal(journal);
+        handover::inventory::keep_journal(self, journal);
+    }
+
+    /// Stores the buffered changes and buffers only little from now on, so that a [suspension](Self::suspend) is short.
+    /// Requests are still served.
+    pub async fn prepare_handover(self: &Arc<Self>) {
+        suspension::prepare(self).await;
+    }
+
+    /// Freezes the session, and returns the [record](crate::handover::Record) with which another process continues it.
+    /// No request may be in progress, and all TTLs that the kernel has received must have expired. The returned future
+    /// must be polled to completion.
+    ///
+    /// # Errors
+    /// Fails if the changes cannot be stored `within` this time. The `Filesystem` then continues.
+    pub async fn suspend(
+        self: &Arc<Self>,
+        snapshots: &SnapshotTree,
+        within: Duration,
+    ) -> Result<Vec<u8>, HandoverError> {
+        suspension::suspend(self, snapshots, within).await
+    }
+
+    /// Cancels a handover, unless a successor has already resumed the session. Must be called before requests are
+    /// served again.
+    pub fn go_on(&self) {
+        suspension::cancel(self);
     }
 
     /// Returns the timeout for an application's call.
@@ -380,10 +427,12 @@ forward! { names: Names {
 }}
 
 forward! { objects: Objects {
+    fn lacks_label(file: &Attributes) -> bool;
     async fn publish(caller: Caller, publication: Publication) -> Result<Attributes>;
     async fn remove_if(caller: Caller, parent: InodeId, name: Name, condition: Condition) -> Result<()>;
     async fn scan(caller: Caller, directory: InodeId, from: Bytes, limit: u32) -> Result<(Vec<ScannedEntry>, bool)>;
     async fn label(caller: Caller, inode: InodeId) -> Result<(Attributes, Bytes)>;
+    async fn prefetch_object(caller: Caller, inode: InodeId, xattrs: Vec<Bytes>);
 }}
 
 forward! { reader: Reader {

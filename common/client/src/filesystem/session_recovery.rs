@@ -9,29 +9,51 @@
 //! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until the pages are dropped,
 //! the client rejects the writeback of pages that were modified through memory mappings. Such a writeback contains
 //! whole pages, so its stale bytes would overwrite newer writes by other clients.
+//!
+//! The same rules apply after a crash of the client, where a journal describes the handles. After a planned handover,
+//! the successor continues the same session and nothing is lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
+use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionId};
 use cairn_proto::limits::SHARED_LEASE;
 use futures::{StreamExt, stream};
+use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::Filesystem;
+use super::handover::{inventory, resumption};
 use super::writeback::lost::Lost;
-use crate::cluster::ClientError;
+use crate::backend::Backend;
+use crate::cluster::{ClientError, ClientEvent};
+use crate::handover::{Changes, Record, Remains, SavedHandle};
 use crate::lease::KernelCached;
 use crate::open_files::{FileHandle, OpenReference};
+use crate::settings::MountSettings;
+use crate::snapshots::SnapshotTree;
 
 /// The number of files that are recovered concurrently.
 const FILES_AT_ONCE: usize = 64;
 /// The delay before the recovery of a file is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The entries that the kernel may still have cached from the previous session.
-#[derive(Debug)]
-pub struct KernelLeftovers(Vec<(InodeId, KernelCached)>);
+/// The entries that the kernel may still have cached from the previous session or the previous process.
+#[derive(Debug, Default)]
+pub struct KernelLeftovers {
+    cached: Vec<(InodeId, KernelCached)>,
+    /// The files with pages from this session that may be stale. Modified pages are still written back.
+    pages: Vec<InodeId>,
+    is_resumed: bool,
+}
+
+/// A file that was open in a session that has ended.
+#[derive(Default)]
+struct FormerFile {
+    handles: Vec<SavedHandle>,
+    changes: Changes,
+    was_locked: bool,
+}
 
 impl Filesystem {
     /// Returns whether the cluster has ended the session of this `Filesystem`. After the session has ended, every call
@@ -53,28 +75,75 @@ impl Filesystem {
     /// Fails if the new session has also ended. `lost` is then unchanged.
     pub async fn inherit(&self, lost: &Self) -> Result<KernelLeftovers, ClientError> {
         self.first_leases().await;
-        let mut files: BTreeMap<InodeId, Vec<(u64, Arc<FileHandle>)>> = BTreeMap::new();
-        for (number, handle) in lost.handles.table().all() {
-            files.entry(handle.file().inode).or_default().push((number, handle));
-        }
-        let count = files.len();
-        let inherited = stream::iter(files).map(|(inode, handles)| self.inherit_file(lost, inode, handles));
-        let inherited: Vec<_> = inherited.buffer_unordered(FILES_AT_ONCE).collect().await;
-        let gone = inherited.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|stays| !stays).count();
-        for (number, directory) in lost.directories.table().all() {
-            self.directories.table().insert_as(number, directory);
-        }
-        self.handles.table().continue_after(lost.handles.table());
-        self.directories.table().continue_after(lost.directories.table());
+        self.take_over(&inventory::remains(lost)).await?;
         for file in lost.shared.files.dirty_files() {
             let was_lost = Lost::of(&file.lock());
             was_lost.report(file.inode, &"the cluster has ended the session");
         }
+        if let Some(journal) = lost.shared.journal.detach() {
+            inventory::keep_journal(self, &journal);
+        }
         lost.shared.locks.forget_all();
         let cached = lost.shared.leases.lock().adopt(LeaseGeneration(0), lost.shared.leases.time().now);
+        Ok(KernelLeftovers { cached, ..KernelLeftovers::default() })
+    }
+
+    /// Works like [`Self::inherit`], for a client that has died. This ends the dead client's session, so all TTLs that
+    /// the kernel has received from that client must have expired.
+    pub async fn recover(&self, remains: &Remains, snapshots: &SnapshotTree) -> Result<KernelLeftovers, ClientError> {
+        self.shared.backend.metadata().close_predecessor(remains.session).await?;
+        self.first_leases().await;
+        self.take_over(remains).await?;
+        snapshots.restore(&remains.snapshots);
+        for (inode, _) in remains.changes.iter().filter(|(_, changes)| changes.is_unstored) {
+            tracing::error!(%inode, "the previous client died before it had stored the last changes to a file");
+        }
+        // The kernel also has pages of the files that were not transferred, and no other process knows which.
+        remains.tables.handles.iter().for_each(|handle| self.cache.pages().inherits(handle.inode));
+        // Access control lists have no TTL, and the kernel enforces them for open directories without a request.
+        let acls = KernelCached { acls: true, ..KernelCached::default() };
+        let cached = remains.tables.directories.iter().map(|directory| (directory.inode, acls)).collect();
+        Ok(KernelLeftovers { cached, ..KernelLeftovers::default() })
+    }
+
+    /// Continues the session of a client that was [suspended](Self::suspend). The backend must have resumed the same
+    /// record. The `Filesystem` may serve requests, but handles no recalls until [`Self::drop_leftovers`] is called.
+    pub async fn resume(
+        backend: Arc<dyn Backend>,
+        settings: MountSettings,
+        events: UnboundedReceiver<ClientEvent>,
+        record: Record,
+        snapshots: &SnapshotTree,
+    ) -> (Arc<Self>, KernelLeftovers) {
+        let core = Self::assemble(backend, settings, events, true);
+        snapshots.restore(&record.snapshots);
+        let pages = resumption::restore(&core, record).await;
+        let (files, session) = (core.open_handles(), core.shared.backend.session());
+        tracing::info!(files, %session, "continuing the previous client's session");
+        (core, KernelLeftovers { cached: Vec::new(), pages, is_resumed: true })
+    }
+
+    /// Opens the files and directories of a session that has ended again.
+    async fn take_over(&self, remains: &Remains) -> Result<(), ClientError> {
+        let mut files: BTreeMap<InodeId, FormerFile> = BTreeMap::new();
+        for handle in &remains.tables.handles {
+            files.entry(handle.inode).or_default().handles.push(*handle);
+        }
+        for (inode, changes) in &remains.changes {
+            files.entry(*inode).and_modify(|file| file.changes = *changes);
+        }
+        for inode in &remains.locked {
+            files.entry(*inode).and_modify(|file| file.was_locked = true);
+        }
+        let (count, former) = (files.len(), remains.session.id);
+        let inherited = stream::iter(files).map(|(inode, file)| self.inherit_file(former, inode, file));
+        let inherited: Vec<_> = inherited.buffer_unordered(FILES_AT_ONCE).collect().await;
+        let gone = inherited.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|stays| !stays).count();
+        self.handles.table().continue_at(remains.tables.next_handle);
+        self.directories.restore(&remains.tables);
         let session = self.shared.backend.session();
         tracing::info!(files = count - gone, gone, %session, "continuing with a new session");
-        Ok(KernelLeftovers(cached))
+        Ok(())
     }
 
     /// Waits until the new session has leases. This wait comes before any open file is transferred. Without the wait,
@@ -91,32 +160,28 @@ impl Filesystem {
     }
 
     /// Transfers the handles of one file. Returns whether applications can continue to use those handles.
-    async fn inherit_file(
-        &self,
-        lost: &Self,
-        inode: InodeId,
-        handles: Vec<(u64, Arc<FileHandle>)>,
-    ) -> Result<bool, ClientError> {
-        if lost.shared.locks.concerns(inode) {
+    async fn inherit_file(&self, former: SessionId, inode: InodeId, file: FormerFile) -> Result<bool, ClientError> {
+        if file.was_locked {
             tracing::warn!(%inode, "the locks on a file were lost with the session; applications must reopen the file");
             return Ok(false);
         }
         let mut inherited = Vec::new();
-        for (number, handle) in handles {
-            let reference = self.shared.files.reference(inode, handle.mode());
-            if !self.keep_inherited(&reference).await? {
+        for saved in &file.handles {
+            let handle = FileHandle::restore(&self.shared.files, &SavedHandle { reported_failures: 0, ..*saved });
+            if !self.keep_inherited(handle.reference()).await? {
                 return Ok(false);
             }
-            inherited.push((number, FileHandle::inherited(reference, &handle), handle));
+            inherited.push((saved.number, handle));
         }
         self.cache.pages().inherits(inode);
-        let mut has_failed = lost.shared.files.get(inode).is_some_and(|file| Lost::of(&file.lock()) != Lost::Nothing);
-        for (number, successor, handle) in inherited {
-            has_failed |= handle.unreported_failure().is_some();
-            self.handles.table().insert_as(number, Arc::new(successor));
+        for (number, handle) in inherited {
+            self.handles.table().insert_as(number, Arc::new(handle));
         }
+        let Changes { is_unstored, failures } = file.changes;
+        let has_failed = is_unstored || file.handles.iter().any(|handle| handle.reported_failures < failures);
         if let Some(file) = self.shared.files.get(inode).filter(|_| has_failed) {
-            file.lock().record_failure(ClientError::SessionFenced { session: lost.shared.backend.session() });
+            file.lock().record_failure(ClientError::SessionFenced { session: former });
+            self.shared.files.note_changes(&file);
         }
         Ok(true)
     }
@@ -159,7 +224,12 @@ impl Filesystem {
     /// Invalidates what the kernel has cached from the previous session. The invalidation may have to wait for calls by
     /// applications, so this `Filesystem` must already be serving requests.
     pub async fn drop_leftovers(&self, leftovers: KernelLeftovers) {
-        self.cache.invalidate_kernel_caches(&leftovers.0).await;
+        if leftovers.is_resumed {
+            self.recalls.begin_after_handover();
+        }
+        self.cache.invalidate_kernel_caches(&leftovers.cached).await;
+        let recall = |inode| self.cache.pages().recall_pages(inode, false);
+        stream::iter(leftovers.pages).for_each_concurrent(FILES_AT_ONCE, recall).await;
         let files = stream::iter(self.cache.pages().inherited());
         let dropped = files.for_each_concurrent(FILES_AT_ONCE, |inode| async move {
             self.shared.kernel().invalidate_pages(inode).await;

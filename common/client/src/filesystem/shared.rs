@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use crate::backend::Backend;
 use crate::cluster::ClientError;
 use crate::detached_call::Bound;
+use crate::handover::JournalLink;
 use crate::kernel_caches::{KernelCaches, NoKernel};
 use crate::lease_manager::LeaseManager;
 use crate::lock_table::LockTable;
@@ -22,16 +24,28 @@ pub(super) struct Shared {
     pub(super) leases: Arc<LeaseManager>,
     pub(super) files: Arc<OpenFiles>,
     pub(super) locks: Arc<LockTable>,
+    pub(super) journal: JournalLink,
+    /// Whether a handover is in progress, so that the kernel cannot be notified. Recalls and idle leases wait.
+    pub(super) paused: watch::Sender<bool>,
     kernel: RwLock<Arc<dyn KernelCaches>>,
 }
 
 impl Shared {
     /// Creates empty tables. Must be called on the runtime that is to run the background tasks.
-    pub(super) fn new(backend: Arc<dyn Backend>, settings: MountSettings) -> Arc<Self> {
+    pub(super) fn new(backend: Arc<dyn Backend>, settings: MountSettings, is_paused: bool) -> Arc<Self> {
         let leases = Arc::new(LeaseManager::new(backend.leases(), settings.cache));
-        let files = Arc::new(OpenFiles::new(leases.clone()));
-        let (runtime, locks) = (Handle::current(), Arc::default());
-        Arc::new(Self { backend, settings, runtime, leases, files, locks, kernel: RwLock::new(Arc::new(NoKernel)) })
+        let journal = JournalLink::default();
+        Arc::new(Self {
+            backend,
+            settings,
+            runtime: Handle::current(),
+            files: Arc::new(OpenFiles::new(leases.clone(), journal.clone())),
+            leases,
+            locks: Arc::new(LockTable::new(journal.clone())),
+            journal,
+            paused: watch::Sender::new(is_paused),
+            kernel: RwLock::new(Arc::new(NoKernel)),
+        })
     }
 
     /// Sets the kernel whose caches are invalidated when leases end. Until this is called, no reply to the kernel may

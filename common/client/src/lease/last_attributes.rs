@@ -41,6 +41,10 @@ impl LastAttributes {
         self.entries.get(&inode).map(|entry| entry.attributes)
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = Attributes> {
+        self.entries.values().map(|entry| entry.attributes)
+    }
+
     pub(super) fn remove(&mut self, inode: InodeId) {
         self.entries.remove(&inode);
     }

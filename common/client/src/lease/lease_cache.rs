@@ -31,6 +31,7 @@ use super::last_attributes::LastAttributes;
 use super::listing::{ListingEntries, WholeListing};
 use super::unsent_accesses::UnsentAccesses;
 use crate::extent_page::AllExtents;
+use crate::handover::SavedCache;
 
 /// The margin by which the kernel's cache entries expire before the leases that cover them.
 const KERNEL_MARGIN: Duration = Duration::from_millis(10);
@@ -155,10 +156,12 @@ impl LeaseCache {
     /// Drops everything and switches to a new lease epoch. An epoch begins when the leader changes, or when the leader
     /// has revoked all of the session's leases. Returns what the kernel may still have cached.
     pub fn adopt(&mut self, epoch: LeaseGeneration, now: Duration) -> Vec<(InodeId, KernelCached)> {
-        self.epoch = epoch;
+        // After a handover, the client can adopt the same epoch again. A return of leases may then still be in flight.
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.returning.clear();
+            self.surplus.clear();
+        }
         (self.names_known, self.inline_bytes) = (0, 0);
-        self.returning.clear();
-        self.surplus.clear();
         for attributes in std::mem::take(&mut self.inodes).into_values().filter_map(|cached| cached.attributes) {
             self.last.keep(attributes);
         }
@@ -169,6 +172,27 @@ impl LeaseCache {
         let cached =
             ttls.into_iter().map(|(inode, until)| (inode, KernelCached::at(until, acls.contains(&inode), now)));
         cached.filter(|(_, cached)| *cached != KernelCached::default()).collect()
+    }
+
+    /// Returns what a successor needs. The successor keeps the leases on open files, which protect these files from
+    /// deletion, and returns all other leases.
+    pub(crate) fn save(&self) -> SavedCache {
+        let unused = self.inodes.keys().filter(|inode| !self.pins.contains_key(inode));
+        let cached = self.inodes.values().filter_map(|cached| cached.attributes);
+        SavedCache {
+            surplus: unused.chain(self.returning.keys()).copied().collect(),
+            kernel_acls: self.kernel_acls.iter().copied().collect(),
+            last_attributes: self.last.all().chain(cached.filter(|known| known.kind != NodeKind::File)).collect(),
+        }
+    }
+
+    /// Continues the lease epoch of a predecessor in an empty cache.
+    pub(crate) fn restore(&mut self, epoch: LeaseGeneration, saved: SavedCache) {
+        self.epoch = epoch;
+        self.returning = saved.surplus.iter().map(|inode| (*inode, ())).collect();
+        self.surplus = self.returning.keys().copied().collect();
+        self.kernel_acls = saved.kernel_acls.into_iter().collect();
+        saved.last_attributes.into_iter().for_each(|attributes| self.last.keep(attributes));
     }
 
     /// Applies a recall. The client no longer serves the inode from memory, and does not cache responses to earlier

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::kept::Keeper;
 pub use self::kept::{Decision, LockReport, ToReport};
+use crate::handover::{Entry, JournalLink, Key, SavedLocks};
 
 /// All locks that are held through this client.
 #[derive(Debug, Default)]
@@ -29,6 +30,7 @@ pub struct LockTable {
     /// for this session cannot exceed this number, even after all locally granted locks have been reported.
     spans: AtomicUsize,
     report_ended: Notify,
+    journal: JournalLink,
 }
 
 /// The locks on one file.
@@ -80,10 +82,19 @@ impl Drop for Reservation<'_> {
 }
 
 impl LockTable {
+    /// Creates an empty table, which keeps the files with locks in the journal.
+    pub(crate) fn new(journal: JournalLink) -> Self {
+        Self { journal, ..Self::default() }
+    }
+
     /// Returns an owner's locks so that the caller can change them. Creates the entry if necessary.
     pub fn enter(self: &Arc<Self>, inode: InodeId, owner: LockOwner) -> Using {
         let mut files = self.files.lock();
-        let locks = files.entry(inode).or_default().owners.entry(owner).or_default().clone();
+        let owners = &mut files.entry(inode).or_default().owners;
+        if owners.is_empty() {
+            self.journal.put(Entry::Locked(inode));
+        }
+        let locks = owners.entry(owner).or_default().clone();
         locks.held.lock().users += 1;
         Using { table: self.clone(), inode, owner, locks }
     }
@@ -100,6 +111,43 @@ impl LockTable {
     /// Returns whether any owner holds or is requesting a lock on the file.
     pub fn concerns(&self, inode: InodeId) -> bool {
         self.files.lock().get(&inode).is_some_and(|file| !file.owners.is_empty())
+    }
+
+    /// Returns the files on which an owner holds or is requesting a lock, in ascending order.
+    pub(crate) fn files(&self) -> Vec<InodeId> {
+        let files = self.files.lock();
+        let locked = files.iter().filter(|(_, file)| !file.owners.is_empty()).map(|(inode, _)| *inode);
+        locked.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Returns all locks and the number of tickets used. Returns `None` if a lock is being changed, or if the cluster
+    /// does not know all locks.
+    pub(crate) fn save(&self) -> Option<(Vec<SavedLocks>, u64)> {
+        let mut saved = Vec::new();
+        for (inode, file) in self.files.lock().iter() {
+            for (owner, locks) in &file.owners {
+                let held = locks.held.lock();
+                if held.users > 0 || file.keeper != Keeper::Cluster {
+                    return None;
+                }
+                let spans = held.spans.iter().map(|span| (span.range, span.write, span.pid)).collect();
+                let handles = held.handles.iter().copied().collect();
+                saved.push(SavedLocks { inode: *inode, owner: *owner, spans, handles });
+            }
+        }
+        Some((saved, self.tickets.load(Ordering::Relaxed)))
+    }
+
+    /// Reverses [`Self::save`].
+    pub(crate) fn restore(self: &Arc<Self>, saved: Vec<SavedLocks>, tickets: u64) {
+        self.tickets.store(tickets, Ordering::Relaxed);
+        for SavedLocks { inode, owner, spans, handles } in saved {
+            let using = self.enter(inode, owner);
+            let mut held = using.locks.held.lock();
+            let spans = spans.into_iter().map(|(range, write, pid)| LockSpan { range, write, pid }).collect();
+            self.replace(&mut held.spans, spans);
+            held.handles.extend(handles);
+        }
     }
 
     /// Drops all locks because the session has ended.
@@ -247,6 +295,9 @@ impl Drop for Using {
         };
         if is_over && let Some(file) = files.get_mut(&self.inode) {
             file.owners.remove(&self.owner);
+            if file.owners.is_empty() {
+                self.table.journal.remove(Key::locked(self.inode));
+            }
             if file.is_over() {
                 files.remove(&self.inode);
             }

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::file_guard::{FileGuard, Interruptible};
+use crate::handover::{Changes, Failure, SavedFile};
 use crate::lease::{ExclusiveLease, WritePace};
 use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
@@ -106,6 +107,8 @@ pub struct FileInner {
     pub failures: u64,
     /// The most recent failure that lost data.
     pub last_failure: Option<ClientError>,
+    /// What the journal says about this file.
+    pub(super) in_journal: Changes,
     /// Whether the extended attribute `security.capability` is known not to exist. This flag is valid while the
     /// exclusive lease is held, because another client cannot set that attribute without a recall of the lease. The
     /// flag is useful because the kernel asks for `security.capability` often: after each update of the file's
@@ -180,6 +183,7 @@ impl FileState {
                 is_writing_directly: false,
                 failures: 0,
                 last_failure: None,
+                in_journal: Changes::default(),
                 no_capability: false,
                 capability_epoch: 0,
                 registrations: [Registration::default(); 2],
@@ -381,6 +385,44 @@ impl FileInner {
     pub fn record_failure(&mut self, error: ClientError) {
         self.failures += 1;
         self.last_failure = Some(error);
+    }
+
+    /// Returns what the end of the session would cost the applications that have the file open.
+    pub(crate) fn changes(&self) -> Changes {
+        Changes { is_unstored: self.dirty.owed_bytes() > 0 || self.pending.is_some(), failures: self.failures }
+    }
+
+    /// Returns what a successor needs of a file that has no unstored changes and no exclusive lease.
+    pub(crate) fn save(&self, inode: InodeId) -> SavedFile {
+        let failure = |error| match error {
+            ClientError::Fs(error) => Failure::Fs(error),
+            ClientError::SessionFenced { session } => Failure::SessionFenced(session),
+            ClientError::Refused { reason } => Failure::Refused(reason),
+            other => Failure::Other(other.to_string()),
+        };
+        SavedFile {
+            inode,
+            registrations: self.registrations.map(|of_mode| (of_mode.registered, of_mode.may_be_registered)),
+            known: self.known,
+            discarded: self.discarded,
+            failures: self.failures,
+            last_failure: self.last_failure.clone().map(failure),
+            pages: None,
+        }
+    }
+
+    /// Reverses [`Self::save`].
+    pub(crate) fn restore(&mut self, saved: SavedFile) {
+        for (of_mode, flags) in self.registrations.iter_mut().zip(saved.registrations) {
+            (of_mode.registered, of_mode.may_be_registered) = flags;
+        }
+        (self.known, self.discarded, self.failures) = (saved.known, saved.discarded, saved.failures);
+        self.last_failure = saved.last_failure.map(|failure| match failure {
+            Failure::Fs(error) => ClientError::Fs(error),
+            Failure::SessionFenced(session) => ClientError::SessionFenced { session },
+            Failure::Refused(reason) => ClientError::Refused { reason },
+            Failure::Other(reason) => ClientError::Protocol { reason },
+        });
     }
 
     /// Returns the registration for an open mode.

@@ -11,26 +11,9 @@ use parking_lot::{Mutex, RwLock};
 
 use super::file_state::FileState;
 use super::open_options::OpenOptions;
-use super::references::OpenReference;
+use super::references::{OpenFiles, OpenReference};
+use crate::handover::{Entry, KernelPages, SavedHandle};
 use crate::open_files::read_pattern::ReadPattern;
-
-/// The way in which reads and writes through a handle use the kernel's page cache.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KernelPages {
-    /// The cached pages are valid, and the kernel keeps them.
-    Keep,
-    /// The kernel drops the cached pages, and then caches pages again as they are read or written.
-    Renew,
-    /// Every read and write goes to the client, and only memory mappings use the page cache. This mode is used when
-    /// another client is also using the file. The client assumes such use in two cases: the file's lease was recalled
-    /// shortly before the open, or the client opens the file for writing without the exclusive lease. A mount with
-    /// `strictatime` uses this mode for all files.
-    ///
-    /// The page cache would cause two problems for shared files. First, the kernel requests the file's length before a
-    /// cached read, and discards the reply if the attributes are invalidated in the meantime. Second, a WRITE that
-    /// waits for the other client would lock pages that the other client is waiting for.
-    Bypass,
-}
 
 /// A file that an application has open.
 #[derive(Debug)]
@@ -50,6 +33,8 @@ pub struct FileHandle {
     /// The handle's recent reads, which control read-ahead.
     pub pattern: Mutex<ReadPattern>,
     reported_failures: AtomicU64,
+    /// The number under which the journal has this handle.
+    number: AtomicU64,
 }
 
 impl FileHandle {
@@ -65,19 +50,41 @@ impl FileHandle {
             synchronous: options.synchronous,
             pattern: Mutex::default(),
             reported_failures,
+            number: AtomicU64::new(0),
         }
     }
 
-    /// Creates the handle that replaces the handle `of` in a new session, after the old session has ended.
-    pub fn inherited(reference: OpenReference, of: &Self) -> Self {
-        let options = OpenOptions {
-            write: of.writable,
-            append: of.opened_to_append,
-            no_atime: !of.counts_accesses,
-            synchronous: of.synchronous,
-            ..OpenOptions::default()
-        };
-        Self::new(reference, options, of.pages)
+    /// Recreates a handle that an earlier session or an earlier process has given to the kernel.
+    pub(crate) fn restore(files: &Arc<OpenFiles>, saved: &SavedHandle) -> Self {
+        let SavedHandle { number, inode, write, append, no_atime, synchronous, pages, reported_failures } = *saved;
+        let options = OpenOptions { write, append, no_atime, synchronous, ..OpenOptions::default() };
+        let handle = Self::new(files.reference(inode, options.mode()), options, pages);
+        Self { number: number.into(), reported_failures: reported_failures.into(), ..handle }
+    }
+
+    /// Returns what a successor needs to recreate this handle.
+    pub(crate) fn save(&self, number: u64) -> SavedHandle {
+        SavedHandle {
+            number,
+            inode: self.file().inode,
+            write: self.writable,
+            append: self.opened_to_append,
+            no_atime: !self.counts_accesses,
+            synchronous: self.synchronous,
+            pages: self.pages,
+            reported_failures: self.reported_failures.load(Ordering::Acquire),
+        }
+    }
+
+    /// Adds this new handle to the journal.
+    pub(crate) fn enter_in_journal(&self, number: u64) {
+        self.number.store(number, Ordering::Relaxed);
+        self.reference.journal().put(Entry::Handle(self.save(number)));
+    }
+
+    /// Returns the reference that keeps the file open.
+    pub(crate) fn reference(&self) -> &OpenReference {
+        &self.reference
     }
 
     /// Returns whether the file was opened with O_APPEND.
@@ -102,6 +109,9 @@ impl FileHandle {
             (inner.failures, inner.last_failure.clone())
         };
         let reported = self.reported_failures.swap(failures, Ordering::AcqRel);
+        if failures > reported {
+            self.reference.journal().update(Entry::Handle(self.save(self.number.load(Ordering::Relaxed))));
+        }
         last.filter(|_| failures > reported)
     }
 }
@@ -138,9 +148,14 @@ impl<T> HandleTable<T> {
         self.handles.write().insert(number, handle);
     }
 
-    /// Ensures that this table assigns no number that `other` has already assigned.
-    pub fn continue_after(&self, other: &Self) {
-        self.next.fetch_max(other.next.load(Ordering::Relaxed), Ordering::Relaxed);
+    /// Returns the number of the next handle.
+    pub fn next_number(&self) -> u64 {
+        self.next.load(Ordering::Relaxed)
+    }
+
+    /// Ensures that this table assigns no number below `next`, because another table has assigned those numbers.
+    pub fn continue_at(&self, next: u64) {
+        self.next.fetch_max(next, Ordering::Relaxed);
     }
 
     /// Returns all handles with their numbers.

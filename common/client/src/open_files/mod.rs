@@ -11,8 +11,9 @@ pub mod pending_changes;
 pub mod read_pattern;
 pub mod references;
 
+pub use crate::handover::KernelPages;
 pub use file_state::{AccessIsSent, FileInner, FileState};
-pub use handles::{FileHandle, HandleTable, KernelPages};
+pub use handles::{FileHandle, HandleTable};
 pub use open_options::OpenOptions;
 pub use pending_changes::PendingChanges;
 pub use references::{OpenFiles, OpenReference};

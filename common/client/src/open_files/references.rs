@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::file_state::FileState;
+use crate::handover::{Changes, Entry, JournalLink, Key};
 use crate::lease_manager::LeaseManager;
 
 /// The files that are in use or were used recently.
@@ -20,6 +21,7 @@ pub struct OpenFiles {
     files: Mutex<HashMap<InodeId, Arc<FileState>>>,
     idle: Mutex<Vec<(Arc<FileState>, OpenMode)>>,
     dirty: Mutex<HashMap<InodeId, Arc<FileState>>>,
+    journal: JournalLink,
 }
 
 /// Keeps a file in use, either for reading or for writing.
@@ -32,8 +34,8 @@ pub struct OpenReference {
 
 impl OpenFiles {
     /// Creates an empty table. Files in use are pinned in the cache of `leases`.
-    pub fn new(leases: Arc<LeaseManager>) -> Self {
-        Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default() }
+    pub(crate) fn new(leases: Arc<LeaseManager>, journal: JournalLink) -> Self {
+        Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default(), journal }
     }
 
     /// Returns a reference to a file. The file stays in use until the reference is dropped.
@@ -82,8 +84,15 @@ impl OpenFiles {
         // The caller may hold an old state of the file, which was removed from the table and has been replaced by a new
         // state.
         let is_current = files.get(&file.inode).is_some_and(|current| Arc::ptr_eq(current, file));
-        if is_current && file.lock().is_idle() {
+        if !is_current {
+            return;
+        }
+        let inner = file.lock();
+        if inner.is_idle() {
             files.remove(&file.inode);
+            if inner.in_journal != Changes::default() {
+                self.journal.remove(Key::changes(file.inode));
+            }
         }
     }
 
@@ -97,13 +106,28 @@ impl OpenFiles {
         self.idle.lock().extend(more);
     }
 
-    /// Records that a file has buffered changes.
+    /// Updates the journal after a file has gained or lost unstored changes, or has had a failure.
+    pub(crate) fn note_changes(&self, file: &FileState) {
+        let mut inner = file.lock();
+        let changes = inner.changes();
+        if std::mem::replace(&mut inner.in_journal, changes) == changes {
+            return;
+        }
+        match changes == Changes::default() {
+            true => self.journal.remove(Key::changes(file.inode)),
+            false => self.journal.put(Entry::Changes(file.inode, changes)),
+        }
+    }
+
+    /// Records that a file has buffered changes. Must be called before the changes are acknowledged.
     pub fn mark_dirty(&self, file: &Arc<FileState>) {
+        self.note_changes(file);
         self.dirty.lock().entry(file.inode).or_insert_with(|| file.clone());
     }
 
     /// Removes a file from the list of dirty files if it no longer has buffered changes.
     pub fn unmark_if_clean(&self, file: &Arc<FileState>) {
+        self.note_changes(file);
         let mut dirty = self.dirty.lock();
         if !file.is_dirty() {
             dirty.remove(&file.inode);
@@ -113,6 +137,11 @@ impl OpenFiles {
     /// Returns the files that have buffered changes.
     pub fn dirty_files(&self) -> Vec<Arc<FileState>> {
         self.dirty.lock().values().cloned().collect()
+    }
+
+    /// Returns the files that are in use or were used recently.
+    pub(crate) fn all(&self) -> Vec<Arc<FileState>> {
+        self.files.lock().values().cloned().collect()
     }
 
     /// Returns the files that applications have open.
@@ -130,6 +159,10 @@ impl OpenReference {
     /// Returns the state of the file.
     pub fn file(&self) -> &Arc<FileState> {
         &self.file
+    }
+
+    pub(super) fn journal(&self) -> &JournalLink {
+        &self.files.journal
     }
 
     /// Returns whether this reference was taken too late: the file's last name had already been removed, and the
@@ -180,7 +213,8 @@ mod tests {
     #[test]
     fn a_state_that_was_forgotten_does_not_take_its_successor_with_it() {
         let clock = Arc::new(LeaseClock::new(Arc::new(SystemClock)));
-        let files = Arc::new(OpenFiles::new(Arc::new(LeaseManager::new(clock, MountSettings::default().cache))));
+        let leases = Arc::new(LeaseManager::new(clock, MountSettings::default().cache));
+        let files = Arc::new(OpenFiles::new(leases, JournalLink::default()));
         let old = files.reference(InodeId(7), OpenMode::Write).file().clone();
         assert!(files.get(InodeId(7)).is_none(), "nobody uses it, and the cluster does not know of it");
         let reference = files.reference(InodeId(7), OpenMode::Read);

@@ -17,6 +17,7 @@ use super::reader::SnapshotReader;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::extent_page::ExtentPage;
+use crate::handover::SavedSnapshotFile;
 use crate::open_files::extent_map::{ExtentMap, seek_among};
 use crate::open_files::read_pattern::ReadPattern;
 
@@ -52,6 +53,17 @@ impl SnapshotFile {
         extents.insert_page(&page);
         let (size, version) = (page.file_size(), page.version());
         Ok(Self { snapshot, inode, size, version, extents: Mutex::new(extents), pattern: Mutex::default() })
+    }
+
+    /// Returns what a successor needs to recreate the handle with this number.
+    pub(super) fn save(&self, number: u64) -> SavedSnapshotFile {
+        SavedSnapshotFile { number, snapshot: self.snapshot, inode: self.inode, size: self.size, version: self.version }
+    }
+
+    /// Reverses [`Self::save`].
+    pub(super) fn restore(saved: &SavedSnapshotFile) -> Self {
+        let SavedSnapshotFile { snapshot, inode, size, version, .. } = *saved;
+        Self { snapshot, inode, size, version, extents: Mutex::default(), pattern: Mutex::default() }
     }
 
     /// Returns the snapshot, and the number of the file without a tag.

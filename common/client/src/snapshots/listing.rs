@@ -70,6 +70,11 @@ impl Listing {
         Self { tag, directory, page: Mutex::default() }
     }
 
+    /// Returns the tagged number of the directory.
+    pub(super) fn number(&self) -> InodeId {
+        self.tag.as_ref().map_or(snapshots_of(self.directory), |tag| tag.number(self.directory))
+    }
+
     /// Passes some of the entries after the cookie `after` to `take`, until it returns false. After an error, no entry
     /// with a node has been passed.
     pub(super) async fn list(

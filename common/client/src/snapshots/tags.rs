@@ -14,6 +14,7 @@ use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 
 use crate::cluster::ClientError;
+use crate::handover::{Entry, JournalLink, SavedTag};
 
 /// How long a kernel may cache the names and attributes in snapshots. It notices a deletion after this time.
 pub const TTL: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ pub(super) fn snapshots_of(directory: InodeId) -> InodeId {
 
 /// The meaning of all tags. An unused tag keeps its meaning until the client runs out of tags, so that inode numbers
 /// and NFS file handles usually stay valid after the kernel has dropped the inodes.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Tags(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
@@ -57,6 +58,7 @@ struct Table {
     /// The tags without users. The tag of the oldest snapshot is reused first, because that snapshot is the most likely
     /// to have been deleted.
     unused: BTreeSet<(SnapshotId, u16)>,
+    journal: JournalLink,
 }
 
 #[derive(Debug)]
@@ -86,6 +88,32 @@ pub struct Node {
 }
 
 impl Tags {
+    /// Creates an empty table, which keeps the meaning of each tag in the journal.
+    pub(super) fn new(journal: JournalLink) -> Self {
+        Self(Arc::new(Mutex::new(Table { journal, ..Table::default() })))
+    }
+
+    /// Returns all tags in ascending order.
+    pub(super) fn save(&self) -> Vec<SavedTag> {
+        let saved = |(&value, &Slot { snapshot, top, users }): (&u16, &Slot)| SavedTag { value, snapshot, top, users };
+        let mut tags: Vec<SavedTag> = self.0.lock().slots.iter().map(saved).collect();
+        tags.sort_unstable_by_key(|tag| tag.value);
+        tags
+    }
+
+    /// Takes over the tags of a predecessor.
+    pub(super) fn restore(&self, tags: &[SavedTag]) {
+        let mut table = self.0.lock();
+        *table = Table { journal: table.journal.clone(), ..Table::default() };
+        for &SavedTag { value, snapshot, top, users } in tags {
+            table.slots.insert(value, Slot { snapshot, top, users });
+            table.by_meaning.insert((snapshot, top), value);
+            if users == 0 {
+                table.unused.insert((snapshot, value));
+            }
+        }
+    }
+
     /// Returns the tag of a snapshot in the `.snapshots` directory of `top`, and assigns one if necessary.
     pub(super) fn assign(&self, snapshot: SnapshotId, top: InodeId) -> Result<Tag, ClientError> {
         let mut table = self.0.lock();
@@ -95,6 +123,7 @@ impl Tags {
                 let value = table.free_tag()?;
                 table.by_meaning.insert((snapshot, top), value);
                 table.slots.insert(value, Slot { snapshot, top, users: 0 });
+                table.journal.put(Entry::Tag(value, snapshot, top));
                 value
             }
         };

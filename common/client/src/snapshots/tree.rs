@@ -17,11 +17,9 @@ use super::listing::{Listing, SnapshotEntry};
 use super::reader::SnapshotReader;
 use super::tags::{Node, Tags, owner_of_snapshots, snapshots_of};
 use crate::cluster::ClientError;
+use crate::handover::{Entry, Journal, JournalLink, Key, SavedSnapshots};
 
 type Result<T> = std::result::Result<T, ClientError>;
-
-/// The first handle number. The handles of live files never reach it.
-const FIRST_HANDLE: u64 = 1 << 63;
 
 /// The purpose for which a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +38,29 @@ enum Handle {
     Directory(Arc<Listing>),
 }
 
+impl Handle {
+    fn entry(&self, number: u64) -> Entry {
+        match self {
+            Self::File(file) => Entry::SnapshotFile(file.save(number)),
+            Self::Directory(listing) => Entry::SnapshotDirectory(number, listing.number()),
+        }
+    }
+}
+
 /// The inode numbers and handles of the snapshots in one mount.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct SnapshotTree {
     tags: Tags,
     handles: Mutex<HashMap<u64, Handle>>,
     opened: AtomicU64,
+    journal: JournalLink,
+}
+
+impl Default for SnapshotTree {
+    fn default() -> Self {
+        let journal = JournalLink::default();
+        Self { tags: Tags::new(journal.clone()), handles: Mutex::default(), opened: AtomicU64::new(0), journal }
+    }
 }
 
 impl SnapshotTree {
@@ -186,11 +201,15 @@ impl SnapshotTree {
 
     /// Opens a directory and returns its handle.
     pub fn open_directory(&self, number: InodeId) -> Result<u64> {
+        Ok(self.add(self.directory(number)?))
+    }
+
+    fn directory(&self, number: InodeId) -> Result<Handle> {
         let listing = match owner_of_snapshots(number) {
             Some(directory) => Listing::new(None, directory),
             None => self.tags.resolve(number).map(|(tag, inode)| Listing::new(Some(tag), inode))?,
         };
-        Ok(self.add(Handle::Directory(Arc::new(listing))))
+        Ok(Handle::Directory(Arc::new(listing)))
     }
 
     /// Passes some of the entries after the cookie `after` to `take`, until it returns false. The listing has ended if
@@ -211,12 +230,55 @@ impl SnapshotTree {
 
     /// Closes a file or a directory.
     pub fn release(&self, handle: u64) {
-        self.handles.lock().remove(&handle);
+        match self.handles.lock().remove(&handle) {
+            Some(Handle::File(_)) => self.journal.remove(Key::snapshot_file(handle)),
+            Some(Handle::Directory(_)) => self.journal.remove(Key::snapshot_directory(handle)),
+            None => {}
+        }
     }
 
     fn add(&self, handle: Handle) -> u64 {
-        let number = FIRST_HANDLE + self.opened.fetch_add(1, Ordering::Relaxed);
+        let number = SavedSnapshots::handle_number(self.opened.fetch_add(1, Ordering::Relaxed));
+        self.journal.put(handle.entry(number));
         self.handles.lock().insert(number, handle);
         number
+    }
+
+    /// Keeps the tags and handles in the journal from now on.
+    pub(crate) fn keep_journal(&self, journal: &Arc<Journal>) {
+        self.journal.attach_snapshots(journal, || {
+            let tags = self.tags.save().into_iter().map(|tag| Entry::Tag(tag.value, tag.snapshot, tag.top));
+            tags.chain(self.handles.lock().iter().map(|(number, handle)| handle.entry(*number))).collect()
+        });
+    }
+
+    /// Returns what a successor needs to understand the kernel's numbers.
+    pub(crate) fn save(&self) -> SavedSnapshots {
+        let opened = self.opened.load(Ordering::Relaxed);
+        let mut saved = SavedSnapshots { tags: self.tags.save(), opened, ..SavedSnapshots::default() };
+        for (number, handle) in self.handles.lock().iter() {
+            match handle {
+                Handle::File(file) => saved.files.push(file.save(*number)),
+                Handle::Directory(listing) => saved.directories.push((*number, listing.number())),
+            }
+        }
+        saved
+    }
+
+    /// Replaces the contents of this tree with the tags and handles of a predecessor.
+    pub(crate) fn restore(&self, saved: &SavedSnapshots) {
+        let mut handles = self.handles.lock();
+        handles.clear();
+        self.tags.restore(&saved.tags);
+        self.opened.store(saved.opened, Ordering::Relaxed);
+        handles
+            .extend(saved.files.iter().map(|file| (file.number, Handle::File(Arc::new(SnapshotFile::restore(file))))));
+        for &(number, inode) in &saved.directories {
+            if let Ok(directory) = self.directory(inode) {
+                handles.insert(number, directory);
+                // The saved number of users already includes this directory.
+                self.tags.forget(inode, 1);
+            }
+        }
     }
 }

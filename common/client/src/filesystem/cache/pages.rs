@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{DataVersion, InodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::filesystem::shared::Shared;
+use crate::open_files::FileState;
 
 /// The time for which a READ counts as recent, which means that the kernel may have new pages of the file.
 const RECENT_READ: Duration = Duration::from_secs(60);
@@ -98,6 +99,23 @@ impl PageCache {
                 .files
                 .get(inode)
                 .is_some_and(|file| file.lock().exclusive_lease.covers_pages(&self.shared.leases.time()))
+    }
+
+    /// Returns the data version of all pages that the kernel has of a file, or `None` if some pages may be stale.
+    pub(crate) fn version(&self, file: &FileState) -> Option<DataVersion> {
+        let inode = file.inode;
+        let version = {
+            let inner = file.lock();
+            // After a failure, the pages may contain data that was never stored.
+            if inner.changes().is_unstored || inner.failures > 0 {
+                return None;
+            }
+            match inner.exclusive_lease.covers_pages(&self.shared.leases.time()) {
+                true => inner.version()?,
+                false => self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time))?.data_version,
+            }
+        };
+        (!self.has_unleased_pages(inode) && !self.has_inherited(inode) && !self.is_recalling(inode)).then_some(version)
     }
 
     /// Records that a file has pages that were filled without a lease or have lost their lease. The kernel sends a

@@ -84,6 +84,16 @@ impl UnlinkedInodes {
         Some(*attributes)
     }
 
+    /// Returns the attributes of all unlinked inodes.
+    pub(crate) fn all(&self) -> Vec<Attributes> {
+        self.attributes.lock().values().copied().collect()
+    }
+
+    /// Takes over the unlinked inodes of a predecessor.
+    pub(crate) fn restore(&self, all: Vec<Attributes>) {
+        self.attributes.lock().extend(all.into_iter().map(|attributes| (attributes.inode, attributes)));
+    }
+
     /// Removes an inode that the kernel has forgotten.
     pub(crate) fn forget(&self, inode: InodeId) {
         self.attributes.lock().remove(&inode);

@@ -173,6 +173,11 @@ impl Delegations {
             .begin_lease_release(|| Vec::from_iter(self.log.lock().held.release(directory).then_some(directory)))
     }
 
+    /// Starts to release all delegations.
+    pub(super) fn begin_release_of_all(&self) -> LeaseRelease<'_> {
+        self.shared.leases.begin_lease_release(|| self.log.lock().held.release_all())
+    }
+
     /// Starts to release the oldest delegations if the client holds too many.
     pub(super) fn begin_surplus_release(&self) -> LeaseRelease<'_> {
         self.shared.leases.begin_lease_release(|| self.log.lock().held.release_surplus())

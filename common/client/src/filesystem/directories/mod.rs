@@ -23,6 +23,7 @@ use super::router::Router;
 use super::shared::Shared;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
+use crate::handover::{Entry, Key, OpenTables, SavedDirectory};
 use crate::lease::{ListingEntries, ListingEntry, WholeListing, by_name_hash};
 use crate::open_files::HandleTable;
 
@@ -34,6 +35,14 @@ const LOOKED_UP_AT_ONCE: usize = 128;
 pub struct DirectoryHandle {
     inode: InodeId,
     stream: tokio::sync::Mutex<Stream>,
+}
+
+impl DirectoryHandle {
+    /// Returns what a successor needs to continue the listing.
+    pub(super) fn save(&self, number: u64) -> SavedDirectory {
+        let (up_to, parent) = self.stream.try_lock().map_or((0, None), |stream| (stream.up_to, stream.parent));
+        SavedDirectory { number, inode: self.inode, up_to, parent }
+    }
 }
 
 /// The state of a listing in progress.
@@ -243,7 +252,18 @@ impl Directories {
 
     /// Opens a directory and returns the handle's number.
     pub fn open_directory(&self, inode: InodeId) -> u64 {
-        self.handles.insert(DirectoryHandle { inode, stream: tokio::sync::Mutex::default() }).0
+        let (number, _) = self.handles.insert(DirectoryHandle { inode, stream: tokio::sync::Mutex::default() });
+        self.shared.journal.put(Entry::Directory(number, inode));
+        number
+    }
+
+    /// Recreates the handles that an earlier session or an earlier process has given to the kernel.
+    pub(super) fn restore(&self, tables: &OpenTables) {
+        for &SavedDirectory { number, inode, up_to, parent } in &tables.directories {
+            let stream = tokio::sync::Mutex::new(Stream { up_to, parent, ..Stream::default() });
+            self.handles.insert_as(number, Arc::new(DirectoryHandle { inode, stream }));
+        }
+        self.handles.continue_at(tables.next_directory);
     }
 
     /// Passes the entries that follow the cookie `after` to `take`, until `take` rejects an entry. The next call
@@ -551,6 +571,7 @@ impl Directories {
     /// Closes a directory.
     pub fn release_directory(&self, handle: u64) {
         self.handles.remove(handle);
+        self.shared.journal.remove(Key::directory(handle));
     }
 
     /// Fails if the server does not allow this client to list a directory. Other errors are ignored here, because the

@@ -283,7 +283,18 @@ impl Locks {
 
     /// Releases the locks of a file handle after the kernel has released the handle.
     pub(super) fn release_locks(self: &Arc<Self>, inode: InodeId, handle: u64) {
-        for owner in self.shared.locks.handle_is_gone(inode, handle) {
+        self.unlock_in_background(inode, self.shared.locks.handle_is_gone(inode, handle));
+    }
+
+    /// Releases the locks whose handles a predecessor had released just before it handed over the session.
+    pub(super) fn release_closed(self: &Arc<Self>) {
+        for inode in self.shared.locks.files() {
+            self.unlock_in_background(inode, self.shared.locks.closed_owners(inode));
+        }
+    }
+
+    fn unlock_in_background(self: &Arc<Self>, inode: InodeId, owners: Vec<LockOwner>) {
+        for owner in owners {
             let locks = self.clone();
             self.shared.runtime.spawn(async move { locks.unlock_closed(RequestId::random(), inode, owner).await });
         }

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::protocol::metadata::{AFTER_TURN, OpenMode, SessionEvent};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -164,16 +165,47 @@ impl Recalls {
         let reference = self.shared.files.reference(inode, OpenMode::Read);
         let file = reference.file();
         file.lock().exclusive_lease.recalled();
-        let store = async {
-            self.flush_until_done(request, file).await;
-            self.locks.report_locks_until_done(request, inode).await;
-        };
         tokio::select! {
-            () = store => {}
+            () = self.store_for_release(request, file) => {}
             never = self.report_progress() => match never {},
         }
         file.lock().exclusive_lease.leave();
         self.registrations.send_lease_release(request, file).await;
+    }
+
+    /// Releases all exclusive leases before a handover. This works like a recall of each lease, but does not wait for
+    /// the kernel to drop its pages, and needs only a few messages.
+    pub(super) async fn release_all_exclusive(&self, request: RequestId) {
+        let leased = self.shared.files.all().into_iter().filter(|file| file.lock().exclusive_lease.is_held());
+        let inodes: BTreeSet<InodeId> = leased.map(|file| file.inode).collect();
+        let release = self.shared.leases.begin_lease_release(|| inodes.iter().copied().collect());
+        let mut references = Vec::new();
+        for inode in inodes {
+            let has_pages = self.shared.files.get(inode).is_some_and(|file| file.is_open());
+            let reference = self.shared.files.reference(inode, OpenMode::Read);
+            reference.file().lock().exclusive_lease.recalled();
+            // This client needs the record if the handover is canceled.
+            if has_pages {
+                self.cache.pages().fills_unleased(inode);
+            }
+            references.push(reference);
+        }
+        let files: Vec<&Arc<FileState>> = references.iter().map(|reference| reference.file()).collect();
+        let stores: Vec<_> = files.iter().map(|file| self.store_for_release(request, file)).collect();
+        join_all(stores).await;
+        files.iter().for_each(|file| file.lock().exclusive_lease.leave());
+        let delegations = self.router.release_exclusive(request, self.delegations.begin_release_of_all());
+        tokio::join!(self.router.release_exclusive(request, release), delegations);
+        for file in files {
+            file.lock().exclusive_lease.ended();
+            file.exclusive_ended.notify_waiters();
+        }
+    }
+
+    /// Stores the data and the locks that a file's exclusive lease covers.
+    async fn store_for_release(&self, request: RequestId, file: &Arc<FileState>) {
+        self.flush_until_done(request, file).await;
+        self.locks.report_locks_until_done(request, file.inode).await;
     }
 
     /// Reports progress to the leader while file data is being transferred, so that the leader does not consider a slow

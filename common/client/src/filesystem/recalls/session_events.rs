@@ -11,6 +11,7 @@ use cairn_proto::protocol::metadata::{Query, QueryResult, SessionEvent};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::persistent;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
 
 use super::Recalls;
 use crate::cluster::{ClientError, ClientEvent};
@@ -20,8 +21,17 @@ use crate::open_files::FileState;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Handles events until the session ends or the file system is dropped.
-pub(crate) async fn run(recalls: Weak<Recalls>, mut events: UnboundedReceiver<ClientEvent>) {
+pub(crate) async fn run(
+    recalls: Weak<Recalls>,
+    mut events: UnboundedReceiver<ClientEvent>,
+    mut paused: watch::Receiver<bool>,
+) {
     while let Some(event) = events.recv().await {
+        // If the handover succeeds, the leader sends the recall again, and the successor handles it.
+        let is_paused = *paused.borrow();
+        if is_paused && paused.wait_for(|is_paused| !is_paused).await.is_err() {
+            return;
+        }
         let Some(recalls) = recalls.upgrade() else { return };
         match event {
             ClientEvent::FromLeader(SessionEvent::Recall { inode, ticket, .. }) if ticket & RELEASE_CHECK != 0 => {
@@ -47,6 +57,18 @@ pub(crate) async fn run(recalls: Weak<Recalls>, mut events: UnboundedReceiver<Cl
 }
 
 impl Recalls {
+    /// Records the lease epoch that a predecessor had adopted.
+    pub(crate) fn continue_epoch(&self, generation: LeaseGeneration) {
+        self.newest_epoch.send_replace(generation);
+    }
+
+    /// Starts to handle events after a handover. The predecessor may have left orphaned registrations.
+    pub(crate) fn begin_after_handover(self: &Arc<Self>) {
+        let generation = *self.newest_epoch.borrow();
+        self.shared.paused.send_replace(false);
+        tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
+    }
+
     /// Fetches new attributes after the leader has sent a shared recall for a file whose exclusive lease this client
     /// holds. The leader sends such a recall when it has changed the file itself. This happens after a large
     /// truncation, when the allocated size decreases as the leader removes the truncated extents.
@@ -118,7 +140,8 @@ impl Recalls {
         );
     }
 
-    async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
+    /// Requests shared leases on open files, and caches their attributes.
+    pub(crate) async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let in_flight_query = self.shared.leases.begin_query();
         let reclaimed = self.shared.backend.reclaim(RequestId::random(), inodes).await?;
         // The attributes are merged into the state of the open files. This is needed even for an exclusively leased

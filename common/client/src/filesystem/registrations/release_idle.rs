@@ -35,6 +35,9 @@ async fn release_periodically(registrations: Weak<Registrations>) {
     loop {
         tokio::time::sleep((took * SCAN_INTERVAL_RATIO.0).clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL_RATIO.1)).await;
         let Some(registrations) = registrations.upgrade() else { return };
+        if *registrations.shared.paused.borrow() {
+            continue;
+        }
         let began = Instant::now();
         release_idle(&registrations, false).await;
         return_surplus(&registrations);

@@ -136,6 +136,7 @@ impl Writeback {
             true => Ok(()),
             false => self.commit_inline(request, file, extents).await,
         };
+        self.shared.files.note_changes(file);
         let result = match committed {
             Ok(()) if wanted == SyncScope::Everything => self.send_pending(request, file).await,
             result => result,

@@ -1,0 +1,43 @@
+//! The requests that a client sends about the session of its predecessor. They bypass the `Session` of the sender,
+//! because the end of the predecessor's session says nothing about the sender's session.
+
+use std::sync::Arc;
+
+use cairn_net::transport::Transport;
+use cairn_proto::ids::{LeaseGeneration, RequestId};
+use cairn_proto::protocol::metadata::MetadataRequest;
+use cairn_proto::protocol::write_reserve::ReserveReport;
+
+use super::channel::Channel;
+use super::error::ClientError;
+use super::metadata_settings::MetadataClientSettings;
+use crate::handover::SessionKey;
+
+/// Checks that a session exists and that this process may use it. The keep-alive carries no lease epoch, so it renews
+/// no lease and changes no reservation.
+pub(crate) async fn check_session(
+    transport: Arc<dyn Transport>,
+    settings: MetadataClientSettings,
+    key: SessionKey,
+) -> Result<(), ClientError> {
+    let channel = Channel::to_known_servers(transport, settings)?;
+    let (leases, reserve) = (LeaseGeneration::default(), ReserveReport::default());
+    let message = MetadataRequest::KeepAlive { session: key.id, epoch: key.epoch, leases, reserve };
+    channel
+        .call("check the previous client's session", RequestId::random(), &message, channel.deadline())
+        .await
+        .map(drop)
+}
+
+/// Closes the session of a client that has died, so that its leases and locks delay no one.
+pub(super) async fn close_session(channel: &Channel, key: SessionKey) -> Result<(), ClientError> {
+    let message = MetadataRequest::CloseSession { session: key.id, epoch: key.epoch };
+    match channel.call("close the previous client's session", RequestId::random(), &message, channel.deadline()).await {
+        Ok(_) | Err(ClientError::SessionFenced { .. }) => Ok(()),
+        Err(error @ ClientError::Refused { .. }) => {
+            tracing::warn!(session = %key.id, %error, "cannot close the previous session; it will expire automatically");
+            Ok(())
+        }
+        Err(error) => Err(error),
+    }
+}

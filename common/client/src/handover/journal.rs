@@ -1,0 +1,426 @@
+//! The journal of a mount: a table in shared memory with everything that a successor needs after a crash. The client
+//! changes the table before it replies to the kernel. The client can die between any two stores, so an entry becomes
+//! valid with the store of its kind, which comes last. Only one process changes a journal at a time.
+
+use std::collections::{HashMap, HashSet};
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+
+use cairn_proto::ids::{ClusterId, InodeId, SessionEpoch, SessionId};
+use parking_lot::{Mutex, RwLock};
+
+use super::entry::{Entry, FREE, Key, WORDS};
+use super::error::HandoverError;
+use super::mapped_words::MappedWords;
+use super::saved::{Remains, SavedSnapshots, SessionKey};
+
+/// The number of entries that a journal can hold. Only the entries in use take memory.
+const CAPACITY: usize = 1 << 22;
+const MAGIC: u64 = u64::from_le_bytes(*b"cairnjnl");
+/// The version of the format. A release must read the version that the previous release writes.
+const VERSION: u64 = 1;
+const WHAT: &str = "journal of open files";
+
+/// The words of the header, in their order.
+#[derive(Clone, Copy)]
+enum Word {
+    Magic,
+    Version,
+    ClusterHigh,
+    ClusterLow,
+    Root,
+    /// The session, or 0 before the first session.
+    Session,
+    Epoch,
+    NextHandle,
+    NextDirectory,
+    OpenedInSnapshots,
+    /// The number of places that have ever held an entry.
+    Used,
+    /// Set if an entry did not fit.
+    Overflowed,
+}
+
+const HEADER_WORDS: usize = 16;
+
+/// A mount's journal.
+#[derive(Debug)]
+pub struct Journal {
+    words: MappedWords,
+    capacity: usize,
+    index: Mutex<Index>,
+}
+
+/// The places of the entries. Each process builds the index from the table.
+#[derive(Debug, Default)]
+struct Index {
+    places: HashMap<Key, usize>,
+    free: Vec<usize>,
+}
+
+fn unusable(reason: &str) -> HandoverError {
+    HandoverError::Unusable { what: WHAT, reason: reason.to_owned() }
+}
+
+impl Journal {
+    /// Opens the journal in a file in memory, or creates the journal if the file is empty.
+    pub fn new(file: File) -> Result<Arc<Self>, HandoverError> {
+        Self::with_capacity(&file, CAPACITY)
+    }
+
+    fn with_capacity(file: &File, capacity: usize) -> Result<Arc<Self>, HandoverError> {
+        let is_new = file.metadata()?.len() == 0;
+        if is_new {
+            file.set_len(((HEADER_WORDS + capacity * WORDS) * size_of::<u64>()) as u64)?;
+        }
+        let count = file.metadata()?.len() as usize / size_of::<u64>();
+        let capacity = count.checked_sub(HEADER_WORDS).ok_or_else(|| unusable("its header is missing"))? / WORDS;
+        let journal = Self { words: MappedWords::of(file, count)?, capacity, index: Mutex::default() };
+        if is_new {
+            journal.set(Word::Version, VERSION);
+            journal.set(Word::Magic, MAGIC);
+        }
+        match (journal.get(Word::Magic), journal.get(Word::Version)) {
+            (MAGIC, VERSION) => Ok(Arc::new(journal)),
+            (MAGIC, found) => Err(HandoverError::UnknownVersion { what: WHAT, found, known: VERSION }),
+            _ => Err(unusable("its header is missing")),
+        }
+    }
+
+    fn get(&self, word: Word) -> u64 {
+        self.words[word as usize].load(Acquire)
+    }
+
+    fn set(&self, word: Word, value: u64) {
+        self.words[word as usize].store(value, Release);
+    }
+
+    fn raise(&self, word: Word, value: u64) {
+        self.set(word, self.get(word).max(value));
+    }
+
+    fn used(&self) -> usize {
+        self.get(Word::Used).min(self.capacity as u64) as usize
+    }
+
+    fn place(&self, place: usize) -> &[AtomicU64] {
+        &self.words[HEADER_WORDS + place * WORDS..][..WORDS]
+    }
+
+    fn read(&self, place: usize) -> [u64; WORDS] {
+        std::array::from_fn(|word| self.place(place)[word].load(Acquire))
+    }
+
+    /// Records the cluster that the mount belongs to.
+    pub(crate) fn set_cluster(&self, cluster: ClusterId) {
+        self.set(Word::ClusterHigh, (cluster.0 >> 64) as u64);
+        self.set(Word::ClusterLow, cluster.0 as u64);
+    }
+
+    /// Fails unless the mount belongs to this cluster. Inode and session numbers mean nothing in another cluster.
+    pub(crate) fn check_cluster(&self, configured: ClusterId) -> Result<(), HandoverError> {
+        self.session()?;
+        let mounted =
+            ClusterId((u128::from(self.get(Word::ClusterHigh)) << 64) | u128::from(self.get(Word::ClusterLow)));
+        if mounted == configured { Ok(()) } else { Err(HandoverError::OtherCluster { mounted, configured }) }
+    }
+
+    /// Returns the newest session of the mount.
+    pub(crate) fn session(&self) -> Result<SessionKey, HandoverError> {
+        let id = SessionId(self.get(Word::Session));
+        if id.0 == 0 {
+            return Err(unusable("the client had not started to serve the mount"));
+        }
+        Ok(SessionKey { id, epoch: SessionEpoch(self.get(Word::Epoch) as u32), root: InodeId(self.get(Word::Root)) })
+    }
+
+    /// Reads what a client has left. That client must not be running any more.
+    pub fn remains(&self) -> Result<Remains, HandoverError> {
+        if self.get(Word::Overflowed) != 0 {
+            return Err(unusable("the client had more open files than the journal can hold"));
+        }
+        let mut remains = Remains { session: self.session()?, ..Remains::default() };
+        for words in (0..self.used()).map(|place| self.read(place)).filter(|words| words[0] != FREE) {
+            Entry::decode(words).ok_or_else(|| unusable("it has an unknown entry"))?.add_to(&mut remains);
+        }
+        remains.tables.next_handle = self.get(Word::NextHandle);
+        remains.tables.next_directory = self.get(Word::NextDirectory);
+        remains.snapshots.opened = self.get(Word::OpenedInSnapshots);
+        remains.snapshots.tags.sort_unstable_by_key(|tag| tag.value);
+        remains.tables.check().and_then(|()| remains.snapshots.check()).map_err(unusable)?;
+        Ok(remains)
+    }
+
+    /// Rebuilds the index, because another process may have changed the table.
+    fn build_index(&self) {
+        let mut index = self.index.lock();
+        *index = Index::default();
+        for place in (0..self.used()).rev() {
+            match self.read(place) {
+                [FREE, ..] => index.free.push(place),
+                [kind, id, ..] => drop(index.places.insert(Key(kind, id), place)),
+            }
+        }
+    }
+
+    /// Changes an entry. If the entry does not exist and `may_add` is set, adds it.
+    fn put(&self, entry: Entry, may_add: bool) {
+        let (key, values) = entry.encode();
+        let mut index = self.index.lock();
+        let place = match index.places.get(&key) {
+            Some(place) => *place,
+            None if may_add => {
+                let Some(place) = index.free.pop().or_else(|| self.unused_place()) else { return };
+                index.places.insert(key, place);
+                place
+            }
+            None => return,
+        };
+        // A number is never assigned twice, because the kernel may still use a handle that a successor has dropped.
+        match entry {
+            Entry::Handle(_) => self.raise(Word::NextHandle, key.1 + 1),
+            Entry::Directory(..) => self.raise(Word::NextDirectory, key.1 + 1),
+            Entry::SnapshotFile(_) | Entry::SnapshotDirectory(..) => {
+                self.raise(Word::OpenedInSnapshots, SavedSnapshots::opened_until(key.1));
+            }
+            Entry::Changes(..) | Entry::Locked(_) | Entry::Tag(..) => {}
+        }
+        let words = self.place(place);
+        words[1].store(key.1, Release);
+        words[2..].iter().zip(values).for_each(|(word, value)| word.store(value, Release));
+        words[0].store(key.0, Release);
+    }
+
+    /// Returns a place that has never held an entry. The caller holds the lock of the index.
+    fn unused_place(&self) -> Option<usize> {
+        let used = self.used();
+        if used < self.capacity {
+            self.set(Word::Used, used as u64 + 1);
+            return Some(used);
+        }
+        if self.get(Word::Overflowed) == 0 {
+            self.set(Word::Overflowed, 1);
+            tracing::error!(
+                capacity = self.capacity,
+                "the journal of open files is full; this mount will not survive a crash of its client"
+            );
+        }
+        None
+    }
+
+    fn remove(&self, key: Key) {
+        let mut index = self.index.lock();
+        if let Some(place) = index.places.remove(&key) {
+            self.place(place)[0].store(FREE, Release);
+            index.free.push(place);
+        }
+    }
+
+    /// Replaces the entries of the snapshots or all other entries. Obsolete entries are removed last and in the order
+    /// of their kinds, so that a handle never outlasts the entry that says that its locks or its data were lost.
+    fn replace(&self, of_snapshots: bool, entries: Vec<Entry>) {
+        let kept: HashSet<Key> = entries.iter().map(|entry| entry.encode().0).collect();
+        entries.into_iter().for_each(|entry| self.put(entry, true));
+        let is_obsolete = |key: &Key| key.is_of_snapshots() == of_snapshots && !kept.contains(key);
+        let mut obsolete: Vec<Key> = self.index.lock().places.keys().copied().filter(is_obsolete).collect();
+        obsolete.sort_unstable();
+        obsolete.into_iter().for_each(|key| self.remove(key));
+    }
+}
+
+/// The connection of a `Filesystem` or a snapshot tree to the journal. Without a journal, all changes are ignored.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct JournalLink(Arc<RwLock<Option<Arc<Journal>>>>);
+
+impl JournalLink {
+    /// Starts to keep the journal of a session. `entries` must return the handles before the changes of their files.
+    /// Applications must not be opening, writing or locking files during this call.
+    pub(crate) fn attach_session(&self, journal: &Arc<Journal>, key: SessionKey, entries: impl FnOnce() -> Vec<Entry>) {
+        self.attach(journal, false, entries);
+        journal.set(Word::Root, key.root.0);
+        journal.set(Word::Epoch, key.epoch.0.into());
+        journal.set(Word::Session, key.id.0);
+    }
+
+    /// Starts to keep the journal of the snapshots. Applications must not be using snapshots during this call.
+    pub(crate) fn attach_snapshots(&self, journal: &Arc<Journal>, entries: impl FnOnce() -> Vec<Entry>) {
+        self.attach(journal, true, entries);
+    }
+
+    fn attach(&self, journal: &Arc<Journal>, of_snapshots: bool, entries: impl FnOnce() -> Vec<Entry>) {
+        journal.build_index();
+        *self.0.write() = Some(journal.clone());
+        journal.replace(of_snapshots, entries());
+    }
+
+    /// Stops changing the journal, and returns it.
+    pub(crate) fn detach(&self) -> Option<Arc<Journal>> {
+        self.0.write().take()
+    }
+
+    /// Adds or changes an entry.
+    pub(crate) fn put(&self, entry: Entry) {
+        if let Some(journal) = &*self.0.read() {
+            journal.put(entry, true);
+        }
+    }
+
+    /// Changes an entry unless it has been removed.
+    pub(crate) fn update(&self, entry: Entry) {
+        if let Some(journal) = &*self.0.read() {
+            journal.put(entry, false);
+        }
+    }
+
+    /// Removes an entry if it exists.
+    pub(crate) fn remove(&self, key: Key) {
+        if let Some(journal) = &*self.0.read() {
+            journal.remove(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use cairn_proto::ids::{DataVersion, SnapshotId};
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+    use rustix::fs::{MemfdFlags, memfd_create};
+
+    use super::super::saved::{Changes, KernelPages, SavedHandle, SavedSnapshotFile};
+    use super::*;
+
+    const KEY: SessionKey = SessionKey { id: SessionId(3), epoch: SessionEpoch(1), root: InodeId(9) };
+    const FILE: InodeId = InodeId(7);
+
+    /// Returns a journal with room for `capacity` entries, which a session keeps.
+    fn kept(capacity: usize) -> (File, JournalLink) {
+        let file = File::from(memfd_create("journal", MemfdFlags::CLOEXEC).unwrap());
+        let link = JournalLink::default();
+        link.attach_session(&Journal::with_capacity(&file, capacity).unwrap(), KEY, Vec::new);
+        (file, link)
+    }
+
+    fn reopen(file: &File) -> Result<Arc<Journal>, HandoverError> {
+        Journal::new(file.try_clone().unwrap())
+    }
+
+    fn one_of_each() -> [Entry; 7] {
+        let (snapshot, inode, number) = (SnapshotId(40), FILE, SavedSnapshots::handle_number);
+        let (write, append, no_atime, synchronous, pages) = (true, false, true, false, KernelPages::Bypass);
+        [
+            Entry::Handle(SavedHandle {
+                number: 5,
+                inode,
+                write,
+                append,
+                no_atime,
+                synchronous,
+                pages,
+                reported_failures: 1,
+            }),
+            Entry::Directory(8, InodeId::ROOT),
+            Entry::Changes(inode, Changes { is_unstored: true, failures: 2 }),
+            Entry::Locked(inode),
+            Entry::Tag(1, snapshot, InodeId::ROOT),
+            Entry::SnapshotFile(SavedSnapshotFile {
+                number: number(0),
+                snapshot,
+                inode,
+                size: 4,
+                version: DataVersion(6),
+            }),
+            Entry::SnapshotDirectory(number(1), InodeId(11)),
+        ]
+    }
+
+    /// A successor may belong to the next release, so that release must read these words.
+    #[test]
+    fn version_1_is_frozen() {
+        let (file, link) = kept(7);
+        one_of_each().into_iter().for_each(|entry| link.put(entry));
+        let journal = reopen(&file).unwrap();
+        journal.set_cluster(ClusterId((1 << 64) | 2));
+        let words: Vec<u64> = journal.words.iter().map(|word| word.load(Acquire)).collect();
+        assert_eq!(words[..HEADER_WORDS], [MAGIC, 1, 1, 2, 9, 3, 1, 6, 9, 2, 7, 0, 0, 0, 0, 0]);
+        let entries = [
+            [1, 5, 7, 5, 2, 1],
+            [2, 8, 1, 0, 0, 0],
+            [3, 7, 2, 1, 0, 0],
+            [4, 7, 0, 0, 0, 0],
+            [5, 1, 40, 1, 0, 0],
+            [6, 1 << 63, 40, 7, 4, 6],
+            [7, (1 << 63) + 1, 11, 0, 0, 0],
+        ];
+        assert_eq!(words[HEADER_WORDS..], entries.concat());
+        assert_eq!(entries.map(Entry::decode), one_of_each().map(Some));
+        assert!(journal.check_cluster(ClusterId((1 << 64) | 2)).is_ok());
+        assert!(matches!(journal.check_cluster(ClusterId(2)), Err(HandoverError::OtherCluster { .. })));
+    }
+
+    #[test]
+    fn places_are_reused_and_an_overflow_prevents_the_recovery() {
+        let (file, link) = kept(2);
+        link.put(Entry::Locked(FILE));
+        for number in 1..10 {
+            link.put(Entry::Directory(number, FILE));
+            link.remove(Key::directory(number));
+            link.update(Entry::Directory(number, FILE));
+        }
+        link.put(Entry::Directory(1, FILE));
+        let remains = reopen(&file).unwrap().remains().unwrap();
+        assert_eq!(
+            (remains.locked, remains.tables.directories.len(), remains.tables.next_directory),
+            (vec![FILE], 1, 10)
+        );
+        link.put(Entry::Directory(10, FILE));
+        assert!(reopen(&file).unwrap().remains().unwrap_err().to_string().contains("more open files"));
+    }
+
+    #[test]
+    fn a_new_session_replaces_only_its_own_entries_and_a_detached_one_changes_nothing() {
+        let (file, old) = kept(16);
+        one_of_each().into_iter().for_each(|entry| old.put(entry));
+        old.detach();
+        let (journal, key) = (reopen(&file).unwrap(), SessionKey { id: SessionId(4), ..KEY });
+        JournalLink::default().attach_session(&journal, key, || vec![Entry::Directory(8, InodeId::ROOT)]);
+        old.put(Entry::Locked(FILE));
+        let Remains { session, tables, changes, locked, snapshots } = journal.remains().unwrap();
+        assert_eq!((session, tables.handles.len(), tables.next_handle, tables.directories.len()), (key, 0, 6, 1));
+        assert!(changes.is_empty() && locked.is_empty());
+        assert_eq!((snapshots.tags.len(), snapshots.files.len(), snapshots.directories.len()), (1, 1, 1));
+    }
+
+    #[test]
+    fn other_files_and_other_versions_are_refused() {
+        let (file, _link) = kept(1);
+        file.write_all_at(&2_u64.to_ne_bytes(), 8).unwrap();
+        assert!(matches!(reopen(&file), Err(HandoverError::UnknownVersion { found: 2, .. })));
+        file.write_all_at(b"other", 0).unwrap();
+        assert!(matches!(reopen(&file), Err(HandoverError::Unusable { .. })));
+        file.set_len(5).unwrap();
+        assert!(matches!(reopen(&file), Err(HandoverError::Unusable { .. })));
+        file.set_len(0).unwrap();
+        assert!(reopen(&file).unwrap().remains().unwrap_err().to_string().contains("had not started"));
+    }
+
+    #[test]
+    fn damaged_words_never_make_the_reader_panic() {
+        let (mut dice, mut accepted) = (StdRng::seed_from_u64(43), 0);
+        for _ in 0..2000 {
+            let (file, link) = kept(8);
+            one_of_each().into_iter().for_each(|entry| link.put(entry));
+            let journal = reopen(&file).unwrap();
+            for _ in 0..dice.random_range(1..4) {
+                let value = [dice.random_range(0..9), dice.random(), u64::MAX][dice.random_range(0..3)];
+                journal.words[dice.random_range(0..journal.words.len())].store(value, Release);
+            }
+            accepted += u32::from(journal.remains().is_ok());
+        }
+        assert!((100..1900).contains(&accepted), "{accepted} damaged journals were accepted");
+    }
+}

@@ -42,6 +42,14 @@ fn files_are_defragmented_and_nothing_is_lost() {
 }
 
 #[test]
+fn sessions_are_handed_over_and_nothing_is_lost() {
+    let seeds = size("CAIRN_HANDOVER_SEEDS", (4, 60, 1000)).to_string();
+    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--story", "handovers"]);
+    assert!(well && said.contains("no violation"), "see above");
+    assert!(said.contains("handover that succeeded") && said.contains("handover that was refused"), "see above");
+}
+
+#[test]
 fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
     let (well, said) = simulate(&["run", "--first", "1", "--seeds", "12"]);
     assert!(well, "see above");

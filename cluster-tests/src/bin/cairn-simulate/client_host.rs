@@ -2,12 +2,11 @@
 //! programs that use it, through what a kernel believes or (every third mount) directly. Every fourth commits late.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_client::backend::{Backend, Cluster};
-use cairn_client::cluster::{
-    ChunkClient, ChunkClientSettings, ClientEvent, MetadataClient, MetadataClientSettings, NoCache, TableSource,
-};
+use cairn_client::backend::Backend;
+use cairn_client::cluster::{ClientEvent, MetadataClient, MetadataClientSettings, NoCache};
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::checker::Life;
@@ -18,12 +17,14 @@ use tokio::sync::mpsc;
 
 use crate::clock::MachineClock;
 use crate::counted_requests::CountedRequests;
+use crate::handovers::{self, Handovers};
 use crate::inode_locks::InodeLocks;
 use crate::network::address_of;
 use crate::planted::Planted;
 use crate::planted_log::PlantedLog;
-use crate::programs::Mounted;
+use crate::programs::Mount;
 use crate::reader::Reader;
+use crate::request_gate::RequestGate;
 use crate::sim_kernel::SimKernel;
 use crate::slow_commits::SlowCommits;
 use crate::snapshot_reader::SnapshotProgram;
@@ -68,11 +69,8 @@ pub(crate) async fn run(
         }
     };
     workload.session_opened(life, client.session());
-    let chunk_settings = ChunkClientSettings { call_timeout: CALL_TIMEOUT, ..ChunkClientSettings::default() };
-    let tables: Arc<dyn TableSource> = Arc::new(client.clone());
-    let chunks = ChunkClient::new(transport, tables, chunk_settings);
     let mut fenced = client.fenced();
-    let backend: Arc<dyn Backend> = Arc::new(Cluster::new(client, chunks));
+    let backend = handovers::backend(transport.clone(), client);
     let received = match planted {
         Some(Planted::RecallAnsweredEarly) => answer_early(backend.clone(), received),
         _ => received,
@@ -86,15 +84,20 @@ pub(crate) async fn run(
         filesystem.set_kernel(kernel.clone());
     }
     let locks = Arc::new(InodeLocks::default());
-    let mounted = Mounted { filesystem: filesystem.clone(), kernel, locks };
+    let mount = Mount { gate: RequestGate::new(filesystem.clone()), kernel, locks };
     for seed in seeds {
-        tokio::spawn(Worker::new(mounted.clone(), life, workload.clone(), seed).run());
+        tokio::spawn(Worker::new(mount.clone(), life, workload.clone(), seed).run());
     }
     if workload.snapshots.lock().is_enabled {
-        tokio::spawn(SnapshotProgram::new(mounted.clone(), workload.clone(), chance).run());
+        tokio::spawn(SnapshotProgram::new(mount.clone(), workload.clone(), chance).run());
     }
-    tokio::spawn(Reader::new(mounted, workload.clone(), chance).run());
-    let _ = fenced.wait_for(|fenced| *fenced).await;
+    tokio::spawn(Reader::new(mount.clone(), workload.clone(), chance).run());
+    if workload.hands_over.load(Ordering::Relaxed) {
+        let handovers = Handovers { transport, settings: metadata_settings, mount, life, workload: workload.clone() };
+        handovers.run(filesystem, chance).await;
+    } else {
+        let _ = fenced.wait_for(|fenced| *fenced).await;
+    }
     workload.fenced(life);
     // Its programs still run into errors until somebody starts it anew.
     std::future::pending::<()>().await;

@@ -16,18 +16,35 @@ use cairn_proto::name::Name;
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode};
-use futures::TryFutureExt;
+use futures::{FutureExt, TryFutureExt};
 
 use crate::inode_locks::InodeLocks;
+use crate::request_gate::{Pass, RequestGate};
 use crate::sim_kernel::{Asked, SimKernel};
 use crate::workload::CALL_TIMEOUT;
 
-/// A mount as its programs see it.
+/// A mount, which outlasts handovers.
 #[derive(Clone)]
-pub(crate) struct Mounted {
-    pub(crate) filesystem: Arc<Filesystem>,
+pub(crate) struct Mount {
+    pub(crate) gate: Arc<RequestGate>,
     pub(crate) kernel: Option<Arc<SimKernel>>,
     pub(crate) locks: Arc<InodeLocks>,
+}
+
+impl Mount {
+    /// Waits until the mount serves calls. No handover happens until the result is dropped.
+    pub(crate) async fn enter(&self) -> Mounted {
+        let (filesystem, pass) = self.gate.enter().await;
+        Mounted { filesystem, kernel: self.kernel.clone(), locks: self.locks.clone(), pass: Arc::new(pass) }
+    }
+}
+
+/// A mount as its programs see it.
+pub(crate) struct Mounted {
+    pub(crate) filesystem: Arc<Filesystem>,
+    kernel: Option<Arc<SimKernel>>,
+    locks: Arc<InodeLocks>,
+    pass: Arc<Pass>,
 }
 
 type Answer<T> = Result<T, ClientError>;
@@ -43,7 +60,13 @@ impl Mounted {
         T: Send + 'static,
         F: Future<Output = Answer<T>> + Send + 'static,
     {
-        run_detached(CALL_TIMEOUT, what, call(self.filesystem.clone()), keep).await
+        run_detached(CALL_TIMEOUT, what, self.counted(call(self.filesystem.clone())), keep).await
+    }
+
+    /// Makes a handover wait for a call, even if its program has given up.
+    fn counted<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
+        let pass = self.pass.clone();
+        call.inspect(move |_| drop(pass))
     }
 
     fn ask(&self) -> Option<(&SimKernel, Asked)> {
@@ -152,7 +175,7 @@ impl Mounted {
         let (fs, closing, wanted) = (self.filesystem.clone(), self.filesystem.clone(), name.clone());
         let create = async move { fs.create(caller(request), parent, wanted, 0o644, options).await };
         let close = |(_, handle)| async move { closing.release(handle) };
-        let made = run_detached(CALL_TIMEOUT, "create", create, close).await;
+        let made = run_detached(CALL_TIMEOUT, "create", self.counted(create), close).await;
         self.changed(parent, &name);
         made.map(|(attributes, handle)| (attributes.inode, handle))
     }
@@ -290,7 +313,7 @@ impl Mounted {
     pub(crate) async fn open(&self, request: RequestId, inode: InodeId, options: OpenOptions) -> Answer<u64> {
         let (fs, closing) = (self.filesystem.clone(), self.filesystem.clone());
         let open = async move { fs.open(caller(request), inode, options).await };
-        run_detached(CALL_TIMEOUT, "open", open, |handle| async move { closing.release(handle) }).await
+        run_detached(CALL_TIMEOUT, "open", self.counted(open), |handle| async move { closing.release(handle) }).await
     }
 
     pub(crate) async fn write(&self, request: RequestId, number: u64, offset: u64, bytes: Vec<u8>) -> Answer<()> {

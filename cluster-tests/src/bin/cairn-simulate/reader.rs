@@ -12,7 +12,7 @@ use cairn_proto::name::Name;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::programs::Mounted;
+use crate::programs::Mount;
 use crate::worker::FILE_NAMES;
 use crate::workload::{Activity, CALL_TIMEOUT, Phase, Workload};
 
@@ -21,15 +21,15 @@ const MAX_OPEN: usize = 14;
 
 /// The reader of one client.
 pub(crate) struct Reader {
-    mounted: Mounted,
+    mount: Mount,
     workload: Arc<Workload>,
     dice: StdRng,
     open: Vec<(InodeId, u64)>,
 }
 
 impl Reader {
-    pub(crate) fn new(mounted: Mounted, workload: Arc<Workload>, seed: u64) -> Self {
-        Self { mounted, workload, dice: StdRng::seed_from_u64(seed), open: Vec::new() }
+    pub(crate) fn new(mount: Mount, workload: Arc<Workload>, seed: u64) -> Self {
+        Self { mount, workload, dice: StdRng::seed_from_u64(seed), open: Vec::new() }
     }
 
     /// Opens and closes files until the workers begin their inspection.
@@ -60,20 +60,22 @@ impl Reader {
     async fn open_any(&mut self) -> Option<(InodeId, u64)> {
         let directory = InodeId(self.workload.directory(&mut self.dice));
         let name = Name::new(format!("f{}", self.dice.random_range(0..FILE_NAMES)).into_bytes()).ok()?;
-        let inode = self.mounted.lookup(RequestId::random(), directory, name).await.ok()?;
-        let handle = self.mounted.open(RequestId::random(), inode, OpenOptions::default()).await.ok()?;
+        let mounted = self.mount.enter().await;
+        let inode = mounted.lookup(RequestId::random(), directory, name).await.ok()?;
+        let handle = mounted.open(RequestId::random(), inode, OpenOptions::default()).await.ok()?;
         tracing::debug!(%inode, "the reader has opened a file");
         Some((inode, handle))
     }
 
     /// A timeout or the end of the session proves nothing. An error of the file system does.
     async fn read_and_close(&self, inode: InodeId, handle: u64) {
-        let filesystem = &self.mounted.filesystem;
+        let mounted = self.mount.enter().await;
+        let filesystem = &mounted.filesystem;
         let read = async { filesystem.read(RequestId::random(), &*filesystem.handle(handle)?, 0, 1).await };
         if let Ok(Err(ClientError::Fs(error))) = tokio::time::timeout(CALL_TIMEOUT, read).await {
             self.workload.history.broken(format!("open files: inode {inode} is open and cannot be read: {error}"));
         }
         tracing::debug!(%inode, "the reader closes a file");
-        self.mounted.release(handle);
+        mounted.release(handle);
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -28,6 +29,8 @@ pub(crate) struct SimKernel {
     state: Mutex<State>,
     /// Planted: it believes so much longer than it was told.
     longer: Duration,
+    /// Whether the adapter gives no TTLs, because a handover is near.
+    gets_no_ttls: AtomicBool,
 }
 
 #[derive(Default)]
@@ -51,7 +54,11 @@ pub(crate) struct Asked(u64);
 
 impl SimKernel {
     pub(crate) fn new(longer: Duration) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), longer })
+        Arc::new(Self { longer, ..Self::default() })
+    }
+
+    pub(crate) fn allow_ttls(&self, are_allowed: bool) {
+        self.gets_no_ttls.store(!are_allowed, Ordering::Relaxed);
     }
 
     pub(crate) fn ask(&self) -> Asked {
@@ -74,7 +81,8 @@ impl SimKernel {
     }
 
     fn until(&self, ttl: Duration) -> Option<Duration> {
-        (!ttl.is_zero()).then(|| MachineClock.monotonic() + ttl.min(LONGEST_TTL) + self.longer)
+        let has_ttl = !ttl.is_zero() && !self.gets_no_ttls.load(Ordering::Relaxed);
+        has_ttl.then(|| MachineClock.monotonic() + ttl.min(LONGEST_TTL) + self.longer)
     }
 
     /// It is told what a name stands for, and for how long.

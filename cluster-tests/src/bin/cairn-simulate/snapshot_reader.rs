@@ -15,20 +15,20 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::programs::Mounted;
+use crate::programs::Mount;
 use crate::worker::FILE_NAMES;
 use crate::workload::{Activity, MAX_CELLS, Phase, Workload};
 
 /// The program of one client.
 pub(crate) struct SnapshotProgram {
-    mounted: Mounted,
+    mount: Mount,
     workload: Arc<Workload>,
     dice: StdRng,
 }
 
 impl SnapshotProgram {
-    pub(crate) fn new(mounted: Mounted, workload: Arc<Workload>, seed: u64) -> Self {
-        Self { mounted, workload, dice: StdRng::seed_from_u64(seed ^ 0x5a9) }
+    pub(crate) fn new(mount: Mount, workload: Arc<Workload>, seed: u64) -> Self {
+        Self { mount, workload, dice: StdRng::seed_from_u64(seed ^ 0x5a9) }
     }
 
     /// Reads snapshots until the workers begin their inspection.
@@ -59,19 +59,22 @@ impl SnapshotProgram {
 
     /// The workers check the live files, so this program ignores errors in them.
     async fn live_attributes(&self, name: &Name) -> Option<Attributes> {
-        let inode = self.mounted.lookup(RequestId::random(), InodeId::ROOT, name.clone()).await.ok()?;
-        self.mounted.filesystem.attributes(RequestId::random(), inode).await.ok()
+        let mounted = self.mount.enter().await;
+        let inode = mounted.lookup(RequestId::random(), InodeId::ROOT, name.clone()).await.ok()?;
+        mounted.filesystem.attributes(RequestId::random(), inode).await.ok()
     }
 
     async fn compare_if_unchanged(&self, snapshot: SnapshotId, name: Name, before: Attributes) -> Option<()> {
-        let live = self.mounted.read(RequestId::random(), before.inode, 0, self.longest_file()).await.ok()?;
+        let length = self.longest_file();
+        let live = self.mount.enter().await.read(RequestId::random(), before.inode, 0, length).await.ok()?;
         let after = self.live_attributes(&name).await?;
         let state = |file: Attributes| (file.inode, file.size, file.mtime, file.ctime);
         if state(before) != state(after) {
             return None;
         }
-        let found =
-            self.mounted.filesystem.snapshots().lookup(RequestId::random(), snapshot, InodeId::ROOT, name).await;
+        let mounted = self.mount.enter().await;
+        let found = mounted.filesystem.snapshots().lookup(RequestId::random(), snapshot, InodeId::ROOT, name).await;
+        drop(mounted);
         let inode = self.checked(snapshot, found)?.inode;
         if inode != before.inode || self.read(snapshot, inode).await? != live {
             self.workload.history.broken(format!("snapshots: {snapshot} lacks the contents of inode {}", before.inode));
@@ -83,7 +86,9 @@ impl SnapshotProgram {
     /// Follows a random path from the top of a random snapshot down to a file.
     async fn browse(&mut self) -> Option<()> {
         let mut directory = InodeId(self.workload.directory(&mut self.dice));
-        let listed = self.mounted.filesystem.snapshots().snapshots(RequestId::random(), directory, None).await.ok()?;
+        let mounted = self.mount.enter().await;
+        let listed = mounted.filesystem.snapshots().snapshots(RequestId::random(), directory, None).await.ok()?;
+        drop(mounted);
         let snapshot = listed.choose(&mut self.dice)?.id;
         loop {
             let entries = self.list(snapshot, directory).await?;
@@ -96,11 +101,11 @@ impl SnapshotProgram {
     }
 
     async fn list(&self, snapshot: SnapshotId, directory: InodeId) -> Option<Vec<DirectoryEntry>> {
+        let mounted = self.mount.enter().await;
         let mut entries = Vec::<DirectoryEntry>::new();
         loop {
             let after = entries.last().map_or(0, |entry| entry.cookie);
-            let page =
-                self.mounted.filesystem.snapshots().entries(RequestId::random(), snapshot, directory, after).await;
+            let page = mounted.filesystem.snapshots().entries(RequestId::random(), snapshot, directory, after).await;
             let (page, is_last) = self.checked(snapshot, page)?;
             entries.extend(page);
             if is_last {
@@ -111,7 +116,8 @@ impl SnapshotProgram {
     }
 
     async fn read(&self, snapshot: SnapshotId, inode: InodeId) -> Option<Vec<u8>> {
-        let (reader, request) = (self.mounted.filesystem.snapshots(), RequestId::random());
+        let mounted = self.mount.enter().await;
+        let (reader, request) = (mounted.filesystem.snapshots(), RequestId::random());
         let file = self.checked(snapshot, SnapshotFile::open(reader, request, snapshot, inode).await)?;
         let bytes = self.checked(snapshot, file.read(reader, request, 0, self.longest_file()).await)?;
         self.saw(snapshot, inode, &bytes);

@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::process;
-use crate::programs::Mounted;
+use crate::programs::{Mount, Mounted};
 use crate::workload::{Activity, CALL_TIMEOUT, MAX_CELLS, Phase, Workload};
 
 /// Files that a worker keeps open, at most.
@@ -32,7 +32,7 @@ const STREAM_CELLS: u32 = 5;
 
 /// A program.
 pub(crate) struct Worker {
-    mounted: Mounted,
+    mount: Mount,
     life: Life,
     workload: Arc<Workload>,
     dice: StdRng,
@@ -50,8 +50,8 @@ async fn next_round() -> i128 {
 type Answer = Result<Reply, ClientError>;
 
 impl Worker {
-    pub(crate) fn new(mounted: Mounted, life: Life, workload: Arc<Workload>, seed: u64) -> Self {
-        Self { mounted, life, workload, dice: StdRng::seed_from_u64(seed), open: BTreeMap::new() }
+    pub(crate) fn new(mount: Mount, life: Life, workload: Arc<Workload>, seed: u64) -> Self {
+        Self { mount, life, workload, dice: StdRng::seed_from_u64(seed), open: BTreeMap::new() }
     }
 
     /// Works until everything is inspected, or for ever.
@@ -93,7 +93,8 @@ impl Worker {
         for number in 0..FILE_NAMES {
             if number == 0 || self.dice.random_bool(0.25) {
                 let is_set = number == 0 || self.dice.random_bool(0.3);
-                let set = self.mounted.set_default_acl(RequestId::random(), InodeId(directory), is_set);
+                let mounted = self.mount.enter().await;
+                let set = mounted.set_default_acl(RequestId::random(), InodeId(directory), is_set);
                 drop(tokio::time::timeout(CALL_TIMEOUT, set).await);
             }
             self.record(Call::Create { directory, name: format!("f{number}"), exclusive: true }).await;
@@ -267,13 +268,14 @@ impl Worker {
 
     /// Does it and records it. The adapter of a real mount bounds every call.
     async fn record(&mut self, call: Call) -> Reply {
+        let mounted = self.mount.enter().await;
         let history = self.workload.history.clone();
         let request = RequestId::random();
         let place = history.begin(self.life, call.clone());
         let made_before = self.workload.unsent.made(self.life);
         self.workload.asked(request, place);
         let begun = process::true_time();
-        let done = tokio::time::timeout(CALL_TIMEOUT, self.perform(request, &call)).await;
+        let done = tokio::time::timeout(CALL_TIMEOUT, self.perform(&mounted, request, &call)).await;
         let took = Duration::from_nanos(u64::try_from(process::true_time() - begun).unwrap_or(0));
         self.workload.waited(self.life, took);
         let reply = match done {
@@ -298,8 +300,7 @@ impl Worker {
         }
     }
 
-    async fn perform(&mut self, request: RequestId, call: &Call) -> Answer {
-        let mounted = self.mounted.clone();
+    async fn perform(&mut self, mounted: &Mounted, request: RequestId, call: &Call) -> Answer {
         let cell_bytes = self.workload.cell_bytes as u64;
         match call {
             Call::Create { directory, name, exclusive } => {
@@ -312,7 +313,7 @@ impl Worker {
                     }
                 }
                 if self.dice.random_bool(0.5) {
-                    self.keep(inode.0, handle);
+                    self.keep(mounted, inode.0, handle);
                 } else {
                     mounted.release(handle);
                 }
@@ -365,13 +366,13 @@ impl Worker {
             }
             Call::Write { inode, cell, cells, value } => {
                 let bytes = cells::fill(*value, *cells, self.workload.cell_bytes);
-                self.write(request, *inode, u64::from(*cell) * cell_bytes, bytes, false).await
+                self.write(mounted, request, *inode, Some(u64::from(*cell) * cell_bytes), bytes).await
             }
             Call::Append { inode, cells, value } => {
                 let bytes = cells::fill(*value, *cells, self.workload.cell_bytes);
-                self.write(request, *inode, 0, bytes, true).await
+                self.write(mounted, request, *inode, None, bytes).await
             }
-            Call::Read { inode, cell, cells } => self.read(request, InodeId(*inode), *cell, *cells).await,
+            Call::Read { inode, cell, cells } => self.read(mounted, request, InodeId(*inode), *cell, *cells).await,
             Call::Sync { inode } => {
                 let Some(handle) = self.open.get(inode).copied() else {
                     return Ok(Reply::Refused("not open".into()));
@@ -383,15 +384,23 @@ impl Worker {
     }
 
     /// Keeps a file open; closes another one if there are too many.
-    fn keep(&mut self, inode: Inode, handle: u64) {
+    fn keep(&mut self, mounted: &Mounted, inode: Inode, handle: u64) {
         let before = self.open.insert(inode, handle);
         let surplus = if self.open.len() > MAX_OPEN { self.open.pop_first().map(|(_, handle)| handle) } else { None };
-        before.into_iter().chain(surplus).for_each(|handle| self.mounted.release(handle));
+        before.into_iter().chain(surplus).for_each(|handle| mounted.release(handle));
     }
 
-    /// A write to a file that is open, or between an open and a close, or the file stays open behind it.
-    async fn write(&mut self, request: RequestId, inode: Inode, offset: u64, bytes: Vec<u8>, append: bool) -> Answer {
-        let mounted = self.mounted.clone();
+    /// A write to a file that is open, or between an open and a close, or the file stays open behind it. Without an
+    /// offset, it appends.
+    async fn write(
+        &mut self,
+        mounted: &Mounted,
+        request: RequestId,
+        inode: Inode,
+        at: Option<u64>,
+        bytes: Vec<u8>,
+    ) -> Answer {
+        let (offset, append) = (at.unwrap_or(0), at.is_none());
         if let Some(open) = self.open.get(&inode).copied().filter(|_| !append) {
             return mounted.write(request, open, offset, bytes).await.map(|()| Reply::Done);
         }
@@ -399,7 +408,7 @@ impl Worker {
         let number = mounted.open(request, InodeId(inode), options).await?;
         let written = mounted.write(request, number, offset, bytes).await;
         if !append && self.dice.random_bool(0.4) {
-            self.keep(inode, number);
+            self.keep(mounted, inode, number);
             return written.map(|()| Reply::Done);
         }
         let closed = match written {
@@ -410,9 +419,9 @@ impl Worker {
         closed.map(|()| Reply::Done)
     }
 
-    async fn read(&mut self, request: RequestId, inode: InodeId, cell: u32, cells: u32) -> Answer {
+    async fn read(&mut self, mounted: &Mounted, request: RequestId, inode: InodeId, cell: u32, cells: u32) -> Answer {
         let length = self.workload.cell_bytes;
-        let bytes = self.mounted.read(request, inode, u64::from(cell) * length as u64, cells * length as u32).await?;
+        let bytes = mounted.read(request, inode, u64::from(cell) * length as u64, cells * length as u32).await?;
         match cells::values(&bytes, length) {
             Ok(values) => Ok(Reply::Cells(values)),
             Err(reason) => {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
@@ -74,6 +75,8 @@ pub(crate) struct Workload {
     pub(crate) cell_bytes: usize,
     pub(crate) unsent: UnsentNames,
     pub(crate) snapshots: Mutex<SnapshotRecord>,
+    /// Whether clients hand over their sessions. It must be set before the first session is opened.
+    pub(crate) hands_over: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -130,6 +133,7 @@ impl Workload {
             cell_bytes,
             unsent: UnsentNames::default(),
             snapshots: Mutex::default(),
+            hands_over: AtomicBool::new(false),
             state: Mutex::new(state),
         })
     }

@@ -46,6 +46,8 @@ pub(crate) enum Story {
     RemovalsAtFailover,
     /// All programs write to one file in quick succession.
     StreamingWriters,
+    /// Every client hands its session over to a successor again and again. No seed draws this story.
+    Handovers,
 }
 
 /// Stories that a seed may have without being told: those that the product survives.

@@ -7,6 +7,7 @@ mod defragmentation;
 mod failed_writeback;
 mod few_contents;
 mod folder_replicas;
+mod handovers;
 pub(crate) mod kind;
 mod lost_server;
 mod missing_disk;
@@ -28,6 +29,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
     match story {
         Story::Plain | Story::Calm => Ok(()),
         Story::FolderReplicas => folder_replicas::play(run),
+        Story::Handovers => handovers::play(run),
         Story::Defragmentation => defragmentation::play(run),
         Story::ReplacedDisks => replaced_disks::play(run),
         Story::MissingDisk => missing_disk::play(run),

@@ -7,6 +7,7 @@ mod administration;
 mod booted_machine;
 mod cases;
 mod cluster;
+pub mod csi_client;
 mod encrypted_disk;
 mod failures;
 mod far_machine;

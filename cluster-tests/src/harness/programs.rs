@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// The programs that users run.
-const PRODUCT: [&str; 5] = ["cairn-meta", "cairn-chunk", "cairn-mount", "cairn-s3", "cairnctl"];
+const PRODUCT: [&str; 6] = ["cairn-meta", "cairn-chunk", "cairn-mount", "cairn-s3", "cairn-csi", "cairnctl"];
 
 /// Returns the directory of the running test's Cargo profile, which contains the test tools.
 fn tools_directory() -> PathBuf {

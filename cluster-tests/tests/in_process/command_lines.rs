@@ -1,4 +1,4 @@
-//! The help texts of the five programs, and the reference page that is generated from those of `cairnctl`.
+//! The help texts of the six programs, and the reference page that is generated from those of `cairnctl`.
 
 use std::fs;
 
@@ -9,11 +9,12 @@ use crate::house_rules::root;
 /// The largest number of options that a help text may list under one heading.
 const MAX_OPTIONS_PER_HEADING: usize = 6;
 
-fn programs() -> [Command; 5] {
+fn programs() -> [Command; 6] {
     [
         cairn_control::command(),
         cairn_mount::arguments::Arguments::command(),
         cairn_s3::arguments::Arguments::command(),
+        cairn_csi::arguments::Arguments::command(),
         cairn_meta::arguments::Arguments::command(),
         cairn_chunk::arguments::Arguments::command(),
     ]

@@ -10,8 +10,17 @@ use cairn_cluster_tests::house_rules::{
 };
 
 /// Folders of the workspace that hold Rust code.
-const CRATES: &[&str] =
-    &["common", "metadata-server", "chunk-server", "fuse-client", "control", "s3-gateway", "cluster-tests", "cairn"];
+const CRATES: &[&str] = &[
+    "common",
+    "metadata-server",
+    "chunk-server",
+    "fuse-client",
+    "control",
+    "s3-gateway",
+    "csi-driver",
+    "cluster-tests",
+    "cairn",
+];
 /// Most production lines of a file.
 const MAX_LINES: usize = 800;
 /// Half of the files are no longer than this, in production lines.
@@ -41,8 +50,15 @@ const PURE: &[&str] = &[
     "common/client/src/lease/",
 ];
 const EVERYWHERE: &[&str] = &[""];
-const SERVERS_AND_MOUNT: &[&str] =
-    &["common/", "metadata-server/src/", "chunk-server/src/", "fuse-client/src/", "control/src/", "s3-gateway/src/"];
+const SERVERS_AND_MOUNT: &[&str] = &[
+    "common/",
+    "metadata-server/src/",
+    "chunk-server/src/",
+    "fuse-client/src/",
+    "control/src/",
+    "s3-gateway/src/",
+    "csi-driver/src/",
+];
 /// The outermost layer of each program, where an error is only shown.
 const OUTERMOST_LAYER: &[&str] = &[
     "metadata-server/src/main.rs",
@@ -102,6 +118,12 @@ const BANS: &[Ban] = &[
         within: EVERYWHERE,
         except: &["common/net/src/transport/"],
         instead: "cairn_net::transport::Transport",
+    },
+    Ban {
+        word: "tonic",
+        within: EVERYWHERE,
+        except: &["csi-driver/src/", TESTS],
+        instead: "cairn_net::transport::Transport; only Kubernetes is served with gRPC",
     },
     Ban {
         word: "anyhow",
@@ -327,6 +349,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("chunk-server", &["proto", "runtime", "net"]),
     ("fuse-client", &["proto", "runtime", "net", "client"]),
     ("s3-gateway", &["proto", "runtime", "net", "client"]),
+    ("csi-driver", &["proto", "runtime", "net", "client", "transfer"]),
     ("control", &["proto", "runtime", "net", "admin", "client", "transfer"]),
 ];
 

@@ -17,7 +17,8 @@ fn output_of(command: &mut Command) -> String {
 #[test]
 fn every_program_and_mount_helper_shows_the_release_and_the_commit() {
     let has_repository = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(".git").exists();
-    let programs = ["cairn-meta", "cairn-chunk", "cairn-mount", "cairn-s3", "cairnctl"].map(|name| (name, name));
+    let programs =
+        ["cairn-meta", "cairn-chunk", "cairn-mount", "cairn-s3", "cairn-csi", "cairnctl"].map(|name| (name, name));
     let helpers = ["mount.cairn", "mount.fuse.cairn", "umount.fuse.cairn"].map(|name| ("cairn-mount", name));
     for (file, called_as) in programs.into_iter().chain(helpers) {
         let shown = output_of(Command::new(program(file)).arg0(called_as).arg("--version"));

@@ -1,0 +1,152 @@
+//! Snapshots of volumes, and clones of snapshots and of volumes.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::Path;
+
+use cairn_cluster_tests::harness::csi_client::{CsiClient, Source};
+use cairn_cluster_tests::harness::wait_for;
+use cairn_csi::messages::{CreateSnapshotRequest, ListSnapshotsRequest, ListSnapshotsResponse};
+use rustix::process::Signal;
+use tonic::{Code, Status};
+
+use super::driver::{BOUND, Driver, MIB, code, names_in, signal, wait_for_exit};
+
+/// Returns the handles in a page of snapshots, and the token of the next page.
+fn list(client: &CsiClient, request: ListSnapshotsRequest) -> Result<(Vec<String>, String), Status> {
+    let page: ListSnapshotsResponse = client.call("/csi.v1.Controller/ListSnapshots", request)?;
+    Ok((
+        page.entries.into_iter().map(|entry| entry.snapshot.expect("a snapshot").snapshot_id).collect(),
+        page.next_token,
+    ))
+}
+
+fn check_listings(client: &CsiClient, all: &[String; 3], last_volume: &str) {
+    let any = ListSnapshotsRequest::default;
+    let handles = |request| list(client, request).expect("a page").0;
+    assert_eq!(
+        list(client, ListSnapshotsRequest { max_entries: 3, ..any() }).ok(),
+        Some((all.to_vec(), String::new()))
+    );
+    let (first, starting_token) = list(client, ListSnapshotsRequest { max_entries: 2, ..any() }).expect("a page");
+    assert_eq!([first, handles(ListSnapshotsRequest { starting_token, ..any() })], [&all[..2], &all[2..]]);
+    assert_eq!(handles(ListSnapshotsRequest { snapshot_id: all[1].clone(), ..any() }), all[1..2]);
+    assert_eq!(handles(ListSnapshotsRequest { source_volume_id: last_volume.into(), ..any() }), all[2..]);
+    assert!(handles(ListSnapshotsRequest { snapshot_id: "unknown".into(), ..any() }).is_empty());
+    assert!(handles(ListSnapshotsRequest { source_volume_id: "unknown".into(), ..any() }).is_empty());
+    assert_eq!(code(list(client, ListSnapshotsRequest { starting_token: "x".into(), ..any() })), Code::Aborted);
+    assert_eq!(code(list(client, ListSnapshotsRequest { max_entries: -1, ..any() })), Code::InvalidArgument);
+}
+
+#[test]
+fn snapshots_are_created_listed_and_deleted_as_the_specification_requires() {
+    let driver = Driver::start();
+    let client = &driver.controller;
+    let [one, two] = ["one", "two"].map(|name| client.create_volume(name, MIB, None).expect("a volume").volume_id);
+    driver.cluster.administer(&["snapshot", "create", "/k8s/volumes/one", "manual"]);
+    let first = client.create_snapshot(&one, "first").expect("a snapshot");
+    assert!(
+        first.ready_to_use && first.source_volume_id == one && first.creation_time.clone().expect("a time").seconds > 0
+    );
+    assert_eq!(client.create_snapshot(&one, "first").expect("the same snapshot"), first);
+    for (volume, name, expected) in [
+        (&*two, "first", Code::AlreadyExists),
+        (&*one, "manual", Code::AlreadyExists),
+        ("unknown", "other", Code::NotFound),
+        ("", "other", Code::InvalidArgument),
+        (&*one, "", Code::InvalidArgument),
+    ] {
+        assert_eq!(code(client.create_snapshot(volume, name)), expected, "{volume} {name}");
+    }
+    let parameters = [("mode".to_owned(), "755".to_owned())].into();
+    let request = CreateSnapshotRequest { source_volume_id: one.clone(), name: "other".into(), parameters };
+    assert_eq!(code(client.call::<_, ()>("/csi.v1.Controller/CreateSnapshot", request)), Code::InvalidArgument);
+
+    let all = [(&one, "first"), (&one, "second"), (&two, "third")];
+    let all = all.map(|(volume, name)| client.create_snapshot(volume, name).expect("a snapshot").snapshot_id);
+    let (inode_and_number, number) =
+        (all[1].split_once(':').expect("a handle").1, all[1].rsplit(':').next().expect("a part"));
+    assert_eq!(code(client.delete_snapshot(&format!("{two}:{number}"))), Code::Ok, "a handle with another volume");
+    let elsewhere = format!("00000000-0000-0000-0000-000000000001:{inode_and_number}");
+    assert_eq!(code(client.delete_snapshot(&elsewhere)), Code::FailedPrecondition);
+    check_listings(client, &all, &two);
+
+    assert_eq!([&*all[0], &*all[0], "unknown"].map(|id| code(client.delete_snapshot(id))), [Code::Ok; 3]);
+    assert_eq!(code(client.delete_snapshot("")), Code::InvalidArgument);
+    assert_eq!(list(client, ListSnapshotsRequest::default()).expect("a page").0, all[1..]);
+}
+
+fn check_copy(root: &Path, text: &str) {
+    assert_eq!(fs::read_to_string(root.join("link")).expect("read"), text);
+    assert!(fs::read(root.join("directory/big")).expect("read") == vec![7; 2 * MIB as usize]);
+    assert_eq!(fs::metadata(root).expect("stat").mode() & 0o7777, 0o2750);
+}
+
+#[test]
+fn a_clone_has_the_files_of_its_source_and_is_independent_of_it() {
+    let driver = Driver::start();
+    let (client, volumes) = (&driver.controller, driver.volumes());
+    let (source, root) =
+        (client.create_volume("source", 8 * MIB, None).expect("a volume").volume_id, volumes.join("source"));
+    fs::create_dir(root.join("directory")).expect("mkdir");
+    fs::write(root.join("directory/big"), vec![7; 2 * MIB as usize]).expect("write");
+    symlink("text", root.join("link")).expect("symlink");
+    fs::set_permissions(&root, Permissions::from_mode(0o2750)).expect("chmod");
+    // Nothing is synced, so the copies must include what the mount has buffered.
+    fs::write(root.join("text"), "old").expect("write");
+    let snapshot = client.create_snapshot(&source, "snapshot").expect("a snapshot").snapshot_id;
+    fs::write(root.join("text"), "new").expect("write");
+
+    let (of_volume, of_snapshot) = (Some(Source::Volume(source.clone())), Some(Source::Snapshot(snapshot.clone())));
+    let clone = client.create_volume("clone", 8 * MIB, of_volume.clone()).expect("a clone");
+    assert_eq!(clone.content_source, CsiClient::volume_request("", 0, of_volume.clone()).volume_content_source);
+    for other in [None, of_snapshot.clone()] {
+        assert_eq!(code(client.create_volume("clone", 8 * MIB, other)), Code::AlreadyExists);
+    }
+    for too_large in [&of_volume, &of_snapshot] {
+        assert_eq!(code(client.create_volume("small", 2 * MIB, too_large.clone())), Code::OutOfRange);
+    }
+    for missing in
+        [Source::Volume("unknown".into()), Source::Snapshot("unknown".into()), Source::Snapshot(format!("{source}:1"))]
+    {
+        assert_eq!(code(client.create_volume("missing", MIB, Some(missing))), Code::NotFound);
+    }
+
+    client.delete_volume(&source).expect("deleted");
+    driver.wait_for_volumes(&["clone"]);
+    assert_eq!(client.create_volume("clone", 8 * MIB, of_volume).expect("the same clone"), clone);
+    let restored = client.create_volume("restored", 3 * MIB, of_snapshot).expect("a snapshot outlives its volume");
+    client.delete_snapshot(&snapshot).expect("deleted");
+    check_copy(&volumes.join("clone"), "new");
+    check_copy(&volumes.join("restored"), "old");
+    [clone, restored].iter().for_each(|volume| client.delete_volume(&volume.volume_id).expect("deleted"));
+    driver.wait_for_volumes(&[]);
+    wait_for_no_snapshots(&driver);
+}
+
+fn wait_for_no_snapshots(driver: &Driver) {
+    let has_none = || !driver.cluster.administer(&["snapshot", "list"]).contains(".creating-");
+    wait_for("the removal of the temporary snapshots", BOUND, || has_none().then_some(()));
+}
+
+#[test]
+fn a_clone_that_a_crash_has_interrupted_is_never_reported_as_complete() {
+    // The source spans several pages of a listing.
+    const FILES: usize = 700;
+    let driver = Driver::without_roles();
+    let (controller, client, volumes) = (driver.start_controller(), &driver.controller, driver.volumes());
+    let source = Some(Source::Volume(client.create_volume("source", 0, None).expect("a volume").volume_id));
+    (0..FILES).for_each(|number| fs::write(volumes.join(format!("source/{number}")), "x").expect("write"));
+    std::thread::scope(|scope| {
+        let call = scope.spawn(|| client.create_volume("clone", 0, source.clone()));
+        while !call.is_finished() && names_in(&volumes).len() == 1 {}
+        signal(controller, Signal::KILL);
+    });
+    wait_for_exit(controller);
+    driver.start_controller();
+    let clone = client.create_volume("clone", 0, source).expect("a clone");
+    assert_eq!(names_in(&volumes.join("clone")).len(), FILES);
+    client.delete_volume(&clone.volume_id).expect("deleted");
+    driver.wait_for_volumes(&["source"]);
+    wait_for_no_snapshots(&driver);
+}

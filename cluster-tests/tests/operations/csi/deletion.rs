@@ -1,0 +1,66 @@
+//! `DeleteVolume` removes all of its volume and nothing else.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::process::Command;
+
+use cairn_cluster_tests::harness::run;
+use rustix::process::Signal;
+use tonic::Code;
+
+use super::driver::{Driver, MIB, code, names_in, signal, wait_for_exit};
+
+#[test]
+fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() {
+    let driver = Driver::without_roles();
+    let (controller, client, volumes) = (driver.start_controller(), &driver.controller, driver.volumes());
+    let create = |name| client.create_volume(name, MIB, None).expect("a volume").volume_id;
+    let [doomed, _, nested, moved] = ["doomed", "kept", "nested", "moved"].map(create);
+    let at = |path: &str| volumes.join(path);
+    ["kept/file", "nested/file"].into_iter().for_each(|path| fs::write(at(path), "data").expect("write"));
+    fs::create_dir_all(at("doomed/a/b/c")).expect("mkdir");
+    symlink("../kept", at("doomed/link")).expect("symlink");
+    fs::hard_link(at("kept/file"), at("doomed/a/b/c/file")).expect("link");
+    fs::rename(at("nested"), at("doomed/a/nested")).expect("rename");
+    for (path, mode) in [("doomed/a/b/c", 0o555), ("doomed/a/b", 0), ("doomed", 0o500)] {
+        fs::set_permissions(at(path), Permissions::from_mode(mode)).expect("chmod");
+    }
+    // The copy has the attribute that marks a volume, and the other directories only look like trash.
+    run(Command::new("cp").arg("-a").arg(at("kept")).arg(at("copy")));
+    [".creating-mine", ".deleting-5", "manual"].into_iter().for_each(|name| fs::create_dir(at(name)).expect("mkdir"));
+
+    let (cluster, inode) = doomed.split_once(':').expect("a handle");
+    let handle = |path| format!("{cluster}:{}", fs::metadata(at(path)).expect("stat").ino());
+    let elsewhere = format!("00000000-0000-0000-0000-000000000001:{inode}");
+    for id in [handle("copy"), handle("manual"), handle("."), format!("{cluster}:1"), elsewhere] {
+        assert_eq!(code(client.delete_volume(&id)), Code::FailedPrecondition, "{id}");
+    }
+    for id in ["kept", "/", "../kept", &format!("{cluster}:"), &format!("{cluster}:0"), &handle("kept/file")] {
+        assert_eq!(code(client.delete_volume(id)), Code::Ok, "{id}");
+    }
+    assert_eq!(code(client.delete_volume("")), Code::InvalidArgument);
+
+    // A volume is found wherever it is, and its old name may belong to something else.
+    fs::rename(at("moved"), at("manual/renamed")).expect("rename");
+    fs::create_dir(at("moved")).expect("mkdir");
+    assert_eq!([&doomed, &doomed, &moved].map(|id| code(client.delete_volume(id))), [Code::Ok; 3]);
+    assert_eq!(code(client.expand_volume(&doomed, MIB)), Code::NotFound);
+    let mut expected = vec![".creating-mine", ".deleting-5", "copy", "kept", "manual", "moved", "nested"];
+    driver.wait_for_volumes(&expected);
+    assert_eq!(["kept/file", "nested/file"].map(|path| fs::read_to_string(at(path)).expect("read")), ["data"; 2]);
+    assert_eq!((names_in(&at("manual")).len(), create("nested")), (0, nested));
+
+    // A new volume with the old name is not affected by a repeated call for the old one.
+    let again = create("doomed");
+    assert!(again != doomed && client.delete_volume(&doomed).is_ok());
+
+    // The next controller finishes the removals that a killed one has left.
+    signal(controller, Signal::KILL);
+    wait_for_exit(controller);
+    fs::rename(at("kept"), at(&format!(".deleting-{}", fs::metadata(at("kept")).expect("stat").ino())))
+        .expect("rename");
+    (0..600).for_each(|number| fs::create_dir(at(&format!(".creating-{number:032x}"))).expect("mkdir"));
+    driver.start_controller();
+    expected[3] = "doomed";
+    driver.wait_for_volumes(&expected);
+}

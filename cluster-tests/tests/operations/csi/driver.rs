@@ -1,0 +1,193 @@
+//! A cluster with the processes of the driver, which join with tokens as they do in the chart.
+
+use std::cell::RefCell;
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::csi_client::CsiClient;
+use cairn_cluster_tests::harness::{DevCluster, Shape, is_alive, program, run, wait_for};
+use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::{Pid, Signal, kill_process};
+use tonic::{Code, Status};
+
+/// The timeout of every wait, which only detects a hang.
+pub(super) const BOUND: Duration = Duration::from_secs(60);
+pub(super) const MIB: i64 = 1 << 20;
+
+/// Returns the code of a call's outcome.
+pub(super) fn code<T>(outcome: Result<T, Status>) -> Code {
+    outcome.map_or_else(|status| status.code(), |_| Code::Ok)
+}
+
+/// Returns the sorted names in a directory.
+pub(super) fn names_in(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").file_name());
+    let mut names = Vec::from_iter(entries.map(|name| name.to_string_lossy().into_owned()));
+    names.sort();
+    names
+}
+
+pub(super) fn signal(pid: i32, signal: Signal) {
+    // The process may have ended already.
+    let _ = kill_process(Pid::from_raw(pid).expect("a process ID"), signal);
+}
+
+pub(super) fn wait_for_exit(pid: i32) {
+    wait_for("the end of a process", BOUND, || (!is_alive(pid)).then_some(()));
+}
+
+/// Lets the only metadata server of a local cluster accept tokens.
+fn enable_joining(cluster: &DevCluster) {
+    let pki = cluster.data().join("pki");
+    run(Command::new(program("cairnctl")).args(["cluster", "joining", "--dir"]).arg(&pki));
+    let section = format!("\n[joining]\ncertificate = \"{0}/joining.pem\"\nkey = \"{0}/joining.key\"\n", pki.display());
+    let mut config = File::options().append(true).open(cluster.config("meta1")).expect("the configuration");
+    config.write_all(section.as_bytes()).expect("write");
+    cluster.kill9("meta1");
+    cluster.prepare_start("meta1").go();
+    cluster.wait_healthy();
+}
+
+pub(super) struct Driver {
+    pub(super) cluster: DevCluster,
+    /// The directory with the tokens, the state, the logs and the kubelet's directories.
+    pub(super) home: PathBuf,
+    pub(super) controller: CsiClient,
+    processes: RefCell<Vec<Child>>,
+}
+
+impl Driver {
+    /// Starts a cluster and the controller.
+    pub(super) fn start() -> Self {
+        let driver = Self::without_roles();
+        driver.start_controller();
+        driver
+    }
+
+    pub(super) fn without_roles() -> Self {
+        let cluster = DevCluster::with_shape(Shape::of(1));
+        let home = cluster.outside();
+        enable_joining(&cluster);
+        for _ in 0..2 {
+            let mut prepare = Command::new(program("cairn-csi"));
+            run(prepare.args(["prepare", "--folder", "/k8s/volumes", "--config"]).arg(cluster.config("mount1")));
+        }
+        for (role, flags) in [("controller", &["--manage"][..]), ("node", &[])] {
+            let create = ["token", "create", "--for", "mount", "--folder", "/k8s/volumes"];
+            fs::write(home.join(format!("{role}.token")), cluster.administer(&[&create[..], flags].concat()))
+                .expect("write");
+        }
+        Self { controller: CsiClient::new(&home.join("controller.sock")), cluster, home, processes: RefCell::default() }
+    }
+
+    /// Returns the directory of the volumes on a mount of the whole file system.
+    pub(super) fn volumes(&self) -> PathBuf {
+        self.cluster.mount(1).join("k8s/volumes")
+    }
+
+    pub(super) fn start_controller(&self) -> i32 {
+        let pid = self.launch(self.prepare("controller", &[]));
+        wait_for("the controller", BOUND, || self.controller.is_ready().then_some(()));
+        pid
+    }
+
+    /// Forks a process for a role, which waits for [`Self::launch`]. A process that is forked while the test has a file
+    /// open on a volume cannot start a program until that volume has a mount process.
+    pub(super) fn prepare(&self, role: &str, flags: &[&str]) -> i32 {
+        let identity = if role == "controller" { "controller" } else { "node" };
+        let log = File::options().create(true).append(true).open(self.home.join(format!("{role}.log"))).expect("log");
+        let mut command = Command::new("sh");
+        command.args(["-c", "read -r go && exec \"$@\" </dev/null", "sh"]).arg(program("cairn-csi")).arg(role);
+        command.args(["--node-id", "node-1"]).arg("--state-dir").arg(self.home.join(identity)).args(flags);
+        command.arg("--token-file").arg(self.home.join(format!("{identity}.token")));
+        if role != "mounts" {
+            command.arg(format!("--endpoint=unix://{}/{role}.sock", self.home.display()));
+        }
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn().expect("sh starts");
+        let pid = child.id() as i32;
+        self.processes.borrow_mut().push(child);
+        pid
+    }
+
+    pub(super) fn launch(&self, pid: i32) -> i32 {
+        let mut processes = self.processes.borrow_mut();
+        let child = processes.iter_mut().find(|child| child.id() as i32 == pid).expect("a prepared process");
+        child.stdin.take().expect("a pipe").write_all(b"go\n").expect("sh reads");
+        pid
+    }
+
+    /// Returns whether `cairn-csi ready` succeeds.
+    pub(super) fn is_ready(&self, role: &str) -> bool {
+        let mut command = Command::new(program("cairn-csi"));
+        command.args(["ready", "--role", role, "--state-dir"]).arg(self.home.join("node"));
+        command.output().expect("cairn-csi starts").status.success()
+    }
+
+    pub(super) fn wait_until_ready(&self, role: &str) {
+        wait_for(&format!("the role {role}"), BOUND, || self.is_ready(role).then_some(()));
+    }
+
+    /// Starts the roles `node` and `mounts`, and returns their process IDs.
+    pub(super) fn start_node(&self, flags: &[&str]) -> [i32; 2] {
+        let roles = ["node", "mounts"];
+        let pids = roles.map(|role| self.launch(self.prepare(role, flags)));
+        roles.into_iter().for_each(|role| self.wait_until_ready(role));
+        pids
+    }
+
+    pub(super) fn log(&self, role: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.home.join(format!("{role}.log"))).unwrap_or_default()).into_owned()
+    }
+
+    /// Returns the running mount processes of this driver, each with its parent.
+    pub(super) fn mount_processes(&self) -> Vec<(i32, i32)> {
+        let socket = format!("--handover-socket\0{}/", self.home.display());
+        let describe = |pid: i32| {
+            fs::read_to_string(format!("/proc/{pid}/cmdline")).ok().filter(|line| line.contains(&socket))?;
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+            Some((pid, stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?))
+        };
+        names_in(Path::new("/proc")).iter().filter_map(|name| name.parse().ok()).filter_map(describe).collect()
+    }
+
+    /// Kills a process together with its mount processes, as the end of a container does.
+    pub(super) fn kill_container(&self, role: i32) {
+        let children = self.mount_processes().into_iter().filter(|(_, parent)| *parent == role).map(|(pid, _)| pid);
+        let all = Vec::from_iter([role].into_iter().chain(children));
+        all.iter().for_each(|pid| signal(*pid, Signal::KILL));
+        all.into_iter().for_each(wait_for_exit);
+    }
+
+    /// Returns the mount points below the driver's directory.
+    pub(super) fn mount_points(&self) -> Vec<PathBuf> {
+        let table = fs::read_to_string("/proc/self/mountinfo").expect("the mount table");
+        let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " "));
+        points.map(PathBuf::from).filter(|point| point.starts_with(&self.home)).collect()
+    }
+
+    /// Waits until the directory of the volumes has exactly these entries.
+    pub(super) fn wait_for_volumes(&self, names: &[&str]) {
+        wait_for(&format!("the volumes {names:?}"), BOUND, || (names_in(&self.volumes()) == names).then_some(()));
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.processes.get_mut().iter_mut().for_each(|child| drop(child.kill()));
+        for point in self.mount_points() {
+            let _ = unmount(&point, UnmountFlags::FORCE | UnmountFlags::DETACH);
+        }
+        self.processes.get_mut().iter_mut().for_each(|child| drop(child.wait()));
+        for (pid, _) in self.mount_processes() {
+            signal(pid, Signal::KILL);
+            wait_for_exit(pid);
+        }
+        let _ = Command::new("chattr").args(["-R", "-f", "-i"]).arg(self.home.join("pods")).output();
+        if std::thread::panicking() {
+            ["controller", "node", "mounts"].into_iter().for_each(|role| eprintln!("--- {role}\n{}", self.log(role)));
+        }
+    }
+}

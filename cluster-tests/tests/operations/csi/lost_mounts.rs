@@ -1,0 +1,99 @@
+//! Mounts that are dead or missing never hang, never expose the node's disk, and need no administrator.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use cairn_cluster_tests::harness::{Stopped, wait_for};
+use rustix::mount::{UnmountFlags, unmount};
+use tonic::Code;
+
+use super::driver::{BOUND, Driver, code, names_in};
+use super::kubelet::NodeVolume;
+
+fn assert_dead(target: &Path) {
+    let error = fs::write(target.join("new"), "x").expect_err("the mount is dead");
+    assert!(matches!(error.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED)), "{error}");
+}
+
+#[test]
+fn a_mount_without_a_successor_fails_its_calls_and_can_be_removed_or_replaced() {
+    let driver = Driver::start();
+    let [_, mounts] = driver.start_node(&["--successor-timeout=2"]);
+    let [volume, other] = ["data", "other"].map(|name| NodeVolume::create(&driver, name));
+    let (target, _) = (volume.start_pod("old"), other.start_pod("other"));
+    fs::write(driver.volumes().join("data/file"), "data").expect("write");
+    driver.kill_container(mounts);
+    other.stop_pod("other");
+
+    // The call waits until the node has closed the descriptors.
+    assert_dead(&target);
+    assert!(volume.fault("old").is_some_and(|fault| fault.contains("restart the pods")));
+    assert_eq!(code(volume.publish("new", false)), Code::Unavailable);
+    assert!(!volume.target("new").exists());
+
+    // The kubelet still considers the volume staged, and only publishes it.
+    driver.launch(driver.prepare("mounts", &[]));
+    driver.wait_until_ready("mounts");
+    let new = volume.publish("new", false).expect("a new mount");
+    assert_eq!(fs::read_to_string(new.join("file")).expect("read"), "data");
+    assert_eq!((volume.fault("old").is_some(), volume.fault("new")), (true, None));
+    volume.unpublish("old").expect("a dead mount is unpublished");
+    assert!(new.join("file").exists());
+    volume.stop_pod("new");
+    assert!(driver.mount_points().is_empty());
+}
+
+#[test]
+fn after_the_loss_of_both_roles_dead_mounts_are_replaced_and_removed() {
+    let driver = Driver::start();
+    let roles = driver.start_node(&[]);
+    let [volume, other] = ["data", "other"].map(|name| NodeVolume::create(&driver, name));
+    let (target, _) = (volume.start_pod("pod"), other.start_pod("other"));
+    roles.into_iter().for_each(|role| driver.kill_container(role));
+    assert_dead(&target);
+
+    // The node starts and cleans up without the cluster and without the role `mounts`.
+    let stopped = Stopped::new(driver.cluster.pid("meta1").expect("the server runs"));
+    driver.launch(driver.prepare("node", &[]));
+    driver.wait_until_ready("node");
+    other.stop_pod("other");
+    drop(stopped);
+    assert_eq!(driver.mount_points(), [volume.staging.clone(), target.clone()]);
+
+    driver.launch(driver.prepare("mounts", &[]));
+    driver.wait_until_ready("mounts");
+    wait_for("a new mount", BOUND, || volume.publish("pod", false).ok());
+    fs::write(target.join("file"), "x").expect("write");
+    assert!(driver.volumes().join("data/file").exists() && driver.mount_points().len() == 2);
+}
+
+#[test]
+fn a_pod_never_writes_to_the_disk_of_the_node() {
+    let driver = Driver::start();
+    driver.start_node(&[]);
+    let volume = NodeVolume::create(&driver, "data");
+    let first = volume.start_pod("first");
+    let detach = |path: &Path| unmount(path, UnmountFlags::DETACH).expect("umount");
+
+    // Only the staging mount is gone, and the running pod keeps its mount process.
+    let processes = driver.mount_processes();
+    detach(&volume.staging);
+    let second = volume.publish("second", false).expect("published");
+    fs::write(second.join("a"), "x").expect("write");
+    assert_eq!((names_in(&first), driver.mount_processes()), (vec!["a".to_owned()], processes));
+
+    // All mounts are gone, as after a reboot.
+    [&first, &second, &volume.staging].into_iter().for_each(|path| detach(path));
+    assert_eq!(
+        fs::write(first.join("b"), "x").expect_err("the directory is immutable").kind(),
+        ErrorKind::PermissionDenied
+    );
+    assert_eq!(code(volume.statistics("first")), Code::NotFound);
+    fs::write(volume.publish("first", false).expect("published").join("b"), "x").expect("write");
+    assert_eq!(names_in(&driver.volumes().join("data")), ["a", "b"]);
+
+    volume.unpublish("second").expect("unpublished");
+    volume.stop_pod("first");
+    assert!(names_in(&volume.staging).is_empty() && names_in(&driver.home.join("pods")).is_empty());
+}

@@ -1,0 +1,13 @@
+//! `cairn-csi` over its real sockets, with real servers and mounts. The tests take the place of the kubelet and of the
+//! sidecars.
+
+mod controller;
+mod copies;
+mod deletion;
+mod driver;
+mod kubelet;
+mod lost_mounts;
+mod node;
+mod registration;
+mod restarts;
+mod writer;

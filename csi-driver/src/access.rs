@@ -1,0 +1,145 @@
+//! Interprets a volume capability, which says how a volume is mounted.
+
+use std::collections::BTreeSet;
+
+use tonic::Status;
+
+use crate::messages::VolumeCapability;
+use crate::messages::access_mode::{
+    MULTI_NODE_READER_ONLY, SINGLE_NODE_MULTI_WRITER, SINGLE_NODE_READER_ONLY, SINGLE_NODE_SINGLE_WRITER,
+    SINGLE_NODE_WRITER,
+};
+
+const READ_ONLY: &str = "--read-only";
+/// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
+const OPTIONS: [(&str, Option<&str>); 12] = [
+    ("ro", Some(READ_ONLY)),
+    ("noatime", Some("--noatime")),
+    ("strictatime", Some("--strictatime")),
+    ("nodiratime", Some("--nodiratime")),
+    ("noexec", Some("--noexec")),
+    ("nosymfollow", Some("--nosymfollow")),
+    ("sync", Some("--sync")),
+    ("dirsync", Some("--delay-names=false")),
+    ("rw", None),
+    ("relatime", None),
+    ("nosuid", None),
+    ("nodev", None),
+];
+
+/// A supported way to use a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Access {
+    /// The flags of `cairn-mount`.
+    pub(crate) flags: BTreeSet<String>,
+    /// The pod's `fsGroup`.
+    pub(crate) group: Option<u32>,
+    /// Whether the access mode allows only one target on a node.
+    pub(crate) is_exclusive: bool,
+}
+
+/// The reason why a capability is not accepted.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// The request is malformed.
+    Invalid(String),
+    /// The driver does not offer this kind of access. Each method has its own status for that.
+    Unsupported(String),
+}
+
+impl Refusal {
+    /// Returns the status, using `unsupported` for a capability that is well formed.
+    pub(crate) fn status(self, unsupported: fn(String) -> Status) -> Status {
+        match self {
+            Self::Invalid(reason) => Status::invalid_argument(reason),
+            Self::Unsupported(reason) => unsupported(reason),
+        }
+    }
+}
+
+impl Access {
+    pub(crate) fn of(capability: Option<&VolumeCapability>) -> Result<Self, Refusal> {
+        let invalid = |reason: &str| Refusal::Invalid(reason.to_owned());
+        let unsupported = |reason: &str| Err(Refusal::Unsupported(reason.to_owned()));
+        let capability = capability.ok_or_else(|| invalid("the request needs a volume capability"))?;
+        let mode = capability.access_mode.as_ref().map_or(0, |mode| mode.value);
+        if !(SINGLE_NODE_WRITER..=SINGLE_NODE_MULTI_WRITER).contains(&mode) {
+            return Err(invalid("the volume capability needs a known access mode"));
+        }
+        if capability.block.is_some() {
+            return unsupported("a Cairn volume is not a block device; use `volumeMode: Filesystem`");
+        }
+        let mount = capability.mount.as_ref().ok_or_else(|| invalid("the volume capability needs an access type"))?;
+        if !matches!(mount.fs_type.as_str(), "" | "cairn") {
+            return unsupported("the file system type must be `cairn`; remove `fsType` or correct it");
+        }
+        let mut flags = BTreeSet::new();
+        for option in mount.mount_flags.iter().flat_map(|options| options.split(',')) {
+            // The specification forbids repeating the option, because it might be a secret.
+            let Some((_, flag)) = OPTIONS.iter().find(|(known, _)| *known == option) else {
+                let known = OPTIONS.map(|(known, _)| known).join(", ");
+                return unsupported(&format!("a mount option is not supported; use only {known}"));
+            };
+            flags.extend(flag.map(str::to_owned));
+        }
+        if flags.contains("--noatime") && flags.contains("--strictatime") {
+            return unsupported("the mount options noatime and strictatime exclude each other; remove one");
+        }
+        if matches!(mode, SINGLE_NODE_READER_ONLY | MULTI_NODE_READER_ONLY) {
+            flags.insert(READ_ONLY.to_owned());
+        }
+        let group = match mount.volume_mount_group.as_str() {
+            "" => None,
+            text => Some(parse_id(text).ok_or_else(|| invalid("the mount group must be a numeric group ID"))?),
+        };
+        let is_exclusive = matches!(mode, SINGLE_NODE_WRITER | SINGLE_NODE_READER_ONLY | SINGLE_NODE_SINGLE_WRITER);
+        Ok(Self { flags, group, is_exclusive })
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.flags.contains(READ_ONLY)
+    }
+}
+
+/// Parses a user ID or a group ID. Linux reserves the largest value.
+pub(crate) fn parse_id(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|id| *id != u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::{Enumerated, MountVolume};
+
+    fn access(mode: i32, options: &str, group: &str) -> Result<Access, Refusal> {
+        let mount_flags = options.split_whitespace().map(str::to_owned).collect();
+        let mount = MountVolume { fs_type: String::new(), mount_flags, volume_mount_group: group.to_owned() };
+        Access::of(Some(&VolumeCapability {
+            block: None,
+            mount: Some(mount),
+            access_mode: Some(Enumerated { value: mode }),
+        }))
+    }
+
+    #[test]
+    fn the_access_mode_and_the_options_select_the_flags() {
+        let summary = |mode| access(mode, "", "").ok().map(|access| (access.is_read_only(), access.is_exclusive));
+        let (shared, exclusive) = (Some((false, false)), Some((false, true)));
+        let expected =
+            [None, exclusive, Some((true, true)), Some((true, false)), shared, shared, exclusive, shared, None];
+        assert_eq!([0, 1, 2, 3, 4, 5, 6, 7, 8].map(summary), expected);
+        let flags = access(5, "nosuid,dirsync ro ro", "").unwrap().flags;
+        assert_eq!(Vec::from_iter(flags), ["--delay-names=false", "--read-only"]);
+        for options in ["suid", "dev", "--config=x", "noatime strictatime"] {
+            assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
+        }
+    }
+
+    #[test]
+    fn the_group_is_a_valid_id() {
+        assert_eq!(access(5, "", "4294967294").unwrap().group, Some(u32::MAX - 1));
+        for group in ["4294967295", "-1", "staff"] {
+            assert!(matches!(access(5, "", group), Err(Refusal::Invalid(_))), "{group}");
+        }
+    }
+}

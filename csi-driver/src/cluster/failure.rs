@@ -1,0 +1,25 @@
+//! Translates the errors of the client into gRPC statuses.
+
+use cairn_client::cluster::ClientError;
+use cairn_proto::protocol::FsError;
+use tonic::{Code, Status};
+
+/// Returns the status for an error that the caller has no more specific status for.
+pub(crate) fn status_of(error: ClientError) -> Status {
+    let code = match &error {
+        ClientError::Fs(FsError::NotFound | FsError::Stale) => Code::NotFound,
+        ClientError::Fs(FsError::NoSpace | FsError::QuotaExceeded) | ClientError::NoSpace { .. } => {
+            Code::ResourceExhausted
+        }
+        ClientError::Fs(FsError::AccessDenied | FsError::NotPermitted) | ClientError::Refused { .. } => {
+            Code::PermissionDenied
+        }
+        ClientError::Fs(FsError::NotSupported) | ClientError::TooOld { .. } => {
+            let remedy = "the driver needs feature level 6; run `cairnctl feature-level --raise`";
+            return Status::failed_precondition(format!("{error}; {remedy}"));
+        }
+        ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => Code::Unavailable,
+        _ => Code::Internal,
+    };
+    Status::new(code, error.to_string())
+}

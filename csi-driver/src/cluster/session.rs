@@ -1,0 +1,85 @@
+//! A session that is opened in the background. A role can therefore start, and hold the descriptors of mounts, while
+//! the cluster is unreachable.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::calls::Calls;
+use cairn_client::serving::Serving;
+use cairn_client::settings::{MountSettings, Relatime};
+use cairn_client::startup::Connector;
+use cairn_net::identity::ShownCertificate;
+use cairn_proto::ids::ClusterId;
+use cairn_runtime::config::NodeConfig;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tonic::Status;
+
+use super::files::Files;
+use crate::error::Error;
+
+/// The delay between two attempts to open the first session.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a call waits for the first session.
+const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A role's session with the cluster.
+pub(crate) struct Session {
+    pub(crate) cluster: ClusterId,
+    /// The client, or the reason why there is none yet.
+    state: watch::Receiver<Result<Arc<Serving>, String>>,
+    task: JoinHandle<()>,
+}
+
+impl Session {
+    /// Starts to connect. Listings of sessions show `label` where they show the mount point of other clients.
+    pub(crate) fn start(config: &NodeConfig, label: &str) -> Result<Self, Error> {
+        let cluster = ShownCertificate::read(&config.identity.certificate)?.cluster;
+        // Without delegations, every change is durable when its call returns, and a crash delays no other client.
+        let settings = MountSettings { relatime: Relatime::NEVER, delays_names: false, ..MountSettings::default() };
+        let connector = Connector::new(config, Path::new("/"), Path::new(label), settings)?;
+        let (sender, state) = watch::channel(Err("the first attempt is in progress".to_owned()));
+        let task = tokio::spawn(async move {
+            let serving = loop {
+                match connector.connect().await {
+                    Ok(core) => break Arc::new(Serving::new(core)),
+                    Err(error) => {
+                        tracing::warn!(%error, "no session yet");
+                        sender.send_modify(|state| *state = Err(error.to_string()));
+                    }
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            };
+            sender.send_modify(|state| *state = Ok(serving.clone()));
+            connector.keep_serving(serving).await;
+        });
+        Ok(Self { cluster, state, task })
+    }
+
+    /// Returns whether calls can be served now.
+    pub(crate) fn is_open(&self) -> bool {
+        self.state.borrow().as_ref().is_ok_and(|serving| !serving.core().may_have_lost_its_session())
+    }
+
+    /// Returns the files of the cluster, after waiting briefly for the first session.
+    pub(crate) async fn files(&self) -> Result<Files, Status> {
+        let mut state = self.state.clone();
+        // After a timeout, the state contains the reason.
+        let _ = tokio::time::timeout(FIRST_SESSION_TIMEOUT, state.wait_for(Result::is_ok)).await;
+        let serving = self.state.borrow().clone();
+        let serving = serving.map_err(|reason| Status::unavailable(format!("the driver has no session: {reason}")))?;
+        Ok(Files::new(self.cluster, Calls::new(serving, (0, 0))))
+    }
+
+    /// Closes the session.
+    pub(crate) async fn close(&self) {
+        self.task.abort();
+        let serving = self.state.borrow().clone();
+        if let Ok(serving) = serving
+            && let Err(unstored) = serving.core().shut_down().await
+        {
+            tracing::info!(%unstored, "discarded the data of an unfinished clone");
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Runs the commands of `cairn-csi`.
+
+use std::future::ready;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use cairn_client::cluster::ClientError;
+use cairn_client::paths::Client;
+use cairn_client::settings::MountSettings;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::telemetry::{self, Health, MetricsServer};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::arguments::{Command, Common, HolderRole, Holding, Service};
+use crate::cluster::{Session, joining};
+use crate::error::Error;
+use crate::grpc::Router;
+use crate::holding::{Holder, peer};
+use crate::messages::plugin_capability::{CONTROLLER_SERVICE, ONLINE_EXPANSION};
+use crate::messages::{Capabilities, Capability, Enumerated, GetPluginInfoResponse};
+use crate::socket::SocketFile;
+use crate::{controller, mounts, node};
+
+/// Runs a command. A role runs until the process receives SIGTERM or SIGINT.
+pub async fn run(command: Command) -> Result<(), Error> {
+    match command {
+        Command::Controller(arguments) => {
+            let role = Role::start(&arguments.common).await?;
+            let session = Arc::new(Session::start(&role.config, "csi-controller")?);
+            let (endpoint, listener) = SocketFile::listen(&arguments.service.endpoint)?;
+            controller::start(identity(&arguments.service), session.clone()).serve(listener);
+            let watched = session.clone();
+            ready_if(&role.health, move || watched.is_open(), "the controller has no session with the cluster");
+            role.stop.await;
+            drop(endpoint);
+            session.close().await;
+            Ok(())
+        }
+        Command::Node(arguments) => {
+            let role = Role::start(&arguments.common).await?;
+            let holder = role.holder(&arguments.common, &arguments.holding)?;
+            let session = Arc::new(Session::start(&role.config, "csi-node")?);
+            let result =
+                node::run(&arguments, (holder, session.clone()), identity(&arguments.service), role.stop).await;
+            session.close().await;
+            result
+        }
+        Command::Mounts(arguments) => {
+            let role = Role::start(&arguments.common).await?;
+            let holder = role.holder(&arguments.common, &arguments.holding)?;
+            let linger = Duration::from_secs(arguments.linger);
+            mounts::run(holder, (&arguments.common.state_dir, role.config_file), linger, role.stop).await
+        }
+        Command::Ready { state_dir, role } => check_ready(&state_dir, role).await,
+        Command::Prepare { config, folder } => prepare(&config, &folder).await,
+    }
+}
+
+/// What every role has once it has a certificate.
+struct Role {
+    config_file: PathBuf,
+    config: NodeConfig,
+    health: Health,
+    /// Completes when the process is told to stop.
+    stop: BoxFuture<'static, ()>,
+    _metrics: Option<MetricsServer>,
+}
+
+impl Role {
+    async fn start(common: &Common) -> Result<Self, Error> {
+        let node = common.node_name();
+        telemetry::init("cairn-csi", &node);
+        let metrics = match common.metrics {
+            Some(address) => Some(telemetry::serve_metrics(address).await?),
+            None => None,
+        };
+        let health = metrics.as_ref().map(MetricsServer::health).unwrap_or_default();
+        health.not_ready("the driver has not joined the cluster yet");
+        let listen = |kind| signal(kind).map_err(Error::io("handle the signals of", Path::new("cairn-csi")));
+        let config_file = match (&common.config, &common.token_file) {
+            (_, Some(token_file)) => joining::join(&common.state_dir, token_file, &node).await?,
+            (file, None) => file.clone().expect("the command line has a configuration or a token"),
+        };
+        // Until now, the process has held nothing, so a signal could end it at once.
+        let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+        let stopping = health.clone();
+        let stop = async move {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            tracing::info!("stopping");
+            stopping.stopping();
+        };
+        Ok(Self { config: config::load(&config_file)?, config_file, health, stop: stop.boxed(), _metrics: metrics })
+    }
+
+    fn holder(&self, common: &Common, holding: &Holding) -> Result<Arc<Holder>, Error> {
+        // Each volume takes several descriptors, and the usual soft limit is 1024.
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+            tracing::warn!(%error, "cannot raise the limit on open files");
+        }
+        let holder = Holder::new(&common.state_dir, Duration::from_secs(holding.successor_timeout))?;
+        let watched = holder.clone();
+        ready_if(&self.health, move || watched.is_ready.load(SeqCst), "the driver is taking over the node's volumes");
+        Ok(holder)
+    }
+}
+
+fn ready_if(health: &Health, is_ready: impl Fn() -> bool + Send + Sync + 'static, otherwise: &'static str) {
+    health.ready_if(move || ready(if is_ready() { Ok(()) } else { Err(otherwise.to_owned()) }));
+}
+
+/// Returns the methods of the identity service that are equal for all roles.
+fn identity(service: &Service) -> Router {
+    let info =
+        GetPluginInfoResponse { name: service.driver_name.clone(), vendor_version: env!("CARGO_PKG_VERSION").into() };
+    let mut capabilities = Capabilities::of(&[CONTROLLER_SERVICE]);
+    let expansion = Capability { kind: None, volume_expansion: Some(Enumerated { value: ONLINE_EXPANSION }) };
+    capabilities.capabilities.push(expansion);
+    Router::default()
+        .constant("/csi.v1.Identity/GetPluginInfo", info)
+        .constant("/csi.v1.Identity/GetPluginCapabilities", capabilities)
+}
+
+async fn check_ready(state: &Path, role: HolderRole) -> Result<(), Error> {
+    match peer::status(&Holder::role_socket(state, role)).await {
+        None => Err(Error::NotReady("no process of this role responds")),
+        Some(status) if status.namespace != peer::own_namespace() => {
+            Err(Error::NotReady("the process of another container has this role"))
+        }
+        Some(status) if !status.is_ready => Err(Error::NotReady("the process is still taking over the volumes")),
+        Some(_) => Ok(()),
+    }
+}
+
+async fn prepare(config_file: &Path, folder: &Path) -> Result<(), Error> {
+    let config = config::load(config_file)?;
+    let settings = MountSettings { delays_names: false, ..MountSettings::default() };
+    let client = Client::connect(&config, Path::new("/"), "csi-prepare", (0, 0), settings).await?;
+    let create = async {
+        for directory in Vec::from_iter(folder.ancestors().filter(|path| path.parent().is_some())).into_iter().rev() {
+            match client.create_directory(directory, 0o755).await {
+                Err(ClientError::Fs(FsError::Exists))
+                    if client.attributes(directory).await?.kind == NodeKind::Directory => {}
+                result => result.map(drop)?,
+            }
+        }
+        Ok::<_, ClientError>(())
+    };
+    let created = create.await;
+    // Every change is durable already.
+    let _ = client.close().await;
+    created.map_err(|error| Error::io("create the directory", folder)(std::io::Error::other(error)))
+}

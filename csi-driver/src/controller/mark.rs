@@ -1,0 +1,43 @@
+//! The extended attribute that marks a directory as a volume that the driver has created.
+
+use std::sync::Arc;
+
+use cairn_client::filesystem::Filesystem;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::XattrMode;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use super::parameters::Parameters;
+use crate::cluster::Files;
+
+/// Only privileged processes can read or change the attributes in the namespace `trusted`.
+const ATTRIBUTE: &str = "trusted.cairn.volume";
+
+/// The request that created a volume. It is stored as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Mark {
+    /// The directory's own number. A copy of the directory has another number, so its mark is not valid.
+    pub(super) inode: u64,
+    /// The name that the directory was given.
+    pub(super) name: String,
+    /// The handle of the volume or snapshot of which the volume is a copy.
+    pub(super) source: Option<String>,
+    pub(super) parameters: Parameters,
+}
+
+impl Mark {
+    /// Returns the mark of an inode, if it has a valid one.
+    pub(super) async fn read(files: &Files, inode: InodeId) -> Result<Option<Self>, Status> {
+        let mark = files.xattr(inode, ATTRIBUTE).await?.and_then(|value| serde_json::from_slice::<Self>(&value).ok());
+        Ok(mark.filter(|mark| mark.inode == inode.0))
+    }
+
+    pub(super) async fn write(&self, files: &Files) -> Result<(), Status> {
+        let (inode, value) = (InodeId(self.inode), serde_json::to_vec(self).expect("a mark has only plain fields"));
+        let set = move |core: Arc<Filesystem>, caller| async move {
+            core.set_xattr(caller, inode, ATTRIBUTE.into(), value.into(), XattrMode::Any).await
+        };
+        files.run("mark a volume", set).await
+    }
+}

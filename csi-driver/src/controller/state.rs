@@ -1,0 +1,20 @@
+//! What the calls of the controller share.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use crate::cluster::Session;
+use crate::pending::Pending;
+
+/// A volume is built under this name, followed by a random number. The temporary snapshot from which a volume is cloned
+/// has the same name.
+pub(super) const CREATING: &str = ".creating-";
+
+pub(super) struct Controller {
+    pub(super) session: Arc<Session>,
+    /// The objects of the running calls, and the names of the volumes that are being built.
+    pub(super) pending: Pending,
+    /// Signals that there is something to remove in the background.
+    pub(super) has_trash: Notify,
+}

@@ -1,0 +1,141 @@
+//! Removes deleted volumes and the remains of failed creations, in the background. Their names identify them, so a
+//! restarted controller continues the work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::filesystem::Filesystem;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::NodeKind;
+use futures::{StreamExt, TryStreamExt};
+use tonic::Status;
+
+use super::mark::Mark;
+use super::snapshots;
+use super::state::{CREATING, Controller};
+use crate::cluster::{DELETING, Files, trash_name};
+
+/// The delay after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The interval of the searches that find what a timed-out call has left behind.
+const INTERVAL: Duration = Duration::from_secs(300);
+/// The number of concurrent removals. It leaves most request slots of the session to the calls.
+const REMOVALS_AT_ONCE: usize = 16;
+
+/// A directory and its entry.
+#[derive(Clone)]
+struct Entry {
+    parent: InodeId,
+    name: Name,
+    inode: InodeId,
+}
+
+pub(super) async fn keep_empty(controller: Arc<Controller>) {
+    loop {
+        let delay = match empty(&controller).await {
+            Ok(()) => INTERVAL,
+            Err(status) => {
+                tracing::warn!(reason = status.message(), "cannot remove the deleted volumes yet");
+                RETRY_DELAY
+            }
+        };
+        tokio::select! {
+            () = controller.has_trash.notified() => {}
+            () = tokio::time::sleep(delay) => {}
+        }
+    }
+}
+
+async fn empty(controller: &Controller) -> Result<(), Status> {
+    let files = controller.session.files().await?;
+    let is_abandoned = |name: &str| is_temporary(name) && !controller.pending.contains(name);
+    for (_, snapshot) in snapshots::all(&files).await? {
+        if is_abandoned(&snapshot.name) {
+            snapshots::remove(&files, snapshot.id).await?;
+        }
+    }
+    for name in files.names_with_prefix(CREATING).await? {
+        if is_abandoned(&String::from_utf8_lossy(name.as_bytes()))
+            && let Some(found) = files.lookup(InodeId::ROOT, &name).await?
+        {
+            files.rename((InodeId::ROOT, name), (InodeId::ROOT, trash_name(found.inode))).await?;
+        }
+    }
+    // A volume that cannot be removed does not hold up the others.
+    let mut outcome = Ok(());
+    for name in files.names_with_prefix(DELETING).await? {
+        // The name must contain the directory's own number, which rules out an entry that only looks like trash.
+        let found = files.lookup(InodeId::ROOT, &name).await?;
+        if let Some(found) = found.filter(|found| found.kind == NodeKind::Directory && trash_name(found.inode) == name)
+        {
+            outcome = remove_tree(&files, Entry { parent: InodeId::ROOT, name, inode: found.inode }).await.and(outcome);
+        }
+    }
+    outcome
+}
+
+fn is_temporary(name: &str) -> bool {
+    name.strip_prefix(CREATING).is_some_and(|rest| rest.len() == 32 && rest.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
+/// Removes a directory with everything in it, regardless of permissions. Symbolic links are not followed.
+async fn remove_tree(files: &Files, top: Entry) -> Result<(), Status> {
+    let mut stack = vec![top.clone()];
+    while let Some(directory) = stack.last().cloned() {
+        // An administrator can save what remains by moving it out of the trash.
+        if !files.is_at(top.parent, &top.name, top.inode).await? {
+            return Ok(());
+        }
+        let Entry { parent, name, inode } = directory;
+        if !files.is_at(parent, &name, inode).await? {
+            stack.pop();
+            continue;
+        }
+        if inode != top.inode
+            && let Some(mark) = Mark::read(files, inode).await?
+        {
+            rescue(files, (parent, name), mark).await?;
+            continue;
+        }
+        let entries = files.entries(inode, 0).await?;
+        if entries.is_empty() {
+            let remove =
+                move |core: Arc<Filesystem>, caller| async move { core.remove_directory(caller, parent, name).await };
+            files.run("remove a directory", remove).await?;
+            stack.pop();
+            continue;
+        }
+        let (directories, others): (Vec<_>, Vec<_>) =
+            entries.into_iter().partition(|entry| entry.kind == NodeKind::Directory);
+        let removals = Vec::from_iter(others.into_iter().map(|entry| unlink(files.clone(), inode, entry.name)));
+        futures::stream::iter(removals).buffer_unordered(REMOVALS_AT_ONCE).try_collect::<()>().await?;
+        stack.extend(directories.into_iter().map(|entry| Entry {
+            parent: inode,
+            name: entry.name,
+            inode: entry.inode,
+        }));
+    }
+    tracing::info!(inode = %top.inode, "removed the files of a deleted volume");
+    Ok(())
+}
+
+async fn unlink(files: Files, parent: InodeId, name: Name) -> Result<(), Status> {
+    files
+        .run("unlink", move |core: Arc<Filesystem>, caller| async move { core.unlink(caller, parent, name).await })
+        .await
+}
+
+/// Moves a volume that an administrator has placed inside the deleted volume back to the granted directory.
+async fn rescue(files: &Files, place: (InodeId, Name), mark: Mark) -> Result<(), Status> {
+    for name in [mark.name, format!("rescued-{}", mark.inode)] {
+        if !name.starts_with('.')
+            && let Ok(entry) = Name::new(name.clone())
+            && files.rename(place.clone(), (InodeId::ROOT, entry)).await?
+        {
+            tracing::warn!(name, "moved a volume out of a deleted volume");
+            return Ok(());
+        }
+    }
+    Err(Status::failed_precondition(format!("a deleted volume contains the volume {}; move it elsewhere", mark.inode)))
+}

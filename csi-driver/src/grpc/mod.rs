@@ -1,0 +1,6 @@
+//! A gRPC server on a Unix socket, for unary methods.
+
+mod authority;
+mod router;
+
+pub(crate) use router::Router;

@@ -1,0 +1,168 @@
+//! A staged volume: the descriptors of its mount, and whether a mount process serves it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cairn_runtime::held_mount::HeldMount;
+use cairn_runtime::mount_control::{self, Ending};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::mount_table;
+
+/// The interval at which a holder looks for the successor of a mount process.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Everything that is needed to start a volume's mount process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Staging {
+    /// The volume handle.
+    pub(crate) id: String,
+    /// The mount point.
+    pub(crate) path: PathBuf,
+    /// The volume's directory.
+    pub(crate) inode: u64,
+    /// The flags of `cairn-mount` that the volume capability selects.
+    pub(crate) flags: BTreeSet<String>,
+}
+
+/// The state of a volume's mount process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Client {
+    /// The holder has just received the descriptors.
+    Unknown,
+    /// The process with this ID serves the mount.
+    Serving(u32),
+    /// The mount waits for a successor.
+    Missing,
+    /// The holder has closed the descriptors. This state is final.
+    Ended,
+}
+
+pub(crate) struct Volume {
+    pub(crate) staging: Staging,
+    /// The device number of the mount.
+    pub(crate) device: String,
+    /// The handover socket of the mount process.
+    pub(crate) socket: PathBuf,
+    held: Mutex<Option<HeldMount>>,
+    client: watch::Sender<Client>,
+    /// The time at which the mount is aborted unless it has a process again.
+    deadline: Mutex<Option<Instant>>,
+}
+
+impl Volume {
+    /// `time_left` is given if another holder is already waiting for a successor.
+    pub(super) fn new(
+        staging: Staging,
+        device: String,
+        socket: PathBuf,
+        held: HeldMount,
+        time_left: Option<Duration>,
+    ) -> Self {
+        let deadline = Mutex::new(time_left.map(|left| Instant::now() + left));
+        Self {
+            staging,
+            device,
+            socket,
+            held: Mutex::new(Some(held)),
+            client: watch::Sender::new(Client::Unknown),
+            deadline,
+        }
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        *self.client.borrow()
+    }
+
+    /// Waits until the state meets a condition, or until it is `Ended`.
+    pub(crate) async fn wait_until(&self, condition: impl Fn(Client) -> bool) -> Client {
+        let mut client = self.client.subscribe();
+        let found = client.wait_for(|client| *client == Client::Ended || condition(*client)).await;
+        found.map_or(Client::Ended, |client| *client)
+    }
+
+    pub(crate) async fn ended(&self) {
+        self.wait_until(|_| false).await;
+    }
+
+    /// Returns whether the kernel's connection still exists.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.held.lock().as_ref().is_some_and(HeldMount::is_connected)
+    }
+
+    /// Returns copies of the descriptors.
+    pub(crate) fn descriptors(&self) -> io::Result<HeldMount> {
+        self.held.lock().as_ref().ok_or_else(|| io::Error::other("the mount has ended"))?.try_clone()
+    }
+
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.deadline.lock().map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Closes the descriptors.
+    pub(crate) fn end(&self) {
+        self.held.lock().take();
+        self.client.send_replace(Client::Ended);
+    }
+
+    /// Follows the volume's mount processes until the mount ends, or until it has had no process for `timeout`.
+    pub(super) async fn follow(&self, timeout: Duration) {
+        tokio::select! {
+            () = self.ended() => {}
+            () = self.follow_clients(timeout) => {}
+        }
+        self.end();
+    }
+
+    async fn follow_clients(&self, timeout: Duration) {
+        let volume = &self.staging.id;
+        while self.is_connected() {
+            let Ok((held, watch)) = mount_control::watch(&self.socket).await else {
+                self.set_client(Client::Missing);
+                if *self.deadline.lock().get_or_insert_with(|| Instant::now() + timeout) <= Instant::now() {
+                    tracing::error!(volume, ?timeout, "no mount process has taken over; the pods must be restarted");
+                    return self.abort().await;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            if let Some(own) = &mut *self.held.lock() {
+                *own = held;
+            }
+            self.deadline.lock().take();
+            self.set_client(Client::Serving(watch.pid()));
+            match watch.ended().await {
+                Ending::HandedOver | Ending::Suspended => {}
+                Ending::Died => tracing::warn!(volume, "the mount process has died"),
+                Ending::Unmounted { failed: false } => return,
+                Ending::Unmounted { failed: true } => {
+                    return tracing::error!(volume, "the mount has ended with an error");
+                }
+                Ending::Broken => {
+                    tracing::error!(volume, "the mount process has died, and only Linux 6.9 or later can replace it");
+                    return self.abort().await;
+                }
+            }
+        }
+    }
+
+    fn set_client(&self, new: Client) {
+        self.client.send_if_modified(|client| *client != Client::Ended && std::mem::replace(client, new) != new);
+    }
+
+    /// Ends the connection. Closing the descriptors is not enough, because another process may be stuck with a copy.
+    async fn abort(&self) {
+        let path = &self.staging.path;
+        if self.is_connected()
+            && mount_table::at(path).is_ok_and(|mount| mount.is_some_and(|mount| mount.device == self.device))
+            && let Err(error) = mount_table::abort(path).await
+        {
+            tracing::debug!(%error, "cannot abort the mount; the other holder may have done that");
+        }
+    }
+}

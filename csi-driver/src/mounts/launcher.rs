@@ -1,0 +1,54 @@
+//! Starts mount processes.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use cairn_runtime::held_mount::HeldMount;
+use tokio::process::Child;
+
+use crate::holding::{Staging, mount_table};
+use crate::program;
+
+/// Where a new process gets its connection to the kernel from.
+pub(super) enum Start {
+    /// It mounts the volume.
+    Mount,
+    /// It takes over from the process that serves the mount.
+    TakeOver,
+    /// It continues with the descriptors of a mount that has no process.
+    Resume(HeldMount),
+}
+
+pub(super) struct Launcher {
+    program: PathBuf,
+    config: PathBuf,
+}
+
+impl Launcher {
+    pub(super) fn new(config: PathBuf) -> Self {
+        Self { program: program::sibling("cairn-mount"), config }
+    }
+
+    /// Starts a process that shares this process's log and can outlive it. Returns the process with its ID.
+    pub(super) fn start(&self, staging: &Staging, socket: &Path, start: Start) -> io::Result<(Child, u32)> {
+        let mut command = Command::new(&self.program);
+        command.arg("--config").arg(&self.config).arg("--handover-socket").arg(socket);
+        command.arg(format!("--folder-inode={}", staging.inode));
+        command.arg(format!("--source={}", mount_table::source_for(&staging.id)));
+        command.args(["--nosuid", "--nodev"]).args(&staging.flags).stdin(Stdio::null()).env_remove("NOTIFY_SOCKET");
+        if !matches!(start, Start::Mount) {
+            command.arg("--take-over");
+        }
+        if let Start::Resume(held) = start {
+            held.pass_to(&mut command)?;
+        }
+        command.arg(&staging.path);
+        // In its own process group, the process does not receive the signals of a terminal.
+        let child = tokio::process::Command::from(command).process_group(0).spawn();
+        let child =
+            child.map_err(|error| io::Error::other(format!("cannot run {}: {error}", self.program.display())))?;
+        let pid = child.id().expect("a child has an ID until it is waited for");
+        Ok((child, pid))
+    }
+}

@@ -1,0 +1,7 @@
+//! The role `mounts`, which runs one `cairn-mount` process for each staged volume.
+
+mod launcher;
+mod role;
+mod supervisor;
+
+pub(crate) use role::run;

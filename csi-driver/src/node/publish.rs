@@ -1,0 +1,95 @@
+//! `NodePublishVolume` and `NodeUnpublishVolume`, which bind a staged volume into the directory of a pod.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tonic::Status;
+
+use super::stage::{apply_group, mount_at, stage};
+use super::state::{Node, failed, table_path};
+use super::target;
+use crate::access::Access;
+use crate::handles::require;
+use crate::holding::{Volume, mount_table};
+use crate::messages::{Empty, NodePublishVolumeRequest, VolumeAtPath};
+
+pub(super) async fn publish_volume(node: Arc<Node>, request: NodePublishVolumeRequest) -> Result<Empty, Status> {
+    require("volume_id", &request.volume_id)?;
+    let path = table_path("target_path", &request.target_path)?;
+    let access = Access::of(request.volume_capability.as_ref());
+    let access = access.map_err(|refusal| refusal.status(Status::failed_precondition))?;
+    if request.staging_target_path.is_empty() {
+        return Err(Status::failed_precondition("the request needs a staging_target_path"));
+    }
+    let staging = table_path("staging_target_path", &request.staging_target_path)?;
+    if staging == path {
+        return Err(Status::invalid_argument("target_path and staging_target_path must differ"));
+    }
+    let _operation = node.pending.begin(path.display().to_string())?;
+    // The kubelet does not stage a volume again after its mount was lost, so this call must do that.
+    let volume = stage(&node, staging, (request.volume_id, &request.volume_context), &access).await?;
+    let is_read_only = request.readonly || access.is_read_only();
+    if !is_read_only {
+        apply_group(&node, &volume, &access).await?;
+    }
+    bind(&node, &volume, &path, is_read_only, access.is_exclusive).await.map(|()| Empty {})
+}
+
+async fn bind(node: &Node, volume: &Volume, path: &Path, is_read_only: bool, is_exclusive: bool) -> Result<(), Status> {
+    let (scratch, staging) = (node.scratch.lock().await, &volume.staging.path);
+    while let Some(mount) = mount_at(path)? {
+        if mount.device == volume.device && mount.has_option("ro") == is_read_only {
+            node.published.lock().insert(path.to_owned(), mount.device);
+            return Ok(());
+        }
+        let is_connected = node.holder.all().iter().any(|other| other.device == mount.device);
+        if is_connected || !mount.is_of(&volume.staging.id) {
+            let path = path.display();
+            return Err(Status::already_exists(format!(
+                "{path} has another volume or access mode; unpublish it first"
+            )));
+        }
+        tracing::warn!(volume = volume.staging.id, path = %path.display(), "replacing a dead mount");
+        mount_table::detach(path).await.map_err(failed("unmount", path))?;
+    }
+    let is_in_use = node.published.lock().iter().any(|(other, device)| other != path && *device == volume.device);
+    if is_exclusive && is_in_use {
+        return Err(Status::failed_precondition(
+            "the access mode allows only one pod, and another pod uses the volume",
+        ));
+    }
+    if !is_read_only && mount_at(staging)?.is_some_and(|mount| mount.has_option("ro")) {
+        return Err(Status::failed_precondition("the volume is staged read-only; stop its pods on this node"));
+    }
+    target::create_protected(path).map_err(failed("create", path))?;
+    let bound = match is_read_only {
+        true => target::bind_read_only(staging, path, &scratch).await,
+        false => target::bind(staging, path),
+    };
+    match mount_at(path)? {
+        Some(mount) if mount.device == volume.device => {
+            node.published.lock().insert(path.to_owned(), mount.device);
+            return Ok(());
+        }
+        // The staging mount has just vanished, and the target shows the node's disk.
+        Some(_) => mount_table::detach(path).await.map_err(failed("unmount", path))?,
+        None => {}
+    }
+    target::remove(path).and(bound).map_err(failed("mount at", path))?;
+    Err(Status::unavailable("the volume's mount has just ended"))
+}
+
+/// Removes a target. This needs neither the cluster nor a mount process.
+pub(super) async fn unpublish_volume(node: Arc<Node>, request: VolumeAtPath) -> Result<Empty, Status> {
+    require("volume_id", &request.volume_id)?;
+    let path = table_path("target_path", &request.path)?;
+    let _operation = node.pending.begin(path.display().to_string())?;
+    while let Some(mount) = mount_at(&path)? {
+        if !mount.is_of(&request.volume_id) {
+            return Ok(Empty {});
+        }
+        mount_table::detach(&path).await.map_err(failed("unmount", &path))?;
+    }
+    node.published.lock().remove(&path);
+    target::remove(&path).map(|()| Empty {}).map_err(failed("remove", &path))
+}

@@ -1,0 +1,56 @@
+//! `NodeGetVolumeStats`, which reports the usage and the condition of a volume.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use cairn_client::filesystem::Filesystem;
+use cairn_proto::ids::InodeId;
+use tonic::Status;
+
+use super::stage::mount_at;
+use super::state::{Node, table_path};
+use crate::handles::require;
+use crate::holding::Client;
+use crate::messages::{NodeGetVolumeStatsResponse, VolumeAtPath, VolumeCondition, VolumeUsage, unit};
+
+pub(super) async fn volume_stats(node: Arc<Node>, request: VolumeAtPath) -> Result<NodeGetVolumeStatsResponse, Status> {
+    let VolumeAtPath { volume_id, path } = request;
+    require("volume_id", &volume_id)?;
+    let is_relative = !path.is_empty() && Path::new(&path).is_relative();
+    let mount = if is_relative { None } else { mount_at(&table_path("volume_path", &path)?)? };
+    let Some(mount) = mount.filter(|mount| mount.is_of(&volume_id)) else {
+        return Err(Status::not_found(format!("the volume is not mounted at {path:?}")));
+    };
+    let (usage, fault) = match node.holder.all().into_iter().find(|volume| volume.device == mount.device) {
+        None => (Vec::new(), Some("the mount has ended; restart the pods that use the volume on this node".to_owned())),
+        Some(volume) => match usage(&node, InodeId(volume.staging.inode)).await {
+            Ok(usage) => {
+                let waits = "the mount process is not running; calls wait until the mounts pod has started another";
+                (usage, (volume.client() == Client::Missing).then(|| waits.to_owned()))
+            }
+            Err(status) => (Vec::new(), Some(status.message().to_owned())),
+        },
+    };
+    let condition =
+        VolumeCondition { abnormal: fault.is_some(), message: fault.unwrap_or_else(|| "the volume is mounted".into()) };
+    Ok(NodeGetVolumeStatsResponse { usage, volume_condition: Some(condition) })
+}
+
+async fn usage(node: &Node, inode: InodeId) -> Result<Vec<VolumeUsage>, Status> {
+    let files = node.session.files().await?;
+    if !files.is_volume(inode).await? {
+        return Err(Status::not_found("the volume's directory has been deleted"));
+    }
+    let used = files.usage(inode).await?.used.unwrap_or_default();
+    let space =
+        files.run("statfs", move |core: Arc<Filesystem>, caller| async move { core.space(caller, inode).await });
+    let space = space.await?;
+    let entry = |unit, amounts: [u64; 3]| {
+        let [total, used, available] = amounts.map(|amount| amount.try_into().unwrap_or(i64::MAX));
+        VolumeUsage { available, total, used, unit }
+    };
+    Ok(vec![
+        entry(unit::BYTES, [space.total_bytes, used.bytes, space.available_bytes]),
+        entry(unit::INODES, [space.total_inodes, used.inodes, space.free_inodes]),
+    ])
+}

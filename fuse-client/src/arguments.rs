@@ -2,7 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use cairn_client::settings::{MountSettings, Relatime};
+use cairn_proto::protocol::metadata::AccessRule;
 use cairn_runtime::address;
 use cairn_runtime::help_text::examples;
 use clap::Parser;
@@ -19,17 +22,32 @@ use clap::Parser;
         "Mount one directory read-only",
         "cairn-mount --config /etc/cairn/mount1.toml --folder /teams/one --read-only /mnt/one",
     ),
+    ("Replace the client of a mount with the installed version", "cairn-mount --reload /mnt/cairn"),
     ("Prevent writes to a mount point while nothing is mounted on it", "cairn-mount --protect /mnt/cairn"),
 ]))]
 pub struct Arguments {
-    /// Read the configuration from this TOML file. Required unless --protect is given
-    #[arg(long, required_unless_present = "protect", value_name = "FILE")]
+    /// Read the configuration from this TOML file. Required unless --protect or --reload is given
+    #[arg(long, required_unless_present_any = ["protect", "reload"], value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Protect the mount point instead of mounting, so that applications cannot write to the local directory. This
     /// option creates the mount point, detaches any Cairn mount whose client has died, and makes the directory
     /// immutable if it is empty. To undo the protection, run `chattr -i`
     #[arg(long, conflicts_with = "config")]
     pub protect: bool,
+    /// Instead of mounting, make the client of the mount hand it over to a new process with the same command line.
+    /// Applications keep their open files and locks. If the new process fails, the old one continues
+    #[arg(long, conflicts_with_all = ["config", "protect"], help_heading = "Handover")]
+    pub reload: bool,
+    /// Run the client as a child process. If the client dies, keep the mount alive and start a new client
+    #[arg(long, conflicts_with_all = ["protect", "reload", "take_over", "in_background"], help_heading = "Handover")]
+    pub supervise: bool,
+    /// Instead of mounting, take the mount over from its running client, which then exits
+    #[arg(long, conflicts_with_all = ["protect", "reload"], help_heading = "Handover")]
+    pub take_over: bool,
+    /// Allow handovers through a Unix socket at this path [default: a socket in /run/cairn for clients that mount(8) or
+    /// --supervise has started, and none for others]
+    #[arg(long, value_name = "PATH", help_heading = "Handover")]
+    pub handover_socket: Option<PathBuf>,
     /// Connect to the metadata servers at these comma-separated addresses [default: `metadata` in the configuration]
     #[arg(long, value_delimiter = ',', value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub metadata: Vec<SocketAddr>,
@@ -46,6 +64,10 @@ pub struct Arguments {
     /// Use this directory of the cluster as the root of the mount
     #[arg(long, default_value = "/", value_name = "PATH")]
     pub folder: PathBuf,
+    /// Use the directory with this inode number as the root of the mount [default: the directory of --folder]
+    #[arg(long, conflicts_with = "folder", value_name = "NUMBER")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..1 << 48))]
+    pub folder_inode: Option<u64>,
     /// Mount read-only. Reads then do not update access times either
     #[arg(long, help_heading = "Access control")]
     pub read_only: bool,
@@ -94,10 +116,56 @@ pub struct Arguments {
     /// Notify the parent process when the mount is ready: see [`crate::background`]
     #[arg(long, hide = true)]
     pub in_background: bool,
+    /// A supervisor has started this client: see [`crate::supervisor`]
+    #[arg(long, hide = true)]
+    pub supervised: bool,
     /// The file to which the mount helper has redirected standard error. A remount compares its `log=` option with this
     /// path
     #[arg(long, hide = true)]
     pub log: Option<PathBuf>,
     /// The empty directory to mount on
     pub mount_point: PathBuf,
+}
+
+impl Arguments {
+    /// Returns whether the client is useless without a handover socket.
+    pub fn needs_handover_socket(&self) -> bool {
+        self.handover_socket.is_some() || self.supervised
+    }
+
+    /// Returns whether the client can hand its mount over to another process.
+    pub fn is_transferable(&self) -> bool {
+        self.needs_handover_socket() || self.in_background || self.take_over
+    }
+
+    /// Returns the flag that chooses the root of the mount, with its value.
+    pub fn root(&self) -> String {
+        match self.folder_inode {
+            Some(inode) => format!("--folder-inode {inode}"),
+            None => format!("--folder {}", self.folder.components().collect::<PathBuf>().display()),
+        }
+    }
+
+    /// Returns the settings of the file system.
+    pub fn settings(&self) -> MountSettings {
+        MountSettings {
+            dirty_limit_bytes: self.dirty_limit_mib.max(8) << 20,
+            call_timeout: Duration::from_secs(self.call_timeout_s.max(1)),
+            relatime: Relatime::new(!self.noatime && !self.read_only),
+            access_rule: if self.strictatime { AccessRule::Strict } else { AccessRule::Relative },
+            read_only: self.read_only,
+            noatime: self.noatime,
+            no_directory_atime: self.nodiratime,
+            synchronous: self.sync,
+            delays_names: self.delay_names && !self.sync,
+            reads_local_files: self.local_files,
+            no_suid: self.nosuid,
+            no_devices: self.nodev,
+            no_programs: self.noexec,
+            no_symlinks: self.nosymfollow,
+            allow_other: self.allow_other,
+            source: self.source.clone(),
+            ..MountSettings::default()
+        }
+    }
 }

@@ -38,32 +38,38 @@ pub fn start(mut command: Command, log: OwnedFd, shown_log: &str) -> Result<u32,
 
 /// The client's connection to the parent process that waits for it.
 #[derive(Debug, Default)]
-pub struct Waiting(Option<File>);
+pub struct Waiting {
+    output: Option<File>,
+    /// Whether the parent is the previous client of the mount, which waits only for the reason of a failure.
+    is_predecessor: bool,
+}
 
 impl Waiting {
     /// Takes over standard output if a parent is waiting. Must be called on the main thread, before other threads
     /// start.
-    pub fn for_this_program(is_awaited: bool) -> io::Result<Self> {
+    pub fn for_this_program(is_awaited: bool, is_predecessor: bool) -> io::Result<Self> {
         if !is_awaited {
-            return Ok(Self(None));
+            return Ok(Self::default());
         }
         // The client asks the kernel for a SIGTERM when the parent exits. The mount therefore cannot appear after the
         // parent has stopped waiting. The client stays in the parent's process group until the file system is mounted.
         // If systemd's automounter manages the mount point, the kernel lets only that process group access the mount
         // point.
-        set_parent_process_death_signal(Some(Signal::TERM))?;
+        if !is_predecessor {
+            set_parent_process_death_signal(Some(Signal::TERM))?;
+        }
         let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
         let nowhere = File::options().write(true).open("/dev/null")?;
         // SAFETY: both descriptors are open, and no other code owns the descriptor that is replaced.
         if unsafe { libc::dup2(nowhere.as_raw_fd(), libc::STDOUT_FILENO) } < 0 {
             return Err(io::Error::last_os_error());
         }
-        Ok(Self(Some(output)))
+        Ok(Self { output: Some(output), is_predecessor })
     }
 
     /// Reports that the mount is ready, and detaches from the parent. Must be called on the main thread.
     pub fn serves(&mut self) -> io::Result<()> {
-        let Some(mut output) = self.0.take() else { return Ok(()) };
+        let Some(mut output) = self.output.take().filter(|_| !self.is_predecessor) else { return Ok(()) };
         set_parent_process_death_signal(None)?;
         // The client leaves the terminal's session, so that it receives no signals from the terminal.
         setsid()?;
@@ -72,6 +78,6 @@ impl Waiting {
 
     /// Reports that the mount has failed. Returns whether the reason was sent to a waiting parent.
     pub fn failed(&mut self, reason: &str) -> bool {
-        self.0.take().is_some_and(|mut output| output.write_all(reason.as_bytes()).is_ok())
+        self.output.take().is_some_and(|mut output| output.write_all(reason.as_bytes()).is_ok())
     }
 }

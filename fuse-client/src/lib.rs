@@ -4,7 +4,12 @@
 pub mod arguments;
 pub mod background;
 pub mod fuse_adapter;
+pub mod handover_socket;
+pub mod idle_memory;
 pub mod lifetime;
 pub mod mount_helper;
 pub mod mount_table;
+pub mod own_command;
 pub mod protected_directory;
+pub mod signals;
+pub mod supervisor;

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SEEN: Duration = Duration::from_secs(2);
 
 /// Returns the directory of a user's status files. User 0 is root.
-fn folder(user: u32) -> PathBuf {
+pub(crate) fn folder(user: u32) -> PathBuf {
     match user {
         0 => PathBuf::from("/run/cairn"),
         user => PathBuf::from(format!("/run/user/{user}/cairn")),

@@ -2,7 +2,10 @@
 //! systems.
 
 use std::io;
-use std::path::Path;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags};
 
 /// The file system type of a Cairn mount in the table.
 pub(crate) const CAIRN: &str = "fuse.cairn";
@@ -29,6 +32,12 @@ impl TableEntry {
     pub(crate) fn has_option(&self, wanted: &str) -> bool {
         self.options.split(',').any(|option| option == wanted)
     }
+}
+
+/// Resolves a path without sending a request to the file system that is mounted there. That file system may be dead.
+pub fn real_path(path: &Path) -> io::Result<PathBuf> {
+    let opened = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    std::fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
 }
 
 /// Returns the mount at a path, or `None` if nothing is mounted there. `path` must be absolute and contain no symlinks.

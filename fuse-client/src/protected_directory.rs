@@ -6,15 +6,20 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
 
-use rustix::fs::{IFlags, Mode, OFlags, StatVfsMountFlags, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{IFlags, StatVfsMountFlags, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
 
 use crate::lifetime::Server;
-use crate::mount_table;
+use crate::mount_table::{self, real_path};
+
+/// A mount whose client has died reports that at once. If a mount without a client does not respond within this time,
+/// another process holds its connection for a successor.
+const HELD_AFTER: Duration = Duration::from_millis(300);
 
 /// Creates a mount point, detaches any dead Cairn mounts from it, and protects the directory against writes. A
 /// directory that contains files, or on which something else is mounted, is left unchanged.
@@ -60,12 +65,6 @@ fn boot_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-/// Resolves a path without sending a request to the file system that is mounted there. That file system may be dead.
-fn real_path(path: &Path) -> io::Result<PathBuf> {
-    let opened = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-    fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
-}
-
 fn has_dead_mount(path: &Path) -> io::Result<bool> {
     let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
         return Ok(false);
@@ -73,9 +72,15 @@ fn has_dead_mount(path: &Path) -> io::Result<bool> {
     // A mount also counts as dead if its client is stuck while exiting. Such a process has an empty command line. This
     // happens if the client is killed while one of its threads is waiting for a response from the client's own mount.
     // The response never arrives, so the process cannot exit. The mount then hangs until a forced unmount.
-    let command_line = Server::find(mount.user, &mount.device).and_then(|client| client.command_line());
-    let is_exiting = command_line.is_some_and(|line| line.is_empty());
-    Ok(is_exiting || matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED)))
+    let client = Server::find(mount.user, &mount.device);
+    if client.as_ref().and_then(Server::command_line).is_some_and(|line| line.is_empty()) {
+        return Ok(true);
+    }
+    // The call may never return, so it runs on a thread that ends with this process.
+    let ((sender, receiver), path) = (mpsc::channel(), path.to_owned());
+    std::thread::Builder::new().spawn(move || sender.send(rustix::fs::statfs(&path).map(drop)))?;
+    let result = if client.is_some() { receiver.recv().ok() } else { receiver.recv_timeout(HELD_AFTER).ok() };
+    Ok(matches!(result, Some(Err(Errno::NOTCONN | Errno::CONNABORTED))))
 }
 
 /// Returns whether this is an empty directory on a writable file system, with nothing mounted on it.

@@ -89,6 +89,7 @@ fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_direct
     machine.soon(&format!("systemctl is-active {UNIT}"));
     machine.must("for at in unit fstab; do seq 50000 | cmp - /mnt/unit/$at/state; done");
 
+    open_files_survive_their_client(&machine);
     a_crash_leaves_no_local_file(&machine);
     a_refused_start_leaves_another_file_system_mounted(&machine);
 
@@ -104,10 +105,35 @@ fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_direct
     machine.must("umount /mnt/ram/new; rmdir /mnt/ram/new");
 }
 
+fn open_files_survive_their_client(machine: &Machine) {
+    let replaces = |at: &str, action: &str| {
+        // The client is the newest process of its mount.
+        let client = format!("$(pgrep -n -f '^[^ ]*cairn-mount .*--config .* /mnt/{at}$')");
+        machine.must(&format!(
+            "old={client}; exec 3>/mnt/{at}/kept; echo before >&3; sync /mnt/{at}/kept; {action}
+             while [ -e /proc/$old/fd/0 ]; do sleep 0.1; done
+             echo after >&3; [ \"$(xargs </mnt/{at}/kept)\" = 'before after' ]"
+        ));
+    };
+    let supervisor = format!("systemctl show -P MainPID {UNIT}");
+    let first = machine.must(&supervisor);
+    replaces("unit", &format!("systemctl reload {UNIT}"));
+    replaces("unit", "kill -KILL $old");
+    assert_eq!(machine.must(&supervisor), first, "the unit was not restarted");
+    replaces("unit", &format!("kill -KILL {first}"));
+    machine.soon(&format!("systemctl is-active {UNIT}"));
+
+    machine.must("mount /mnt/fstab");
+    replaces("fstab", "cairn-mount --reload /mnt/fstab");
+    machine.must("mount -o remount,noatime /mnt/fstab; umount /mnt/fstab");
+}
+
 fn a_crash_leaves_no_local_file(machine: &Machine) {
+    let restarts = machine.must(&format!("systemctl show -P NRestarts {UNIT}"));
+    let restarts = restarts.trim();
     machine.must("systemd-run --unit writer sh -c 'while :; do date >>/mnt/unit/log; sleep 0.05; done'");
     machine.must(&format!("kill -KILL $(systemctl show -P MainPID {UNIT})"));
-    machine.soon(&format!("[ $(systemctl show -P NRestarts {UNIT}) -gt 0 ] && systemctl is-active {UNIT}"));
+    machine.soon(&format!("[ $(systemctl show -P NRestarts {UNIT}) -gt {restarts} ] && systemctl is-active {UNIT}"));
     machine.must(&format!("systemctl stop writer; systemctl stop {UNIT}"));
     machine.assert_protected();
 }

@@ -7,6 +7,7 @@
 use std::io;
 
 use fuser::{FopenFlags, InitFlags, KernelConfig};
+use serde::{Deserialize, Serialize};
 
 use cairn_client::open_files::{FileHandle, KernelPages};
 
@@ -41,6 +42,49 @@ const WANTED: [InitFlags; 9] = [
     InitFlags::FUSE_ABORT_ERROR,
 ];
 
+/// The other capabilities that the client uses if the kernel has them, or that the fuser library requests automatically.
+const OTHERS: [InitFlags; 7] = [
+    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+    InitFlags::FUSE_HAS_EXPIRE_ONLY,
+    InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+    InitFlags::FUSE_HAS_RESEND,
+    InitFlags::FUSE_ASYNC_READ,
+    InitFlags::FUSE_BIG_WRITES,
+    InitFlags::FUSE_MAX_PAGES,
+];
+
+/// Returns all capabilities that this version of the client can use.
+fn usable() -> InitFlags {
+    WANTED.into_iter().chain(OTHERS).fold(NEEDED, InitFlags::union)
+}
+
+/// The result of FUSE_INIT, which applies for as long as the connection exists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Agreement {
+    /// The minor version of the FUSE protocol.
+    pub(super) minor: u32,
+    pub(super) capabilities: u64,
+}
+
+impl Agreement {
+    /// Returns whether the kernel can resend the requests that a dead client has left unanswered (Linux 6.9).
+    pub(super) fn resends(self) -> bool {
+        self.minor >= 40 && self.capabilities & InitFlags::FUSE_HAS_RESEND.bits() != 0
+    }
+
+    /// Checks that this version of the client can serve a connection that another version has set up.
+    pub(super) fn check(self) -> io::Result<()> {
+        check(self.minor)?;
+        match self.capabilities & !usable().bits() {
+            0 => Ok(()),
+            unknown => Err(io::Error::other(format!(
+                "the mount uses FUSE capabilities that this version does not support ({unknown:#x}); unmount it, and \
+                 mount it again"
+            ))),
+        }
+    }
+}
+
 /// The features that only newer kernels have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Abilities {
@@ -57,6 +101,8 @@ pub(super) struct Abilities {
     maps_past_pages: bool,
     /// The kernel can request a file's birth time (Linux 6.6).
     pub(super) requests_birth: bool,
+    /// What a successor must know to arrive at the same abilities.
+    pub(super) agreement: Agreement,
 }
 
 impl Abilities {
@@ -86,6 +132,7 @@ impl Abilities {
             expires_names: minor >= 38 && config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY),
             maps_past_pages: minor >= 39 && config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok(),
             requests_birth: minor >= 39,
+            agreement: Agreement { minor, capabilities: (config.capabilities() & usable()).bits() },
         };
         tracing::info!(minor, pretended, ?abilities, "negotiated the FUSE capabilities with the kernel");
         Ok(abilities)
@@ -142,6 +189,15 @@ mod tests {
         assert!(check(31).is_ok() && check(45).is_ok());
         let refusal = check(minor_of(Some("4.19")).unwrap()).unwrap_err().to_string();
         assert!(refusal.contains("Linux 5.4 or later"), "{refusal}");
+    }
+
+    #[test]
+    fn a_connection_with_an_unknown_capability_is_not_continued() {
+        let agreed = |flags: InitFlags| Agreement { minor: 40, capabilities: flags.bits() };
+        assert!(agreed(usable()).check().is_ok() && agreed(NEEDED).check().is_ok());
+        assert!(agreed(NEEDED | InitFlags::FUSE_WRITEBACK_CACHE).check().is_err());
+        assert!(agreed(usable()).resends() && !agreed(NEEDED).resends());
+        assert!(!Agreement { minor: 39, ..agreed(usable()) }.resends());
     }
 
     #[test]

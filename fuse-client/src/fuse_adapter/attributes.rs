@@ -12,6 +12,7 @@ use cairn_proto::protocol::metadata::Attributes;
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, Request, StatxAttr};
 
 use super::convert::file_attr;
+use super::replies::lookup_ttl;
 use super::requests::inode;
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, meters};
@@ -120,7 +121,7 @@ impl FuseAdapter {
         };
         self.run("lookup", caller.request, work, move |result| match result {
             Ok(attributes) => {
-                let ttl = ttls.attributes(&attributes);
+                let ttl = lookup_ttl(ttls.kernel(), &attributes, ttls.attributes(&attributes));
                 reply.entry_with_ttls(&ttl, &Duration::ZERO, &file_attr(&attributes), Generation(0));
             }
             Err(errno) => reply.error(errno),

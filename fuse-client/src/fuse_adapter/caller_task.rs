@@ -13,6 +13,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use cairn_runtime::blocking;
+use serde::{Deserialize, Serialize};
 
 /// The initial and the maximum pause between checks of a task that is still running on a CPU.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_micros(100);
@@ -61,7 +62,7 @@ pub(super) fn sees_callers() -> bool {
 }
 
 /// A thread, identified by its ID in the client's PID namespace. 0 means that the thread is not visible.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct CallerTask(u32);
 
 impl CallerTask {

@@ -48,7 +48,7 @@ impl FuseAdapter {
     pub(super) fn begin(&self, operation: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         // Timers and tasks that the work starts must belong to the runtime.
         let _runtime = self.runtime.enter();
-        if spawn_eagerly(operation, work) {
+        if spawn_eagerly(operation, self.in_flight.begin().during(work)) {
             self.cpu_affinity.waits();
         }
     }
@@ -63,7 +63,8 @@ impl FuseAdapter {
     ) {
         self.cpu_affinity.waits();
         let work = Box::pin(work);
-        self.runtime.spawn(answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), keep));
+        let work = answer_within(self.bound.clone(), operation, work, answer(operation, request, reply), keep);
+        self.runtime.spawn(self.in_flight.begin().during(work));
     }
 }
 

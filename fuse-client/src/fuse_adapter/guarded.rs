@@ -23,6 +23,7 @@ use fuser::{
 };
 
 use super::FuseAdapter;
+use super::adoption::may_be_done_already;
 use super::readers::Readers;
 use super::snapshot_reads::lock_in_snapshot;
 use super::virtual_xattrs::is_virtual;
@@ -45,12 +46,19 @@ impl Guarded {
     }
 
     /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.
-    fn begin(&self, operation: &'static str, answer: impl FnOnce(&FuseAdapter)) {
+    fn begin(&self, operation: &'static str, request: &Request, answer: impl FnOnce(&FuseAdapter)) {
         self.readers.at_work(|| {
-            if !self.readers.are_dismissed() && catch_unwind(AssertUnwindSafe(|| answer(&self.adapter))).is_err() {
+            if may_be_done_already(request, operation) {
+                tracing::warn!(operation, "the previous client died during this change; responding with EIO");
+            } else if !self.readers.are_dismissed() && catch_unwind(AssertUnwindSafe(|| answer(&self.adapter))).is_err()
+            {
                 tracing::error!(operation, "a request panicked; responding with EIO");
             }
         });
+        // A FORGET can be part of a batch, whose remainder this thread must handle before it stops.
+        if self.readers.is_paused() && operation != "forget" {
+            self.readers.park();
+        }
     }
 }
 
@@ -65,7 +73,7 @@ macro_rules! guarded {
         $($name:ident($($argument:ident: $kind:ty),*) $(if $condition:expr => $diverted:expr),*;)*
     ) => {
         $(fn $name(&self, $request: &Request, $($argument: $kind),*) {
-            self.begin(stringify!($name), |$adapter| {
+            self.begin(stringify!($name), $request, |$adapter| {
                 $(if $condition {
                     return $diverted;
                 })*

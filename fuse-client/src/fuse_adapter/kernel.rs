@@ -3,21 +3,24 @@
 //! retries and waits.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_runtime::telemetry::metric_names::MOUNT_NAME_WAITS;
 use parking_lot::RwLockReadGuard;
 
+use super::abilities::Agreement;
 use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
-use super::recent_replies::RecentReplies;
+use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::release_barrier::ReleaseBarrier;
 use cairn_client::kernel_caches::KernelCaches;
 
@@ -32,6 +35,10 @@ const RETRY_DELAYS: [Duration; 3] = [Duration::from_millis(1), Duration::from_mi
 /// The maximum time between reading the state of the leases and recording a response in `recent_replies`. This time
 /// must be less than the sum of `RETRY_DELAYS`.
 const NOTED_WITHIN: Duration = Duration::from_millis(15);
+/// This long after the last response with a TTL, the kernel has no valid directory entries or attributes.
+pub(super) const CACHES_EXPIRE_WITHIN: Duration = LONGEST_TTL.saturating_add(TAKES_EFFECT_WITHIN);
+/// The assumed maximum difference between this machine's clock and the clocks that set the timestamps of inodes.
+const CLOCK_ERROR_SECONDS: i64 = 3600;
 
 /// The client's record of what the kernel caches for a mount.
 #[derive(Debug, Default)]
@@ -44,6 +51,12 @@ pub(super) struct Kernel {
     pub(super) recent_replies: RecentReplies,
     pub(super) releases: Arc<ReleaseBarrier>,
     changes: ChangeTracker,
+    /// The result of FUSE_INIT.
+    pub(super) agreement: OnceLock<Agreement>,
+    /// Whether responses get no TTL because a handover is being prepared.
+    withholds_ttls: AtomicBool,
+    /// The time at which this client took the mount over from another process, if it has done so.
+    adopted: OnceLock<Timestamp>,
 }
 
 impl Kernel {
@@ -53,6 +66,23 @@ impl Kernel {
         debug_assert!(first.is_ok(), "mounted once");
     }
 
+    /// Records that the kernel may have inodes that another process has told it about.
+    pub(super) fn adopted(&self) {
+        self.adopted.get_or_init(|| Timestamp::from_system(SystemTime::now()));
+    }
+
+    /// Returns whether the kernel may have an outdated ACL of an inode from a previous client. No recall invalidates
+    /// such an ACL. The kernel drops it whenever it renews expired attributes, except if a lookup finds the inode under
+    /// a new name. The attributes in the response to a lookup of such an inode must therefore have no TTL.
+    pub(super) fn may_have_old_acl(&self, attributes: &Attributes) -> bool {
+        self.adopted.get().is_some_and(|adopted| spans(attributes.btime, attributes.ctime, *adopted))
+    }
+
+    /// Sets whether all responses about live files get a TTL of zero.
+    pub(super) fn withhold_ttls(&self, withholds: bool) {
+        self.withholds_ttls.store(withholds, Ordering::SeqCst);
+    }
+
     /// Allows the kernel to cache directory entries. Call this only if the kernel supports expiring them.
     pub(super) fn can_forget_names(&self) {
         self.names.get_or_init(Arc::default);
@@ -60,7 +90,7 @@ impl Kernel {
 
     /// Returns whether attributes may have a TTL.
     pub(super) fn may_cache_attributes(&self) -> bool {
-        self.notifier.get().is_some()
+        self.notifier.get().is_some() && !self.withholds_ttls.load(Ordering::SeqCst)
     }
 
     /// Returns the TTL for attributes. `ttl` is the longest TTL that the leases allow, and the caller must have
@@ -114,7 +144,7 @@ impl Kernel {
         ttl: Duration,
     ) -> Duration {
         match self.names.get() {
-            Some(names) if self.notifier.get().is_some() => {
+            Some(names) if self.may_cache_attributes() => {
                 names.grant(moment, place, stands_for, reader, ttl.min(LONGEST_TTL))
             }
             _ => Duration::ZERO,
@@ -226,6 +256,11 @@ impl Kernel {
     }
 }
 
+/// Returns whether an inode may have been created before a moment, and changed after it.
+fn spans(created: Timestamp, changed: Timestamp, moment: Timestamp) -> bool {
+    created.seconds <= moment.seconds + CLOCK_ERROR_SECONDS && changed.seconds >= moment.seconds - CLOCK_ERROR_SECONDS
+}
+
 /// If a notification has failed, waits until the TTLs of all earlier responses have expired.
 async fn or_wait(what: &'static str, inode: InodeId, notified: io::Result<()>) {
     if let Err(error) = notified {
@@ -296,5 +331,18 @@ impl KernelCaches for Kernel {
 
     fn expected_directory(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.directories.get(parent, name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_older_inode_with_a_later_change_can_have_an_old_acl() {
+        let at = |seconds: i64| Timestamp { seconds: 1_000_000 + seconds, nanos: 0 };
+        let error = CLOCK_ERROR_SECONDS;
+        assert!(spans(at(error), at(2 * error), at(0)) && !spans(at(error + 1), at(2 * error), at(0)));
+        assert!(spans(at(-2 * error), at(-error), at(0)) && !spans(at(-2 * error), at(-error - 1), at(0)));
     }
 }

@@ -3,6 +3,7 @@
 //! kernel's caches. Every request has a timeout, and no request blocks the threads that read the kernel's queue.
 
 mod abilities;
+mod adoption;
 mod attribute_changes;
 mod attributes;
 mod cache_ttls;
@@ -13,9 +14,13 @@ pub mod cpu_affinity;
 mod directory_dentries;
 mod dispatch;
 pub mod guarded;
+pub mod handover;
+mod in_flight;
 mod kernel;
 mod listing;
 mod locations;
+mod lock_queue;
+mod lock_request;
 mod lock_waiters;
 mod locks;
 mod making;
@@ -26,6 +31,7 @@ pub mod mount_point;
 mod name_ttls;
 mod no_replace;
 pub mod notifier;
+mod pause;
 mod readers;
 mod recent_replies;
 mod release_barrier;
@@ -48,7 +54,9 @@ use fuser::{Errno, Request};
 
 use self::abilities::Abilities;
 use self::cpu_affinity::CpuAffinity;
+use self::in_flight::InFlight;
 use self::kernel::Kernel;
+use self::lock_queue::LockQueue;
 use self::no_replace::NoReplaceThreads;
 use self::space::Space;
 use self::unmounting::UnmountGuard;
@@ -69,6 +77,8 @@ pub struct FuseAdapter {
     space: Arc<Space>,
     unmount_guard: Arc<UnmountGuard>,
     no_replace: NoReplaceThreads,
+    in_flight: InFlight,
+    lock_queue: Arc<LockQueue>,
     abilities: Abilities,
     /// Whether the kernel has unmounted the file system.
     ended: Arc<AtomicBool>,
@@ -81,7 +91,8 @@ impl FuseAdapter {
         let (kernel, cpu_affinity, space) = (Arc::default(), CpuAffinity::start(), Arc::default());
         let (unmount_guard, abilities, ended) = (Arc::default(), Abilities::default(), Arc::default());
         let serving = Arc::new(Serving::new(filesystem));
-        let (snapshots, no_replace) = Default::default();
+        let (snapshots, no_replace, in_flight) = (Arc::default(), NoReplaceThreads::default(), InFlight::default());
+        let lock_queue = Arc::new(LockQueue::new(serving.clone(), in_flight.clone()));
         Self {
             serving,
             snapshots,
@@ -92,6 +103,8 @@ impl FuseAdapter {
             space,
             unmount_guard,
             no_replace,
+            in_flight,
+            lock_queue,
             abilities,
             ended,
         }

@@ -2,19 +2,24 @@
 //! read-ahead size, because the fuser library cannot set it.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::serving::Serving;
+use cairn_client::snapshots::SnapshotTree;
 use cairn_runtime::service_notify::Probe;
-use fuser::BackgroundSession;
+use fuser::{BackgroundSession, Session};
 
+use super::abilities::Agreement;
 use super::guarded::Guarded;
+use super::kernel::Kernel;
 use super::notifier::Notifier;
-use super::readers::Readers;
-use super::{FuseAdapter, mount_call, mount_point};
+use super::pause::{Pause, Traffic};
+use super::{FuseAdapter, adoption, mount_call, mount_point};
+use crate::mount_helper::unmount::with_fusermount;
 use crate::mount_table;
 
 /// The kernel's read-ahead in KiB, which equals one block.
@@ -27,30 +32,81 @@ const FORCED_UNMOUNT: Duration = Duration::from_secs(1);
 pub struct Mounted {
     session: Option<BackgroundSession>,
     ended: Arc<AtomicBool>,
-    readers: Arc<Readers>,
+    traffic: Traffic,
     path: PathBuf,
     /// The device number, or `None` if the file system was unmounted before the client could read the number.
     device: Option<String>,
+    /// Whether another process has mounted the file system.
+    is_adopted: bool,
+    serving: Arc<Serving>,
+    /// A duplicate of the descriptor from which the requests are read.
+    pub(super) connection: OwnedFd,
+    pub(super) kernel: Arc<Kernel>,
+    pub(super) snapshots: Arc<SnapshotTree>,
 }
 
-/// Mounts the file system on an empty directory.
-pub fn mount(adapter: FuseAdapter, path: &Path) -> io::Result<Mounted> {
-    let (filesystem, kernel, ended) = (adapter.core(), adapter.kernel.clone(), adapter.ended.clone());
-    let path = path.canonicalize()?;
-    adapter.unmount_guard.mounted(path.clone());
-    let adapter = Guarded::new(adapter);
-    let readers = adapter.readers();
-    let session = mount_call::mount(adapter, &path, filesystem.settings()).map_err(mount_point::explained)?;
-    // Requests are served only after `spawn` below, so the kernel has cached nothing yet.
-    kernel.mounted(Notifier::new(&session)?);
-    kernel.releases.mounted(session.as_fd().try_clone_to_owned()?, readers.clone());
-    filesystem.set_kernel(kernel);
-    let session = session.spawn()?;
-    let device = mount_table::find(&path)?.map(|entry| entry.device);
-    if let Some(Err(error)) = device.as_deref().map(set_read_ahead) {
+/// Mounts the file system on an empty directory. Only a mount that `is_transferable` can be handed over.
+pub fn mount(adapter: FuseAdapter, path: &Path, is_transferable: bool) -> io::Result<Mounted> {
+    let (filesystem, path) = (adapter.core(), path.canonicalize()?);
+    let settings = filesystem.settings();
+    // The kernel caches nothing until requests are served.
+    filesystem.set_kernel(adapter.kernel.clone());
+    let mut mounted = serve(adapter, &path, |adapter| {
+        let config = mount_call::config(settings, is_transferable);
+        mount_call::mount(adapter, &path, settings, config).map_err(mount_point::explained)
+    })?;
+    mounted.device = mount_table::find(&path)?.map(|entry| entry.device);
+    if let Some(Err(error)) = mounted.device().map(set_read_ahead) {
         tracing::warn!(%error, "cannot set the kernel's read-ahead; sequential reads will be slower");
     }
-    Ok(Mounted { session: Some(session), ended, readers, path, device })
+    Ok(mounted)
+}
+
+/// Starts serving the existing mount at a canonical path, which has this connection and this device number.
+pub(super) fn adopt(
+    adapter: FuseAdapter,
+    path: &Path,
+    connection: BorrowedFd<'_>,
+    agreement: Agreement,
+    device: Option<String>,
+) -> io::Result<Mounted> {
+    let config = mount_call::config(adapter.core().settings(), true);
+    adapter.kernel.adopted();
+    let mounted = serve(adapter, path, |adapter| adoption::adopt(adapter, connection, agreement, config))?;
+    Ok(Mounted { device, is_adopted: true, ..mounted })
+}
+
+/// Starts serving the session that `connect` creates.
+fn serve(
+    adapter: FuseAdapter,
+    path: &Path,
+    connect: impl FnOnce(Guarded) -> io::Result<Session<Guarded>>,
+) -> io::Result<Mounted> {
+    let (serving, snapshots) = (adapter.serving.clone(), adapter.snapshots.clone());
+    let (kernel, ended) = (adapter.kernel.clone(), adapter.ended.clone());
+    let (in_flight, lock_queue) = (adapter.in_flight.clone(), adapter.lock_queue.clone());
+    adapter.unmount_guard.mounted(path.to_owned());
+    let adapter = Guarded::new(adapter);
+    let traffic = Traffic { readers: adapter.readers(), in_flight, lock_queue };
+    let session = connect(adapter)?;
+    let connection = session.as_fd().try_clone_to_owned()?;
+    // Requests are served only after `spawn` below.
+    kernel.mounted(Notifier::new(&session)?);
+    kernel.releases.mounted(connection.try_clone()?, traffic.readers.clone());
+    traffic.lock_queue.mounted(connection.try_clone()?);
+    let (session, path) = (Some(session.spawn()?), path.to_owned());
+    Ok(Mounted {
+        session,
+        ended,
+        traffic,
+        path,
+        device: None,
+        is_adopted: false,
+        serving,
+        connection,
+        kernel,
+        snapshots,
+    })
 }
 
 impl Mounted {
@@ -59,9 +115,34 @@ impl Mounted {
         self.device.as_deref()
     }
 
+    /// Returns the object that holds the current `Filesystem`.
+    pub fn serving(&self) -> &Arc<Serving> {
+        &self.serving
+    }
+
+    /// Returns the result of FUSE_INIT.
+    pub(super) fn agreement(&self) -> Agreement {
+        self.kernel.agreement.get().copied().unwrap_or_default()
+    }
+
+    /// Stops reading requests, and waits until those in progress have finished.
+    pub(super) async fn pause(&self) -> io::Result<Pause> {
+        if !self.is_at_its_path() {
+            let path = self.path.display();
+            return Err(io::Error::other(format!("the mount was detached from {path}, or another mount hides it")));
+        }
+        self.traffic.pause(self.path.clone(), self.connection.as_fd()).await
+    }
+
+    /// Leaves the mount in place for another process.
+    pub fn leave(mut self) {
+        // The FUSE session is deliberately leaked, because dropping it would unmount the file system.
+        let _kept = self.session.take().map(std::mem::ManuallyDrop::new);
+    }
+
     /// Returns whether the mount has ended or cannot continue. [`Self::exit_reason`] gives the reason.
     pub fn has_ended(&self) -> bool {
-        self.is_over() || self.readers.has_lost_thread()
+        self.is_over() || self.traffic.readers.has_lost_thread()
     }
 
     fn is_over(&self) -> bool {
@@ -99,20 +180,20 @@ impl Mounted {
     /// mount is detached. Their writes must fail after the client's last flush, because the client will never store
     /// those writes.
     pub fn request_stopper(&self) -> impl FnOnce() + Send + use<> {
-        let readers = self.readers.clone();
+        let readers = self.traffic.readers.clone();
         move || readers.dismiss()
     }
 
     /// Makes every call fail from now on. The mount stays in place, even after this process exits.
     fn abandon(&mut self) {
-        self.readers.dismiss();
+        self.traffic.readers.dismiss();
         // The FUSE session is deliberately leaked, because dropping it would unmount the file system.
         let _kept = self.session.take().map(std::mem::ManuallyDrop::new);
     }
 
     /// Returns a health probe that checks that the FUSE threads are not stuck.
     pub fn probe(&self) -> Probe {
-        let readers = self.readers.clone();
+        let readers = self.traffic.readers.clone();
         Probe::new("FUSE requests", move || {
             let readers = readers.clone();
             async move { readers.answer().await }
@@ -144,6 +225,12 @@ impl Mounted {
             if lazy.is_err() {
                 // The client is not root. Dropping the session makes fuser call fusermount.
                 drop(session);
+                // fuser does not do so for a mount that it has not made.
+                if self.is_adopted
+                    && let Err(error) = with_fusermount(&self.path, true)
+                {
+                    tracing::warn!(error, "cannot unmount the file system");
+                }
                 return;
             }
         }

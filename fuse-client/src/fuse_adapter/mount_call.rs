@@ -13,20 +13,30 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::{geteuid, getgid, getuid};
 
 use super::guarded::Guarded;
+use super::readers::THREADS;
 use crate::mount_table;
 use cairn_client::settings::MountSettings;
 
-/// The number of threads that read the kernel's queue. They never block, so a few are enough.
-const THREADS: usize = 2;
+/// Returns the configuration of the fuser library, without mount options. If the mount `is_transferable` to another
+/// process, its threads share one descriptor. The kernel fails the unanswered requests of a cloned descriptor when that
+/// descriptor is closed, and the library does not reveal its clones.
+pub(super) fn config(settings: &MountSettings, is_transferable: bool) -> Config {
+    let mut config = Config::default();
+    config.acl = if geteuid().is_root() || settings.allow_other { SessionACL::All } else { SessionACL::Owner };
+    config.n_threads = Some(THREADS);
+    config.clone_fd = !is_transferable;
+    config
+}
 
 /// Mounts the file system at a canonical path. If root mounts it, every user has access, and setuid programs and
 /// devices work unless the settings disable them.
-pub(super) fn mount(adapter: Guarded, path: &Path, settings: &MountSettings) -> io::Result<Session<Guarded>> {
+pub(super) fn mount(
+    adapter: Guarded,
+    path: &Path,
+    settings: &MountSettings,
+    mut config: Config,
+) -> io::Result<Session<Guarded>> {
     let is_root = geteuid().is_root();
-    let mut config = Config::default();
-    config.acl = if is_root || settings.allow_other { SessionACL::All } else { SessionACL::Owner };
-    config.n_threads = Some(THREADS);
-    config.clone_fd = true;
     if is_root && (settings.no_symlinks || settings.no_directory_atime || settings.access_rule == AccessRule::Strict) {
         return mount_directly(adapter, path, settings, config);
     }

@@ -7,7 +7,9 @@
 //! that has failed with ESTALE.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 
 use parking_lot::Mutex;
 
@@ -20,7 +22,13 @@ const PRUNE_FROM: usize = 64;
 
 /// The threads whose renames never replace a directory entry.
 #[derive(Default)]
-pub(super) struct NoReplaceThreads(Mutex<Table>);
+pub(super) struct NoReplaceThreads {
+    table: Mutex<Table>,
+    /// A sparse memory file that outlives this process. It has the start time of each thread, indexed by thread ID.
+    file: Option<File>,
+    /// Whether the file has entries from a previous client.
+    has_inherited: bool,
+}
 
 #[derive(Default)]
 struct Table {
@@ -31,10 +39,18 @@ struct Table {
 }
 
 impl NoReplaceThreads {
+    /// Returns a set that includes the threads in `file`, and that records new threads there for a successor.
+    pub(super) fn kept_in(file: File) -> io::Result<Self> {
+        Ok(Self { table: Mutex::default(), has_inherited: file.metadata()?.len() > 0, file: Some(file) })
+    }
+
     /// Adds a thread. Returns false if the client cannot identify the thread.
     pub(super) fn add(&self, thread: u32) -> bool {
         let Some(started) = start_time(thread).ok().filter(|_| sees_callers()) else { return false };
-        let mut table = self.0.lock();
+        if self.file.as_ref().is_some_and(|file| file.write_all_at(&started.to_le_bytes(), offset(thread)).is_err()) {
+            return false;
+        }
+        let mut table = self.table.lock();
         if table.started.len() >= PRUNE_FROM.max(2 * table.kept) {
             table.started.retain(|thread, started| !has_ended(*thread, *started));
             table.kept = table.started.len();
@@ -45,9 +61,19 @@ impl NoReplaceThreads {
 
     /// Returns whether the thread was added.
     pub(super) fn contains(&self, thread: u32) -> bool {
-        let started = self.0.lock().started.get(&thread).copied();
-        started.is_some_and(|started| !has_ended(thread, started))
+        let started = self.table.lock().started.get(&thread).copied();
+        started.or_else(|| self.inherited(thread)).is_some_and(|started| !has_ended(thread, started))
     }
+
+    fn inherited(&self, thread: u32) -> Option<u64> {
+        let mut started = [0; 8];
+        self.file.as_ref().filter(|_| self.has_inherited)?.read_exact_at(&mut started, offset(thread)).ok()?;
+        Some(u64::from_le_bytes(started)).filter(|started| *started != 0)
+    }
+}
+
+fn offset(thread: u32) -> u64 {
+    8 * u64::from(thread)
 }
 
 /// Returns true only if it is certain that the thread has ended, because a wrong answer would let it replace a file.
@@ -80,8 +106,17 @@ mod tests {
         assert!(!threads.contains(this_thread()));
         assert!(threads.add(this_thread()) && threads.contains(this_thread()));
         std::thread::scope(|scope| drop(scope.spawn(|| assert!(!threads.contains(this_thread())))));
-        threads.0.lock().started.values_mut().for_each(|started| *started -= 1);
+        threads.table.lock().started.values_mut().for_each(|started| *started -= 1);
         assert!(!threads.contains(this_thread()), "an earlier thread had the same ID");
+    }
+
+    #[test]
+    fn a_successor_knows_the_threads() {
+        let file = tempfile::tempfile().unwrap();
+        assert!(NoReplaceThreads::kept_in(file.try_clone().unwrap()).unwrap().add(this_thread()));
+        let threads = NoReplaceThreads::kept_in(file).unwrap();
+        assert!(threads.contains(this_thread()) && !threads.contains(1));
+        std::thread::scope(|scope| drop(scope.spawn(|| assert!(!threads.contains(this_thread())))));
     }
 
     #[test]
@@ -90,9 +125,9 @@ mod tests {
             let threads = NoReplaceThreads::default();
             assert!(threads.add(this_thread()));
             // These IDs are above the kernel's maximum.
-            threads.0.lock().started.extend((0..ended as u32).map(|number| (u32::MAX - number, 1)));
+            threads.table.lock().started.extend((0..ended as u32).map(|number| (u32::MAX - number, 1)));
             assert!(threads.add(this_thread()));
-            assert_eq!(threads.0.lock().started.len(), left);
+            assert_eq!(threads.table.lock().started.len(), left);
         }
     }
 }

@@ -31,7 +31,6 @@ use std::time::{Duration, Instant};
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
-use fuser::Session;
 use rustix::io::Errno;
 use rustix::thread::{Pid, gettid};
 use tokio::sync::{Semaphore, oneshot};
@@ -93,7 +92,7 @@ impl Notifier {
     ///
     /// # Errors
     /// Fails if a descriptor cannot be opened or duplicated, or if a thread cannot be started.
-    pub fn new<F: fuser::Filesystem>(session: &Session<F>) -> io::Result<Self> {
+    pub fn new(session: &impl AsFd) -> io::Result<Self> {
         let device = File::from(session.as_fd().try_clone_to_owned()?);
         let pages = LockWaiters::start("notify-pages", PAGE_THREADS, session.as_fd())?;
         let written = LockWaiters::start("notify-writes", WRITE_THREADS, session.as_fd())?;

@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 
+/// The number of threads that read the kernel's queue. They never block, so a few are enough.
+pub(super) const THREADS: usize = 2;
 /// When a mount ends normally, all its threads exit within this time of each other.
 const TOGETHER: Duration = Duration::from_secs(1);
 /// The interval between checks of whether a thread has made progress.
@@ -28,6 +30,11 @@ pub(super) struct Readers {
     /// The time at which the first thread exited.
     ended: Mutex<Option<Instant>>,
     dismissed: AtomicBool,
+    /// A counter that is incremented at the start and at the end of each pause. The value is odd during a pause.
+    pauses: AtomicU64,
+    /// The number of threads that have stopped for the current pause.
+    parked: Mutex<usize>,
+    resumed: Condvar,
 }
 
 /// The state of one thread that is visible to other threads.
@@ -121,6 +128,44 @@ impl Readers {
     /// counts as failed if it exited more than `TOGETHER` ago.
     pub(super) fn has_lost_thread(&self) -> bool {
         self.ended.lock().is_some_and(|since| since.elapsed() >= TOGETHER)
+    }
+
+    /// Makes each thread stop after its next request.
+    pub(super) fn pause(&self) {
+        self.pauses.fetch_or(1, Ordering::SeqCst);
+    }
+
+    /// Ends a pause.
+    pub(super) fn resume(&self) {
+        let mut parked = self.parked.lock();
+        *parked = 0;
+        self.pauses.fetch_add(1, Ordering::SeqCst);
+        self.resumed.notify_all();
+    }
+
+    /// Returns a number that changes whenever a pause starts or ends.
+    pub(super) fn pauses(&self) -> u64 {
+        self.pauses.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether the threads must stop.
+    pub(super) fn is_paused(&self) -> bool {
+        self.pauses() % 2 == 1
+    }
+
+    /// Blocks the calling thread until the current pause ends.
+    pub(super) fn park(&self) {
+        let mut parked = self.parked.lock();
+        let pause = self.pauses();
+        if pause % 2 == 1 {
+            *parked += 1;
+            self.resumed.wait_while(&mut parked, |_| self.pauses() == pause);
+        }
+    }
+
+    /// Returns the number of threads that have stopped.
+    pub(super) fn parked(&self) -> usize {
+        *self.parked.lock()
     }
 
     /// Makes every later request fail with EIO.

@@ -71,7 +71,7 @@ impl ReleaseBarrier {
     /// request for each closed handle.
     pub(super) async fn pass(&self, handles: &[u64]) {
         let Some((device, readers)) = self.queue.get() else { return };
-        let passing = async {
+        let passing = || async {
             // The first call of `drain` waits until the queued read-ahead requests have been dispatched. The kernel may
             // queue a RELEASE only after the replies to those requests, so a second call waits for that RELEASE.
             drain(device, readers).await;
@@ -81,9 +81,17 @@ impl ReleaseBarrier {
             }
             drain(device, readers).await;
         };
-        if tokio::time::timeout(TIMEOUT, passing).await.is_err() {
-            tracing::debug!(?handles, "cannot determine whether these files are closed; treating their locks as held");
+        loop {
+            let pauses = readers.pauses();
+            if tokio::time::timeout(TIMEOUT, passing()).await.is_ok() {
+                return;
+            }
+            // The queue is not read during a pause, so a timeout that overlaps with a pause does not count.
+            if readers.pauses() == pauses && !readers.is_paused() {
+                break;
+            }
         }
+        tracing::debug!(?handles, "cannot determine whether these files are closed; treating their locks as held");
     }
 
     /// Returns whether READ requests may prevent the kernel from queuing the RELEASE of one of these open files.

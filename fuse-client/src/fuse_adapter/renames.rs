@@ -36,17 +36,18 @@ impl FuseAdapter {
             check_is_live(&filesystem, caller, to.0, &to.1).await?;
             filesystem.rename(caller, from, to, mode).await
         });
+        let in_flight = self.in_flight.clone();
         self.run("rename", caller.request, work, move |result| {
             // The kernel moves the entries only after a successful response.
             let uncovered = result.map(|()| renamed(&ttls, &old, &new, mode == RenameMode::Exchange));
             match uncovered {
                 Ok(uncovered) if !uncovered.is_empty() => {
-                    tokio::spawn(async move {
+                    tokio::spawn(in_flight.begin().during(async move {
                         for name in uncovered {
                             name.wait_until_safe(ttls.core(), caller).await;
                         }
                         reply.ok();
-                    });
+                    }));
                 }
                 other => reply_empty(reply, other.map(drop)),
             }

@@ -25,7 +25,7 @@ pub(super) fn reply_lookup(
     let _answering = ttls.kernel().answering();
     match result {
         Ok(attributes) => {
-            let attribute_ttl = ttls.attributes(&attributes);
+            let attribute_ttl = lookup_ttl(ttls.kernel(), &attributes, ttls.attributes(&attributes));
             let name_ttl = ttls.name((parent, name), Some(attributes.inode), Reader::Thread(thread));
             ttls.name_sent(parent, name, &attributes);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(&attributes), Generation(0));
@@ -54,6 +54,7 @@ pub(super) fn reply_cached(
     match &cached.attributes {
         Some(attributes) => {
             let attribute_ttl = kernel.attribute_ttl(attributes.inode, cached.attribute_ttl, since);
+            let attribute_ttl = lookup_ttl(kernel, attributes, attribute_ttl);
             kernel.name_sent(parent, name, attributes);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(attributes), Generation(0));
         }
@@ -62,6 +63,11 @@ pub(super) fn reply_cached(
             reply_absent(reply, name_ttl);
         }
     }
+}
+
+/// Returns the TTL for the attributes in the response to a LOOKUP. `ttl` is the TTL that other responses would have.
+pub(super) fn lookup_ttl(kernel: &Kernel, attributes: &Attributes, ttl: Duration) -> Duration {
+    if kernel.may_have_old_acl(attributes) { Duration::ZERO } else { ttl }
 }
 
 fn reply_absent(reply: ReplyEntry, ttl: Duration) {

@@ -27,7 +27,7 @@ use super::caller_groups::groups_of;
 use super::caller_task::CallerTask;
 use super::convert::{allocate_mode, bytes, file_type, name, new_node, open_options, time_change, xattr_mode};
 use super::dispatch::finish;
-use super::locks::KernelLockRequest;
+use super::lock_request::KernelLockRequest;
 use super::replies::{reply_attr, reply_cached, reply_empty, reply_lookup, reply_made, reply_written, reply_xattr};
 use super::snapshot_names::check_is_live;
 use super::space::{reply_space, reported_inode};
@@ -79,6 +79,7 @@ macro_rules! checked {
 impl fuser::Filesystem for FuseAdapter {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.abilities = Abilities::negotiate(config)?;
+        self.kernel.agreement.get_or_init(|| self.abilities.agreement);
         if self.abilities.expires_names {
             self.kernel.can_forget_names();
         }
@@ -675,7 +676,7 @@ impl fuser::Filesystem for FuseAdapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        self.set_lock(lock_request(req, (ino, fh), lock_owner, (start, end), pid), typ, sleep, reply);
+        self.set_lock(req, lock_request(req, (ino, fh), lock_owner, (start, end), pid), typ, sleep, reply);
     }
 
     fn ioctl(

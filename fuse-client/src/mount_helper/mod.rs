@@ -7,7 +7,7 @@ mod mount;
 mod options;
 mod remount;
 mod source;
-mod unmount;
+pub(crate) mod unmount;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

@@ -98,7 +98,7 @@ fn detach(call: &UnmountCall) -> Result<(), Errno> {
 }
 
 /// Unmounts with `fusermount3`, which is required for users other than root.
-fn with_fusermount(point: &Path, lazy: bool) -> Result<(), String> {
+pub(crate) fn with_fusermount(point: &Path, lazy: bool) -> Result<(), String> {
     let mut command = Command::new("fusermount3");
     command.arg("-u").args(lazy.then_some("-z")).arg("--").arg(point);
     let output = command.output().map_err(|error| format!("cannot run fusermount3: {error}; install fuse3"))?;

@@ -59,8 +59,12 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     wait_for_exit(controller);
     fs::rename(at("kept"), at(&format!(".deleting-{}", fs::metadata(at("kept")).expect("stat").ino())))
         .expect("rename");
-    (0..600).for_each(|number| fs::create_dir(at(&format!(".creating-{number:032x}"))).expect("mkdir"));
+    // Other entries with the same prefix push the unfinished volume beyond the first page of a listing.
+    let others = Vec::from_iter((0..600).map(|number| format!(".creating-{number:03}")));
+    others.iter().for_each(|name| fs::create_dir(at(name)).expect("mkdir"));
+    fs::create_dir_all(at(&format!(".creating-{:x}/part", u128::MAX))).expect("mkdir");
     driver.start_controller();
     expected[3] = "doomed";
+    expected.splice(..0, others.iter().map(String::as_str));
     driver.wait_for_volumes(&expected);
 }

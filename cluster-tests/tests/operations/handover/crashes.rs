@@ -1,0 +1,234 @@
+//! A mount survives `kill -9` of its client if another process holds its descriptors and starts a successor.
+
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::scope;
+use std::time::{Duration, Instant};
+
+use cairn_cluster_tests::harness::{Locker, Stopped, run, size, wait_for};
+use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
+use cairn_runtime::mount_control::Ending;
+use rustix::process::Signal;
+
+use super::client::{BOUND, Client, errno, first_byte, in_progress, open, signal, small_cluster};
+use super::load::Raise;
+use super::planned::sees_changes;
+
+fn is_dead(path: &Path) -> bool {
+    matches!(errno(fs::read_dir(path)), Some(libc::ENOTCONN | libc::ECONNABORTED))
+}
+
+#[test]
+fn a_crash_has_the_effects_of_a_lost_session() {
+    let cluster = small_cluster();
+    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (here, there) = (client.point.clone(), cluster.mount(1));
+    let mut holder = Locker::with("f", "w", &here.join("locked"));
+    holder.expect("posix f wr 0 10 try", "ok");
+    let mut remote = Locker::with("f", "w", &there.join("locked"));
+    remote.expect("posix f wr 20 10 try", "ok");
+    let mut waiter = Locker::with("f", "w", &here.join("awaited"));
+    remote.open("g", "w", &there.join("awaited"));
+    remote.expect("flock g ex try", "ok");
+    waiter.waits("flock f ex wait");
+    let [synced, unlinked, unsynced] = ["synced", "unlinked", "unsynced"].map(|name| open(&here.join(name)));
+    fs::remove_file(here.join("unlinked")).expect("unlink");
+    for file in [&synced, &unlinked] {
+        file.write_all_at(b"s", 0).and_then(|()| file.sync_all()).expect("write");
+    }
+    let listing = fs::read_dir(&here).expect("opendir");
+
+    // The client may store the data before it is killed, so the test repeats until it has seen a loss.
+    let mut round = 0;
+    wait_for("a loss of unsynced data", BOUND, || {
+        round += 1;
+        client.replace_by(|_, old| {
+            unsynced.write_all_at(&[round], 0).expect("write");
+            signal(old, Signal::KILL);
+        });
+        let is_reported = unsynced.sync_all().is_err();
+        unsynced.sync_all().expect("a loss is reported once");
+        let is_stored = fs::read(there.join("unsynced")).expect("read") == [round];
+        assert!(is_stored || is_reported, "data was lost without an error");
+        assert_eq!(first_byte(&unsynced).ok() == Some(round), is_stored, "both mounts agree");
+        (!is_stored).then_some(())
+    });
+
+    assert_eq!(first_byte(&synced).expect("read"), b's');
+    synced.write_all_at(b"t", 0).and_then(|()| synced.sync_all()).expect("nothing of this file was lost");
+    assert_eq!(fs::read(there.join("synced")).expect("read"), b"t");
+    assert_eq!(listing.map(|entry| entry.expect("readdir")).count(), 4);
+    assert_eq!(errno(first_byte(&unlinked)), Some(libc::ESTALE));
+    holder.refused("posix f wr 0 10 try", libc::ESTALE);
+    remote.expect("posix f wr 0 10 try", "ok");
+    remote.expect("close g", "ok");
+    let woken = waiter.answer(BOUND).expect("the wait ends");
+    assert!(woken == "ok" || woken == format!("errno {}", libc::ESTALE), "{woken}");
+    // The successor can hand the mount over in turn.
+    client.reload();
+    assert_eq!(first_byte(&synced).expect("read"), b't');
+}
+
+#[test]
+fn a_read_in_progress_is_repeated_and_a_change_in_progress_fails() {
+    let cluster = small_cluster();
+    let there = cluster.mount(1);
+    for name in ["read", "changed"] {
+        fs::write(there.join(name), vec![b'x'; 1 << 20]).expect("write");
+    }
+    let mut client = Client::start(&cluster, &["--supervise", "--local-files=false"]);
+    let [read, changed] = ["read", "changed"].map(|name| File::open(client.point.join(name)).expect("open"));
+    let (held, _) = client.hold();
+    scope(|scope| {
+        let mut calls = None;
+        client.replace_by(|_, old| {
+            let _stopped = ["meta1", "chunk1"].map(|name| Stopped::new(cluster.pid(name).expect("it runs")));
+            let changing = in_progress(scope, &held, || changed.set_permissions(Permissions::from_mode(0o600)));
+            calls = Some((changing, in_progress(scope, &held, || first_byte(&read))));
+            signal(old, Signal::KILL);
+        });
+        let (changing, reading) = calls.expect("both calls have started");
+        assert_eq!(errno(changing.join().expect("the thread")), Some(libc::EIO));
+        assert_eq!(reading.join().expect("the thread").expect("read"), b'x');
+    });
+}
+
+#[test]
+fn changes_of_another_mount_while_there_is_no_client_are_seen() {
+    let cluster = small_cluster();
+    let mut client = Client::start(&cluster, &[]);
+    run(Command::new("chmod").arg("a+x").arg(cluster.outside()).arg(cluster.outside().join("..")));
+    sees_changes(&cluster, &mut client, |client, fill_caches, change| {
+        client.replace_by(|client, old| {
+            let (held, watch) = client.hold();
+            let successor = client.prepare(&held);
+            fill_caches();
+            signal(old, Signal::KILL);
+            assert_eq!(client.runtime.block_on(watch.ended()), Ending::Died);
+            change();
+            successor.go();
+        });
+    });
+}
+
+/// Appends numbered lines to a file until `stop` is set. Returns the lines that an fsync has confirmed.
+fn append(path: &Path, name: &str, done: &AtomicUsize, stop: &AtomicBool) -> Vec<String> {
+    let mut file = File::options().append(true).open(path).expect("open");
+    let lines = (0..).take_while(|_| !stop.load(Ordering::Relaxed)).map(|number| format!("{name} {number}"));
+    let confirmed = lines.filter(|line| file.write_all(format!("{line}\n").as_bytes()).and(file.sync_all()).is_ok());
+    confirmed.inspect(|_| _ = done.fetch_add(1, Ordering::Relaxed)).collect()
+}
+
+/// Both mounts use the same files, so the client is often killed while it invalidates pages that the kernel has locked.
+#[test]
+fn kills_under_contention_lose_no_synced_append_and_repeat_none() {
+    let cluster = small_cluster();
+    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (here, there) = (client.point.clone(), cluster.mount(1));
+    fs::write(here.join("log"), "").expect("write");
+    fs::write(here.join("pages"), vec![0; 1 << 18]).expect("write");
+    let pages = [&here, &there].map(|mount| open(&mount.join("pages")));
+    let (done, stop) = ([AtomicUsize::new(0), AtomicUsize::new(0)], AtomicBool::new(false));
+    let confirmed = scope(|scope| {
+        let raise = Raise(&stop);
+        let (done, stop) = (&done, &stop);
+        let appenders = [(0, &here), (1, &there)].map(|(number, mount)| {
+            scope.spawn(move || append(&mount.join("log"), &number.to_string(), &done[number], stop))
+        });
+        for file in &pages {
+            scope.spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    // A kill may make these calls fail, but not hang.
+                    let _ = (file.write_all_at(&[1; 5000], 70_000), file.read_at(&mut vec![0; 1 << 18], 0));
+                }
+            });
+        }
+        for _ in 0..size("CAIRN_CLIENT_KILLS", (3, 30, 300)) {
+            client.kill();
+            let before = done[0].load(Ordering::Relaxed);
+            wait_for("more appends", BOUND, || (done[0].load(Ordering::Relaxed) > before + 5).then_some(()));
+        }
+        drop(raise);
+        appenders.map(|appender| appender.join().expect("the appender")).concat()
+    });
+    let log = fs::read_to_string(there.join("log")).expect("read");
+    assert_eq!(fs::read_to_string(here.join("log")).expect("read"), log);
+    let lines = std::collections::HashSet::<&str>::from_iter(log.lines());
+    assert_eq!(lines.len(), log.lines().count(), "a line was appended twice");
+    assert_eq!(confirmed.iter().find(|line| !lines.contains(line.as_str())), None, "a synced line was lost");
+}
+
+#[test]
+fn calls_continue_within_five_seconds_of_a_kill_in_time() {
+    let cluster = small_cluster();
+    let client = Client::start(&cluster, &["--supervise"]);
+    let file = open(&client.point.join("file"));
+    for round in 0..5 {
+        let pid = client.pid();
+        file.write_all_at(&[round], 0).and_then(|()| file.sync_all()).expect("write");
+        let stopped = Stopped::new(pid);
+        let begun = Instant::now();
+        signal(pid, Signal::KILL);
+        drop(stopped);
+        file.write_all_at(&[round], 1).and_then(|()| file.sync_all()).expect("write");
+        eprintln!("the calls have waited for {:?}", begun.elapsed());
+        assert!(begun.elapsed() < Duration::from_secs(5));
+        assert_eq!(first_byte(&file).expect("read"), round);
+    }
+}
+
+#[test]
+fn calls_fail_if_a_successor_can_never_start() {
+    let cluster = small_cluster();
+    let mut client = Client::start(&cluster, &["--supervise"]);
+    fs::write(&client.config, "no_such_key = 1").expect("write");
+    signal(client.pid(), Signal::KILL);
+    assert_eq!(client.exit_status(), Some(78));
+    assert!(is_dead(&client.point));
+}
+
+#[test]
+fn calls_fail_after_a_crash_if_the_kernel_cannot_resend_requests() {
+    let cluster = small_cluster();
+    let mut client = Client::as_linux(&cluster, Some("6.6"), &["--supervise"]);
+    let (held, watch) = client.hold();
+    let mut successor = Command::new(&client.program);
+    successor.args(["--take-over", "--config"]).arg(&client.config).arg(&client.point);
+    held.pass_to(&mut successor).expect("a socket pair");
+    signal(watch.pid() as i32, Signal::KILL);
+    assert_eq!(client.runtime.block_on(watch.ended()), Ending::Broken);
+    assert_eq!(client.exit_status(), Some(1));
+    assert!(client.log().contains("Linux 6.9"));
+    assert_eq!(successor.output().expect("the client starts").status.code(), Some(78));
+    drop((held, successor));
+    assert!(is_dead(&client.point));
+}
+
+#[test]
+fn calls_wait_a_minute_for_a_successor_and_then_fail_in_time() {
+    let cluster = small_cluster();
+    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (point, hidden) = (client.point.clone(), client.program.with_extension("hidden"));
+    let kill_without_program = |client: &Client| {
+        fs::rename(&client.program, &hidden).expect("rename");
+        let pid = client.pid();
+        let _stopped = Stopped::new(pid);
+        signal(pid, Signal::KILL);
+        Instant::now()
+    };
+    kill_without_program(&client);
+    scope(|scope| {
+        let listing = scope.spawn(|| fs::read_dir(&point).map(Iterator::count));
+        std::thread::sleep(SUCCESSOR_TIMEOUT - Duration::from_secs(10));
+        fs::rename(&hidden, &client.program).expect("rename");
+        assert_eq!(listing.join().expect("the thread").expect("a late successor serves the call"), 0);
+    });
+    let begun = kill_without_program(&client);
+    assert!(is_dead(&point));
+    assert!(begun.elapsed().abs_diff(SUCCESSOR_TIMEOUT) < Duration::from_secs(2), "{:?}", begun.elapsed());
+    assert_eq!(client.exit_status(), Some(1));
+}

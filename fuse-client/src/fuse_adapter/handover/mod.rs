@@ -1,0 +1,15 @@
+//! Passes a mount from one client process to the next, either as planned or after a crash. The kernel's connection
+//! stays open throughout, so applications keep their open files. See `docs/design/handover.md`.
+
+mod control;
+mod memory_files;
+mod predecessor;
+mod socket;
+mod steps;
+mod successor;
+mod transferable;
+
+pub use self::control::{Control, Order};
+pub use self::socket::check_is_free;
+pub use self::successor::{TakeOverError, take_over};
+pub use self::transferable::{Transferable, mount_transferable};

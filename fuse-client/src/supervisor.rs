@@ -1,0 +1,217 @@
+//! Implements `--supervise`: runs the client as a child process, holds the descriptors of its mount, and starts a
+//! successor if the client dies.
+//!
+//! A service manager cannot do this alone. It notices a death only when all threads of the process have exited, but a
+//! thread of a killed client can wait in the kernel until a successor serves the mount. It would also hold the
+//! descriptors without a time limit.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use cairn_net::exit_status::CONFIGURATION;
+use cairn_runtime::held_mount::{HeldMount, SUCCESSOR_TIMEOUT};
+use cairn_runtime::mount_control::{self, Ending, Watch};
+use cairn_runtime::{descriptor_store, service_notify};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Child;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::own_command::{OwnCommand, TAKE_OVER};
+use crate::signals::{Received, Signals};
+use crate::{handover_socket, mount_table};
+
+/// The flag that starts a supervisor, and the flag that its clients get instead.
+const SUPERVISE: &str = "--supervise";
+const SUPERVISED: &str = "--supervised";
+/// The interval between checks of whether a new client serves the mount.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay before a successor that has failed is started again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A running supervisor.
+pub struct Supervisor {
+    command: OwnCommand,
+    mount_point: PathBuf,
+    /// The client's socket, if it was given or has been found.
+    socket: Option<PathBuf>,
+    signals: Signals,
+    /// Whether this process has been told to stop.
+    stops: bool,
+}
+
+/// The result of starting a client.
+enum Started {
+    Serves(HeldMount, Watch),
+    /// No client serves the mount, and the supervisor exits with this status.
+    Failed(u8),
+}
+
+impl Supervisor {
+    /// Creates a supervisor. Must be called inside a runtime.
+    pub fn new(command: OwnCommand, mount_point: PathBuf, socket: Option<PathBuf>) -> io::Result<Self> {
+        Ok(Self { command, mount_point, socket, signals: Signals::new(true)?, stops: false })
+    }
+
+    /// Supervises the mount until it ends, and returns the exit status. `stored` has the descriptors that a previous
+    /// supervisor has left with the service manager.
+    pub async fn run(mut self, stored: Option<HeldMount>) -> io::Result<u8> {
+        let status = self.supervise(stored.filter(HeldMount::is_connected)).await;
+        descriptor_store::clear()?;
+        status
+    }
+
+    async fn supervise(&mut self, stored: Option<HeldMount>) -> io::Result<u8> {
+        let mut started = match stored {
+            Some(held) => self.start_successor(held).await?,
+            None => {
+                descriptor_store::clear()?;
+                let mut client = self.spawn(None)?;
+                self.until_serving(&mut client).await?
+            }
+        };
+        loop {
+            let (held, watch) = match started {
+                Started::Serves(held, watch) => (held, watch),
+                Started::Failed(status) => return Ok(status),
+            };
+            descriptor_store::keep(&held)?;
+            if !self.stops {
+                service_notify::ready();
+            }
+            started = match self.until_ended(watch).await {
+                Ending::Unmounted { failed } => return Ok(failed.into()),
+                Ending::HandedOver => match self.watch().await {
+                    Some((held, watch)) => Started::Serves(held, watch),
+                    None => self.start_successor(held).await?,
+                },
+                Ending::Died | Ending::Suspended => self.start_successor(held).await?,
+                Ending::Broken => {
+                    tracing::error!("the client has died, and a successor needs Linux 6.9 or later; mount again");
+                    return Ok(1);
+                }
+            };
+        }
+    }
+
+    fn spawn(&self, held: Option<&HeldMount>) -> io::Result<Child> {
+        let mut command = match held {
+            Some(_) => self.command.command(&[SUPERVISED, TAKE_OVER], &[SUPERVISE]),
+            None => self.command.command(&[SUPERVISED], &[SUPERVISE]),
+        };
+        // The client sends the watchdog notifications, because it is the process that could hang.
+        for variable in ["WATCHDOG_PID", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"] {
+            command.env_remove(variable);
+        }
+        if let Some(held) = held {
+            held.pass_to(&mut command)?;
+        }
+        tokio::process::Command::from(command).spawn()
+    }
+
+    async fn watch(&self) -> Option<(HeldMount, Watch)> {
+        mount_control::watch(self.socket.as_deref()?).await.ok()
+    }
+
+    /// Waits until a new client serves the mount or has exited.
+    async fn until_serving(&mut self, client: &mut Child) -> io::Result<Started> {
+        loop {
+            if let Ok(socket) = handover_socket::find(self.socket.as_deref(), &self.mount_point)
+                && let Ok((held, watch)) = mount_control::watch(&socket).await
+                // Before the first client has mounted, the socket can belong to another mount at the same path.
+                && Some(watch.pid()) == client.id()
+            {
+                self.socket = Some(socket);
+                return Ok(Started::Serves(held, watch));
+            }
+            tokio::select! {
+                status = client.wait() => return Ok(Started::Failed(self.status_of(status?))),
+                received = self.signals.next() => if received == Received::Stop {
+                    self.forward(received, client.id());
+                },
+                () = sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Returns the exit status for a client that has exited before it served the mount.
+    fn status_of(&self, status: ExitStatus) -> u8 {
+        status.code().map_or(u8::from(!self.stops), |code| code as u8)
+    }
+
+    /// Starts successors until one of them serves the mount, for at most [`SUCCESSOR_TIMEOUT`].
+    async fn start_successor(&mut self, held: HeldMount) -> io::Result<Started> {
+        tracing::warn!("the mount has no client; starting a successor");
+        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+        let watchdog = service_notify::watch(Vec::new());
+        let mut started = Started::Failed(1);
+        while held.is_connected() && !self.stops && Instant::now() < deadline {
+            match self.spawn(Some(&held)) {
+                Ok(mut client) => tokio::select! {
+                    result = self.until_serving(&mut client) => started = result?,
+                    () = sleep_until(deadline) => client.start_kill()?,
+                },
+                Err(error) => tracing::error!(%error, "cannot start a successor"),
+            }
+            if matches!(started, Started::Serves(..) | Started::Failed(CONFIGURATION)) {
+                break;
+            }
+            // Another process may have started a successor in the meantime.
+            if let Some((held, watch)) = self.watch().await {
+                started = Started::Serves(held, watch);
+                break;
+            }
+            tokio::select! {
+                received = self.signals.next() => self.forward(received, None),
+                () = sleep_until(deadline.min(Instant::now() + RETRY_DELAY)) => {}
+            }
+        }
+        watchdog.iter().for_each(tokio::task::JoinHandle::abort);
+        let Started::Failed(status) = started else { return Ok(started) };
+        tracing::error!("no successor has taken the mount over; all calls fail until it is mounted again");
+        if held.is_connected() {
+            abort_connection(&self.mount_point);
+        }
+        Ok(Started::Failed(status.max(1)))
+    }
+
+    /// Forwards signals to a client until it stops serving.
+    async fn until_ended(&mut self, watch: Watch) -> Ending {
+        let pid = watch.pid();
+        if self.stops {
+            self.forward(Received::Stop, Some(pid));
+        }
+        let mut ended = std::pin::pin!(watch.ended());
+        loop {
+            tokio::select! {
+                biased;
+                ending = &mut ended => return ending,
+                received = self.signals.next() => self.forward(received, Some(pid)),
+            }
+        }
+    }
+
+    fn forward(&mut self, received: Received, client: Option<u32>) {
+        self.stops |= received == Received::Stop;
+        if let Some(client) = client.and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+            // If the client has just exited, the supervisor learns that from the client's connection.
+            let _ = kill_process(client, if received == Received::Stop { Signal::TERM } else { Signal::HUP });
+        }
+    }
+}
+
+/// Makes all calls on the mount fail. Closing the descriptors normally has the same effect, but not while a thread of
+/// the dead client is waiting in the kernel with a descriptor of its own.
+fn abort_connection(mount_point: &Path) {
+    let abort = || {
+        let mount = mount_table::find(&mount_table::real_path(mount_point)?)?;
+        let mount = mount.filter(|mount| mount.kind == mount_table::CAIRN).ok_or(io::ErrorKind::NotFound)?;
+        let minor = mount.device.trim_start_matches("0:");
+        let file = std::fs::File::options().write(true).open(format!("/sys/fs/fuse/connections/{minor}/abort"))?;
+        Ok::<_, io::Error>(rustix::io::write(file, b"1")?)
+    };
+    if let Err(error) = abort() {
+        tracing::debug!(%error, "cannot abort the FUSE connection");
+    }
+}

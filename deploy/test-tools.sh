@@ -7,6 +7,7 @@ export PATH=$PATH:$TOOLS/bin
 NEXTEST_VERSION=0.9.143
 DENY_VERSION=0.20.2
 RUFF_VERSION=0.17.8
+MYPY_VERSION=2.5.0
 # These two are test suites for POSIX file systems.
 PJDFSTEST_VERSION=0.2.2
 FSX_VERSION=0.3.2
@@ -26,11 +27,13 @@ install_crate() {
         CARGO_PROFILE_DEV_OPT_LEVEL="$3" cargo install --debug --locked --root "$TOOLS" "$1@$2"
 }
 
-install_ruff() {
+# install_python_tool NAME VERSION
+install_python_tool() {
+    ! command -v "$1" >/dev/null || return 0
     packages python3-venv
     python3 -m venv "$TOOLS/python"
-    "$TOOLS/python/bin/pip" install --quiet --disable-pip-version-check "ruff==$RUFF_VERSION"
-    ln -sf ../python/bin/ruff "$TOOLS/bin/ruff"
+    "$TOOLS/python/bin/pip" install --quiet --disable-pip-version-check "$1==$2"
+    ln -sf "../python/bin/$1" "$TOOLS/bin/$1"
 }
 
 # Installing Debian's package would start a server, so only its programs are extracted.
@@ -86,7 +89,8 @@ install_default_tools() {
     install_crate cargo-deny $DENY_VERSION 0
     install_crate pjdfstest $PJDFSTEST_VERSION 0
     install_crate fsx $FSX_VERSION 1
-    command -v ruff >/dev/null || install_ruff
+    install_python_tool ruff $RUFF_VERSION
+    install_python_tool mypy $MYPY_VERSION
     install_s3_clients "${S3_CLIENTS[@]}"
 }
 

@@ -86,15 +86,16 @@ class Time(UploadTest):
         self.assertLess(took, 5)
 
     def test_a_page_of_a_large_directory_takes_less_than_50_ms(self):
-        for number in range(50_000):
-            os.close(os.open(self.directory / f"k{number:05}", os.O_CREAT | os.O_WRONLY))
-        self.assertEqual(len(self.keys()), 50_000)
+        keys = int(os.environ["KEYS"])
+        for number in range(keys):
+            os.close(os.open(self.directory / f"k{number:07}", os.O_CREAT | os.O_WRONLY))
+        self.assertEqual(len(self.keys()), keys)
         times = []
-        for start in range(0, 49_000, 2000):
+        for start in range(0, keys - 1000, keys // 25):
             began = time.monotonic()
-            response = self.raw("GET", f"?list-type=2&start-after=k{start:05}")
+            response = self.raw("GET", f"?list-type=2&start-after=k{start:07}")
             times.append(time.monotonic() - began)
             self.assertEqual(response.data.count(b"<Key>"), 1000)
         median = sorted(times)[len(times) // 2]
-        print(f"a page of 1,000 keys took {median * 1000:.1f} ms", file=sys.stderr)
+        print(f"a page of 1,000 keys took {median * 1000:.1f} ms, at most {max(times) * 1000:.1f} ms", file=sys.stderr)
         self.assertLess(median, 0.05)

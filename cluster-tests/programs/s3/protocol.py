@@ -5,6 +5,7 @@ import hashlib
 import hmac
 import os
 import time
+import zlib
 
 from support import (
     MIB,
@@ -103,21 +104,43 @@ class Protocol(BucketTest):
     def test_a_client_that_sends_its_body_at_once_receives_the_refusal(self):
         self.has_error(self.raw("PUT", "a//b", bytes(20 * MIB)), 400, "InvalidArgument")
 
-    def put_signed_chunks(self, chunks, change=lambda body: body):
+    def put_signed_chunks(self, chunks, change=lambda body: body, crc32=None):
+        """Sends signed chunks. If `crc32` is given, a signed trailer with that checksum follows them."""
         headers = {"X-Amz-Content-SHA256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "Content-Encoding": "aws-chunked"}
+        if crc32 is not None:
+            headers["X-Amz-Content-SHA256"] += "-TRAILER"
+            headers["x-amz-trailer"] = "x-amz-checksum-crc32"
         request = sign("PUT", self.url("k"), {**headers, "x-amz-decoded-content-length": str(sum(map(len, chunks)))})
         signer, signature, body = Signer(), request.headers["Authorization"][-64:], b""
+
+        def next_signature(kind, *parts):
+            lines = [f"AWS4-HMAC-SHA256-{kind}", request.context["timestamp"], signer.credential_scope(request)]
+            lines += [signature, *(hashlib.sha256(part).hexdigest() for part in parts)]
+            return signer.signature("\n".join(lines), request)
+
         for chunk in (*chunks, b""):
-            lines = [
-                "AWS4-HMAC-SHA256-PAYLOAD",
-                request.context["timestamp"],
-                signer.credential_scope(request),
-                signature,
-            ]
-            lines += [hashlib.sha256().hexdigest(), hashlib.sha256(chunk).hexdigest()]
-            signature = signer.signature("\n".join(lines), request)
+            signature = next_signature("PAYLOAD", b"", chunk)
             body += f"{len(chunk):x};chunk-signature={signature}\r\n".encode() + chunk + b"\r\n"
+        if crc32 is not None:
+            trailer = f"x-amz-checksum-crc32:{encoded(crc32.to_bytes(4, 'big'))}"
+            signature = next_signature("TRAILER", f"{trailer}\n".encode())
+            body = body[:-2] + f"{trailer}\r\nx-amz-trailer-signature:{signature}\r\n\r\n".encode()
         return send("PUT", self.url("k"), change(body), dict(request.headers))
+
+    def test_signed_chunks_with_a_signed_trailer(self):
+        chunks = [os.urandom(128 << 10), b"last"]
+        crc32 = zlib.crc32(b"".join(chunks))
+        self.has_error(self.put_signed_chunks(chunks, crc32=crc32 ^ 1), 400, "BadDigest")
+        for change in (
+            lambda body: body[:-68] + b"0" * 64 + body[-4:],
+            lambda body: body[: body.rindex(b"x-amz-trailer-signature")] + b"\r\n",
+            lambda body: body[: body.rindex(b"x-amz-checksum-crc32")] + b"\r\n",
+        ):
+            self.assertEqual(self.put_signed_chunks(chunks, change, crc32).status, 400)
+        self.assertEqual(self.keys(), [])
+        self.assertEqual(self.put_signed_chunks(chunks, crc32=crc32).status, 200)
+        self.assertEqual(self.get("k"), b"".join(chunks))
+        self.assertEqual(self.head("k", ChecksumMode="ENABLED")["ChecksumCRC32"], encoded(crc32.to_bytes(4, "big")))
 
     def test_signed_chunks(self):
         chunks = [os.urandom(2 * MIB), b"last"]

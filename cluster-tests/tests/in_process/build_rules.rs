@@ -68,6 +68,7 @@ fn new_scripts_are_linted_whatever_their_name() {
         ("hook", "#!/bin/sh -e\n", "echo $1\n", "echo \"$1\"\n", "SC2086"),
         ("sourced.sh", "# shellcheck shell=bash\n", "echo $1\n", "echo \"$1\"\n", "SC2086"),
         ("module.py", "", "import os\n", "ONE = 1\n", "F401"),
+        ("typed.py", "", "ONE: str = 1\n", "ONE: int = 1\n", "[assignment]"),
     ] {
         let said = complaint(name, &format!("{start}{bad}")).unwrap_or_else(|| panic!("{name} was accepted"));
         assert!(said.contains(rule), "{name}: {said}");

@@ -47,5 +47,6 @@ fn memory_stays_below_512_mib_with_64_uploads() {
 
 #[test]
 fn many_parts_are_completed_and_large_directories_are_listed_in_time() {
-    pass(&mut Gateways::start().python("costs.Time"));
+    let keys = size("CAIRN_S3_KEYS", (50_000, 50_000, 1_000_000));
+    pass(Gateways::start().python("costs.Time").env("KEYS", keys.to_string()));
 }

@@ -77,6 +77,7 @@ impl Supervisor {
                 Started::Failed(status) => return Ok(status),
             };
             descriptor_store::keep(&held)?;
+            tracing::info!(client = watch.pid(), "holding the descriptors of the mount");
             if !self.stops {
                 service_notify::ready();
             }

@@ -73,7 +73,11 @@ impl LockQueue {
                 _ = suspension.wait_for(|is_suspended| *is_suspended) => is_suspended = true,
             }
         };
-        let result = match filesystem.lock_waiting(request, asked.handle, lock, interrupted).await {
+        let locking = async {
+            asked.check_handle(&filesystem)?;
+            filesystem.lock_waiting(request, asked.handle, lock, interrupted).await
+        };
+        let result = match locking.await {
             Ok(Locked::Interrupted) if is_suspended => {
                 // Dropping the reply object would respond with EIO.
                 let _unanswered = ManuallyDrop::new(reply);

@@ -1,5 +1,7 @@
 //! Translates the kernel's lock requests into the cluster's terms, which includes determining the owner of each lock.
 
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use serde::{Deserialize, Serialize};
@@ -21,6 +23,12 @@ pub(super) struct KernelLockRequest {
 }
 
 impl KernelLockRequest {
+    /// Fails with ESTALE if the open file was lost with an earlier session. The application would otherwise believe that
+    /// it has held its lock throughout, and closing the file would not release a new lock.
+    pub(super) fn check_handle(&self, filesystem: &Filesystem) -> Result<(), ClientError> {
+        filesystem.handle(self.handle).map(drop)
+    }
+
     /// Returns the owner of the lock. An open file is identified by its handle number, which is never reused. The
     /// kernel's owner ID is unsuitable for open files. After a file is closed, the kernel may reuse its ID for another
     /// file before the client learns of the close.

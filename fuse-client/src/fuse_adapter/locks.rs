@@ -29,18 +29,23 @@ impl FuseAdapter {
         self.begin("setlk", async move {
             let filesystem = serving.ready().await;
             let lock = asked.lock(asked.task.lock_call().await, write);
-            let result = filesystem.lock(request, asked.handle, lock).await;
-            reply_empty(reply, finish("setlk", request, begun, result));
+            let locking = async {
+                asked.check_handle(&filesystem)?;
+                filesystem.lock(request, asked.handle, lock).await
+            };
+            reply_empty(reply, finish("setlk", request, begun, locking.await));
         });
     }
 
     fn unlock(&self, asked: KernelLockRequest, reply: ReplyEmpty) {
-        if !self.core().concerns_locks(asked.inode) {
+        let core = self.core();
+        if !core.concerns_locks(asked.inode) && asked.check_handle(&core).is_ok() {
             return reply.ok();
         }
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
             let filesystem = serving.ready().await;
+            asked.check_handle(&filesystem)?;
             for owner in asked.owners(asked.task.lock_call().await) {
                 filesystem.unlock(request, asked.inode, owner, asked.range).await?;
             }
@@ -55,6 +60,7 @@ impl FuseAdapter {
         let (serving, request) = (self.serving.clone(), RequestId::random());
         let work = async move {
             let filesystem = serving.ready().await;
+            asked.check_handle(&filesystem)?;
             let lock = asked.lock(asked.task.lock_call().await, kind == libc::F_WRLCK);
             filesystem.lock_in_the_way(request, lock).await
         };

@@ -123,6 +123,9 @@ impl Client {
         command.envs(release.map(|release| ("CAIRN_MOUNT_AS_LINUX", release)));
         this.spawn(command);
         this.hold();
+        if flags.contains(&"--supervise") {
+            wait_for("the supervisor", BOUND, || this.log().contains("holding the descriptors").then_some(()));
+        }
         this
     }
 

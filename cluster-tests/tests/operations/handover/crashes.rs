@@ -61,9 +61,13 @@ fn a_crash_has_the_effects_of_a_lost_session() {
     assert_eq!(first_byte(&synced).expect("read"), b's');
     synced.write_all_at(b"t", 0).and_then(|()| synced.sync_all()).expect("nothing of this file was lost");
     assert_eq!(fs::read(there.join("synced")).expect("read"), b"t");
-    assert_eq!(listing.map(|entry| entry.expect("readdir")).count(), 4);
+    assert_eq!(listing.collect::<Result<Vec<_>, _>>().expect("readdir").len(), 4);
     assert_eq!(errno(first_byte(&unlinked)), Some(libc::ESTALE));
-    holder.refused("posix f wr 0 10 try", libc::ESTALE);
+    for command in
+        ["posix f wr 0 10 try", "posix f wr 0 10 wait", "posix f un 0 10 try", "flock f ex try", "get f wr 0 10"]
+    {
+        holder.refused(command, libc::ESTALE);
+    }
     remote.expect("posix f wr 0 10 try", "ok");
     remote.expect("close g", "ok");
     let woken = waiter.answer(BOUND).expect("the wait ends");

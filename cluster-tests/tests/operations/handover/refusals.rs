@@ -55,7 +55,7 @@ fn hand_over_an_unreadable_record(client: &Client) {
 fn pause(client: &Client) -> Channel {
     client.runtime.block_on(async {
         let mut old = mount_control::open(&client.socket, Request::TakeOver).await.expect("connect");
-        old.receive::<Outcome>().await.expect("the descriptors");
+        assert_eq!(old.receive::<Outcome>().await.expect("the descriptors").0, Ok(()));
         old.send(&Outcome::Ok(()), &[]).await.expect("send");
         assert_eq!(old.receive::<Outcome>().await.expect("the record").0, Ok(()));
         old

@@ -37,10 +37,12 @@ controller:
   tolerations: []
 
 sidecars:
-  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
-  resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  # Required: the Kubernetes project's image registry, or your mirror of it. The names below are relative to it.
+  registry: ""
+  provisioner: sig-storage/csi-provisioner:v5.3.0
+  resizer: sig-storage/csi-resizer:v1.14.0
   # This one runs only if the Kubernetes cluster has the VolumeSnapshot API.
-  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0
+  snapshotter: sig-storage/csi-snapshotter:v8.3.0
 
 node:
   # A port on the node's loopback address, for the probes.

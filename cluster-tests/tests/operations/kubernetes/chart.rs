@@ -9,7 +9,8 @@ use super::node::{CHART, build_directory, repository};
 
 fn template(options: &str) -> (i32, String) {
     let mut helm = Command::new(build_directory().join("tools/kubernetes/conda/bin/helm"));
-    said(helm.args(["template", "cairn", CHART]).args(options.split_whitespace()).current_dir(repository()))
+    helm.args(["template", "cairn", CHART, "--set", "sidecars.registry=localhost"]);
+    said(helm.args(options.split_whitespace()).current_dir(repository()))
 }
 
 fn servers(meta: u32, chunk: u32, replicas: u32) -> String {
@@ -32,6 +33,7 @@ fn unusable_values_are_refused() {
         ("--set token=cairn1-a,tokenSecret=own".to_owned(), "set exactly one of"),
         ("--set tokenSecret=own,nodeToken=cairn1-a".to_owned(), "nodeToken has no effect"),
         ("--set token=secret".to_owned(), "a token begins with"),
+        ("--set token=cairn1-a,sidecars.registry=".to_owned(), "set sidecars.registry"),
         (servers(0, 1, 0), "no node has the labels"),
         (servers(2, 3, 0), "Label 1, 3 or 5 nodes"),
         (servers(7, 3, 0), "Label 1, 3 or 5 nodes"),

@@ -86,7 +86,7 @@ impl Node {
 
     /// Runs `helm install` or `helm upgrade`, with idle containers in place of the sidecars.
     pub(super) fn helm(&self, action: &str, options: &str) {
-        let sidecars = format!("sidecars.provisioner={BUSYBOX},sidecars.resizer={BUSYBOX}");
+        let sidecars = "sidecars.registry=localhost,sidecars.provisioner=busybox:test,sidecars.resizer=busybox:test";
         self.run(&format!("helm {action} cairn {CHART} --timeout {}s --set {sidecars} {options}", BOUND.as_secs()));
     }
 

@@ -41,7 +41,7 @@ spec:
             - {name: token, mountPath: /run/cairn-token, readOnly: true}
         {{- range $name := compact (list "provisioner" "resizer" (ternary "snapshotter" "" (eq (include "cairn.hasSnapshots" .) "true"))) }}
         - name: {{ $name }}
-          image: {{ get $.Values.sidecars $name }}
+          image: {{ required "set sidecars.registry to the Kubernetes project's image registry, or to your mirror of it" $.Values.sidecars.registry }}/{{ get $.Values.sidecars $name }}
           args:
             - --csi-address=/csi/csi.sock
             - --timeout=120s

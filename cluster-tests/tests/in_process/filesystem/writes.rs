@@ -254,11 +254,12 @@ async fn appends_of_two_mounts_never_overwrite_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_data_is_reported_once_by_each_handle() {
+async fn lost_data_is_reported_until_an_fsync_of_each_handle_has_returned_it() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
     let (inode, first) = create(&filesystem, "full").await;
     let second = filesystem.open(caller(), inode, read_write()).await.unwrap();
+    let third = filesystem.open(caller(), inode, read_write()).await.unwrap();
     cluster.refused_puts.store(1, Ordering::SeqCst);
     write(&filesystem, first, 0, &[1; 10_000]).await;
     // The flusher is refused in the background.
@@ -271,8 +272,20 @@ async fn lost_data_is_reported_once_by_each_handle() {
     assert!(lost(sync(&filesystem, first).await), "the first handle reports it");
     assert!(sync(&filesystem, first).await.is_ok(), "once");
     let handle = filesystem.handle(second).unwrap();
-    assert!(lost(filesystem.flush(RequestId::random(), &handle).await), "the second reports it at close");
+    // A child process closes its copy of the descriptor when it starts a program, and ignores the result.
+    for _ in 0..2 {
+        assert!(lost(filesystem.flush(RequestId::random(), &handle).await), "each close reports it");
+    }
+    assert!(lost(sync(&filesystem, second).await), "a close does not hide it from fsync");
     assert!(sync(&filesystem, second).await.is_ok());
+    assert!(filesystem.flush(RequestId::random(), &handle).await.is_ok());
+
+    let late = (cluster.commits.lock().await, cluster.batches.lock().await);
+    write(&filesystem, third, 0, b"more").await;
+    sync_too_slow(&filesystem, third, Duration::from_millis(50)).await;
+    drop(late);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(lost(sync(&filesystem, third).await), "nobody has received the result of the fsync that timed out");
 }
 
 #[tokio::test(start_paused = true)]

@@ -102,8 +102,15 @@ impl FileHandle {
         self.reference.file()
     }
 
-    /// Returns a failure that this handle has not reported yet. Each failure is returned only once.
-    pub fn unreported_failure(&self) -> Option<ClientError> {
+    /// Returns a failure that no fsync of this handle has reported yet.
+    pub(crate) fn pending_failure(&self) -> Option<ClientError> {
+        let inner = self.file().lock();
+        let is_pending = inner.failures > self.reported_failures.load(Ordering::Acquire);
+        is_pending.then(|| inner.last_failure.clone()).flatten()
+    }
+
+    /// Works like [`Self::pending_failure`], and records that the failure has been reported.
+    pub(crate) fn take_failure(&self) -> Option<ClientError> {
         let (failures, last) = {
             let inner = self.file().lock();
             (inner.failures, inner.last_failure.clone())

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::Writeback;
 use crate::cluster::ClientError;
+use crate::detached_call::check_deadline;
 use crate::filesystem::Caller;
 use crate::filesystem::delegations::signal_when_logged;
 use crate::open_files::{FileHandle, FileState};
@@ -30,14 +31,16 @@ impl Writeback {
     /// Implements close(2) of one descriptor. Reports earlier failures, and commits the dirty data unless the client
     /// holds the exclusive lease. Under that lease no commit is needed, because a read by any other client causes a
     /// recall, which commits the data.
+    ///
+    /// A failure remains pending until an fsync has reported it. Other descriptors may share the handle, and a child
+    /// process closes its copies without looking at the result.
     pub async fn flush(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
         if !handle.writable {
             return Ok(());
         }
-        if handle.file().lock().exclusive_lease.may_buffer(&self.shared.leases.time()) {
-            return handle.unreported_failure().map_or(Ok(()), Err);
-        }
-        self.sync(request, handle).await
+        let may_buffer = handle.file().lock().exclusive_lease.may_buffer(&self.shared.leases.time());
+        let result = if may_buffer { Ok(()) } else { self.sync_handle(request, handle, SyncScope::Everything).await };
+        handle.pending_failure().map_or(result, Err)
     }
 
     /// Implements fsync(2). When this returns, all earlier writes are on stable storage (guarantee P2).
@@ -52,11 +55,15 @@ impl Writeback {
         handle: &FileHandle,
         wanted: SyncScope,
     ) -> Result<(), ClientError> {
+        let result = self.sync_handle(request, handle, wanted).await;
+        // A call that has timed out can no longer report a failure to the application.
+        check_deadline("fsync")?;
+        handle.take_failure().map_or(result, Err)
+    }
+
+    async fn sync_handle(&self, request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<(), ClientError> {
         handle.file().lock().pace.synced();
-        let result = self.sync_file(request, handle.file(), wanted).await;
-        let failure = handle.unreported_failure();
-        result?;
-        failure.map_or(Ok(()), Err)?;
+        self.sync_file(request, handle.file(), wanted).await?;
         // If the file had no dirty bytes, its creation, names and mode may still be in the operation log.
         self.delegations.store_log_of(handle.file().inode).await
     }

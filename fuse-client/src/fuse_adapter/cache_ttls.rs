@@ -90,6 +90,15 @@ impl CacheTtls {
         self.kernel.directories.forget(parent, name);
     }
 
+    /// Returns the TTL for the entry of an inode that has just been created or linked.
+    pub(super) fn new_name(&self, place: (InodeId, &Name), inode: InodeId) -> Duration {
+        let ttl = self.name(place, Some(inode), Reader::HoldsDirectory);
+        if ttl.is_zero() {
+            self.kernel.name_replaced(place);
+        }
+        ttl
+    }
+
     /// Returns the TTL for a directory entry that is about to be sent.
     pub(super) fn name(&self, place: (InodeId, &Name), stands_for: Option<InodeId>, reader: Reader) -> Duration {
         let moment = self.kernel.moment();

@@ -171,6 +171,12 @@ impl Kernel {
         }
     }
 
+    /// Records that the response to a create replaces a cached entry with one that has no TTL. The record of the
+    /// earlier entry would otherwise make a rename of the new entry wait until that record expires.
+    pub(super) fn name_replaced(&self, place: (InodeId, &Name)) {
+        self.take_name(place);
+    }
+
     /// Removes and returns the record of a cached entry that a rename is about to move.
     pub(super) fn take_name(&self, place: (InodeId, &Name)) -> Option<NameTtl> {
         self.names.get()?.take(place)

@@ -5,6 +5,8 @@ use std::ffi::OsStr;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NewNode};
 use fuser::{FileHandle, Generation, INodeNo, ReplyCreate, ReplyEntry};
 
@@ -45,6 +47,7 @@ impl FuseAdapter {
         &self,
         operation: &'static str,
         caller: Caller,
+        place: Option<(InodeId, Name)>,
         work: impl Future<Output = Result<(Attributes, u64), ClientError>> + Send + 'static,
         reply: ReplyCreate,
     ) {
@@ -55,8 +58,12 @@ impl FuseAdapter {
             let handle = filesystem.handle(number)?;
             Ok((attributes, number, abilities.fopen_flags(&handle)))
         };
-        let reply = |result| match result {
+        let kernel = self.kernel.clone();
+        let reply = move |result| match result {
             Ok((attributes, number, flags)) => {
+                if let Some((parent, name)) = &place {
+                    kernel.name_replaced((*parent, name));
+                }
                 // The TTL is zero, because this reply has one TTL for both the entry and the attributes, and the
                 // attributes must not be cached.
                 reply.created(&Duration::ZERO, &file_attr(&attributes), Generation(0), FileHandle(number), flags);

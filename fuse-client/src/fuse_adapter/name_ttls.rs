@@ -221,7 +221,7 @@ impl NameTtls {
         true
     }
 
-    /// Removes and returns the record of a cached entry that a rename is about to move.
+    /// Removes and returns the record of a cached entry that is about to be moved or replaced.
     pub(super) fn take(&self, (directory, name): (InodeId, &Name)) -> Option<NameTtl> {
         let mut directories = self.directories.lock();
         let directory = directories.get_mut(&directory)?;

@@ -89,7 +89,7 @@ pub(super) fn reply_made(
 ) {
     match result {
         Ok(attributes) => {
-            let name_ttl = ttls.name((parent, name), Some(attributes.inode), Reader::HoldsDirectory);
+            let name_ttl = ttls.new_name((parent, name), attributes.inode);
             ttls.name_sent(parent, name, &attributes);
             reply.entry_with_ttls(&Duration::ZERO, &name_ttl, &file_attr(&attributes), Generation(0));
         }

@@ -325,8 +325,9 @@ impl fuser::Filesystem for FuseAdapter {
         let (serving, options) = (self.serving.clone(), open_options(flags));
         let caller = Caller { umask, ..caller(req) };
         let (parent, child) = (inode(parent), checked!(name(child), reply));
+        let place = Some((parent, child.clone()));
         let work = async move { serving.ready().await.create(caller, parent, child, mode, options).await };
-        self.make_and_open("create", caller, work, reply);
+        self.make_and_open("create", caller, place, work, reply);
     }
 
     fn tmpfile(
@@ -346,7 +347,7 @@ impl fuser::Filesystem for FuseAdapter {
         let (serving, options) = (self.serving.clone(), open_options(flags));
         let caller = Caller { umask, ..caller(req) };
         let work = async move { serving.ready().await.create_unnamed(caller, inode(parent), mode, options).await };
-        self.make_and_open("tmpfile", caller, work, reply);
+        self.make_and_open("tmpfile", caller, None, work, reply);
     }
 
     fn read(

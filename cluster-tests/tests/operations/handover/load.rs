@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{Locker, PauseMeter, Seed, require_sqlite, said, size, wait_for};
 use rand::Rng;
@@ -120,4 +120,33 @@ fn a_handover_pauses_applications_for_less_than_a_second_in_time() {
     eprintln!("{pauses:?}");
     assert!(pauses.longest < Duration::from_secs(1), "{pauses:?}");
     open_files.into_iter().for_each(|file| file.and_then(|file| file.sync_all()).expect("fsync"));
+}
+
+/// The kernel caches the absence of a name shortly before the handover begins, and the new file then gets no TTL.
+#[test]
+fn a_rename_does_not_wait_for_the_cached_absence_of_its_source_in_time() {
+    let cluster = small_cluster();
+    let mut client = Client::start(&cluster, &[]);
+    let (here, stop) = (client.point.clone(), AtomicBool::new(false));
+    let at = |number: u32| here.join(number.to_string());
+    let longest = scope(|scope| {
+        let renames = scope.spawn(|| {
+            let rename = |number| {
+                assert!(!at(number + 5).exists());
+                fs::write(at(number), "").expect("create");
+                let begun = Instant::now();
+                fs::rename(at(number), here.join("renamed")).expect("rename");
+                let took = begun.elapsed();
+                std::thread::sleep(Duration::from_millis(10));
+                took
+            };
+            (0..).take_while(|_| !stop.load(Ordering::Relaxed)).map(rename).max()
+        });
+        let stopping = Raise(&stop);
+        wait_for("some renames", BOUND, || fs::metadata(here.join("renamed")).ok());
+        (0..3).for_each(|_| client.reload());
+        drop(stopping);
+        renames.join().expect("the thread").expect("a rename")
+    });
+    assert!(longest < Duration::from_millis(750), "{longest:?}");
 }

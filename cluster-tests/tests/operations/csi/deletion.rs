@@ -27,7 +27,7 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     }
     // The copy has the attribute that marks a volume, and the other directories only look like trash.
     run(Command::new("cp").arg("-a").arg(at("kept")).arg(at("copy")));
-    [".creating-mine", ".deleting-5", "manual"].into_iter().for_each(|name| fs::create_dir(at(name)).expect("mkdir"));
+    [".creating-mine", ".deleting-1", "manual"].into_iter().for_each(|name| fs::create_dir(at(name)).expect("mkdir"));
 
     let (cluster, inode) = doomed.split_once(':').expect("a handle");
     let handle = |path| format!("{cluster}:{}", fs::metadata(at(path)).expect("stat").ino());
@@ -45,7 +45,7 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     fs::create_dir(at("moved")).expect("mkdir");
     assert_eq!([&doomed, &doomed, &moved].map(|id| code(client.delete_volume(id))), [Code::Ok; 3]);
     assert_eq!(code(client.expand_volume(&doomed, MIB)), Code::NotFound);
-    let mut expected = vec![".creating-mine", ".deleting-5", "copy", "kept", "manual", "moved", "nested"];
+    let mut expected = vec![".creating-mine", ".deleting-1", "copy", "kept", "manual", "moved", "nested"];
     driver.wait_for_volumes(&expected);
     assert_eq!(["kept/file", "nested/file"].map(|path| fs::read_to_string(at(path)).expect("read")), ["data"; 2]);
     assert_eq!((names_in(&at("manual")).len(), create("nested")), (0, nested));

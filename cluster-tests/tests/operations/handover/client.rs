@@ -124,7 +124,7 @@ impl Client {
         this.spawn(command);
         this.hold();
         if flags.contains(&"--supervise") {
-            wait_for("the supervisor", BOUND, || this.log().contains("holding the descriptors").then_some(()));
+            this.wait_until_supervised();
         }
         this
     }
@@ -145,6 +145,12 @@ impl Client {
     /// Waits until a client serves the mount, and gets the descriptors from it.
     pub(super) fn hold(&self) -> (HeldMount, Watch) {
         wait_for("a client", BOUND, || self.runtime.block_on(mount_control::watch(&self.socket)).ok())
+    }
+
+    /// Waits until the supervisor has noticed that the current client serves the mount.
+    pub(super) fn wait_until_supervised(&self) {
+        let line = format!("holding the descriptors of the mount client={}\n", self.pid());
+        wait_for("the supervisor", BOUND, || self.log().contains(&line).then_some(()));
     }
 
     /// Returns the process ID of the current client.

@@ -231,6 +231,7 @@ fn calls_wait_a_minute_for_a_successor_and_then_fail_in_time() {
         fs::rename(&hidden, &client.program).expect("rename");
         assert_eq!(listing.join().expect("the thread").expect("a late successor serves the call"), 0);
     });
+    client.wait_until_supervised();
     let begun = kill_without_program(&client);
     assert!(is_dead(&point));
     assert!(begun.elapsed().abs_diff(SUCCESSOR_TIMEOUT) < Duration::from_secs(2), "{:?}", begun.elapsed());

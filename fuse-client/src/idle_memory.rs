@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use mimalloc as _;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The interval at which the client measures its use of the CPU.

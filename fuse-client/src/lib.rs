@@ -1,6 +1,7 @@
 //! `cairn-mount`, which presents the file system of `cairn_client` to the kernel through FUSE. This crate also contains
 //! the command line and the helper that `mount` and `umount` call.
 
+pub mod allocator;
 pub mod arguments;
 pub mod background;
 pub mod fuse_adapter;

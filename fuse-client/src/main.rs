@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use cairn_client::serving::Serving;
 use cairn_client::startup::{Connector, StartError};
+use cairn_mount::allocator::Allocator;
 use cairn_mount::arguments::Arguments;
 use cairn_mount::background::Waiting;
 use cairn_mount::fuse_adapter::cpu_affinity::Placement;
@@ -36,10 +37,8 @@ use cairn_runtime::{config, descriptor_store, listen_address, program_version, t
 use clap::Parser;
 use rustix::process::geteuid;
 
-/// The client uses mimalloc, because the C library's allocator would take a third of the client's CPU time. Every open
-/// allocates and frees memory, and successive requests run on different threads.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// The maximum time that the client waits for the kernel to unmount. After this time, the final flush starts anyway.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -49,6 +48,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn main() -> ExitCode {
+    let managing_memory = idle_memory::manage();
     program_version::set_commit(program_version::commit_id!());
     let called: Vec<_> = std::env::args_os().collect();
     if let Some(work) = called.first().and_then(|name| mount_helper::called_as(name)) {
@@ -87,7 +87,7 @@ fn main() -> ExitCode {
         }
     };
     let begun = Instant::now();
-    runtime.spawn(idle_memory::manage());
+    runtime.spawn(managing_memory);
     let mut observers = Observers::default();
     let result = runtime.block_on(run(&file, &arguments, command, &mut waiting, &mut observers));
     let reason = result.as_ref().err().map(|error| format!("{error:#}"));

@@ -1,0 +1,120 @@
+//! The client's memory allocator. It is mimalloc, because the C library's allocator would take a third of the client's
+//! CPU time. Every open allocates and frees memory, and successive requests run on different threads.
+//!
+//! Very large blocks come directly from the kernel. The FUSE library allocates a zeroed buffer of over 16 MiB for each
+//! thread, and uses at most one request's worth of it. mimalloc would clear a reused block, and so make it resident.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::{copy_nonoverlapping, null_mut};
+
+use mimalloc::MiMalloc;
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
+
+/// The size from which a block gets its own mapping, in bytes.
+const MAPPED_BYTES: usize = 16 << 20;
+/// The alignment that a mapping has on every architecture.
+const MAPPING_ALIGNMENT: usize = 4096;
+
+/// The allocator.
+#[derive(Debug)]
+pub struct Allocator;
+
+fn is_mapped(size: usize, alignment: usize) -> bool {
+    size >= MAPPED_BYTES && alignment <= MAPPING_ALIGNMENT
+}
+
+/// Returns zeroed memory whose pages become resident only when they are used.
+#[cold]
+fn map(size: usize) -> *mut u8 {
+    // SAFETY: The kernel chooses an unused address.
+    let mapping = unsafe { mmap_anonymous(null_mut(), size, ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE) };
+    mapping.map_or(null_mut(), |address| address.cast())
+}
+
+// SAFETY: The layout of a block determines where the block comes from, and callers pass the same layout to free it.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: The caller meets the same requirements.
+        if is_mapped(layout.size(), layout.align()) { map(layout.size()) } else { unsafe { MiMalloc.alloc(layout) } }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if is_mapped(layout.size(), layout.align()) {
+            return map(layout.size());
+        }
+        // SAFETY: The caller meets the same requirements.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if is_mapped(layout.size(), layout.align()) {
+            // SAFETY: `map` has returned this block with this size. If the call fails, the block merely leaks.
+            let _ = unsafe { munmap(block.cast(), layout.size()) };
+        } else {
+            // SAFETY: mimalloc has returned this block.
+            unsafe { MiMalloc.dealloc(block, layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        if !is_mapped(layout.size().max(size), layout.align()) {
+            // SAFETY: mimalloc has returned this block.
+            return unsafe { MiMalloc.realloc(block, layout, size) };
+        }
+        // SAFETY: The caller guarantees that the new size forms a valid layout. The two blocks are distinct, and both
+        // have at least the copied length.
+        unsafe {
+            let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !new.is_null() {
+                copy_nonoverlapping(block, new, layout.size().min(size));
+                self.dealloc(block, layout);
+            }
+            new
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_keeps_its_contents_and_alignment_across_the_limit() {
+        let sizes = [MAPPED_BYTES - 1, MAPPED_BYTES, MAPPED_BYTES + 1, MAPPED_BYTES, MAPPED_BYTES - 1, 1];
+        for alignment in [MAPPING_ALIGNMENT, 2 * MAPPING_ALIGNMENT] {
+            let layout = |size| Layout::from_size_align(size, alignment).unwrap();
+            // SAFETY: Each access lies within the block's current size, and each call gets the current layout.
+            unsafe {
+                let mut block = Allocator.alloc_zeroed(layout(sizes[0]));
+                for (mark, pair) in (1..).zip(sizes.windows(2)) {
+                    let last = pair[0].min(pair[1]) - 1;
+                    block.add(last).write(mark);
+                    block = Allocator.realloc(block, layout(pair[0]), pair[1]);
+                    assert_eq!((block.addr() % alignment, block.add(last).read()), (0, mark), "{pair:?}");
+                }
+                Allocator.dealloc(block, layout(1));
+            }
+        }
+    }
+
+    #[test]
+    fn a_large_zeroed_block_is_not_resident_even_after_reuse() {
+        let layout = Layout::from_size_align(MAPPED_BYTES, MAPPING_ALIGNMENT).unwrap();
+        for _ in 0..3 {
+            let mut resident = vec![0_u8; MAPPED_BYTES / MAPPING_ALIGNMENT];
+            // SAFETY: The vector has an entry for each page of the block, and the block is freed with its layout.
+            unsafe {
+                let block = Allocator.alloc_zeroed(layout);
+                assert_eq!(libc::mincore(block.cast(), MAPPED_BYTES, resident.as_mut_ptr()), 0);
+                assert!(resident.iter().all(|page| page & 1 == 0));
+                assert_eq!(block.read(), 0);
+                block.write_bytes(1, MAPPED_BYTES);
+                Allocator.dealloc(block, layout);
+            }
+        }
+    }
+}

@@ -27,7 +27,7 @@ spec:
         {{- include "cairn.labels" (list $ $role) | nindent 8 }}
     spec:
       automountServiceAccountToken: false
-      # Clients reach a chunk server on the same node through a local socket, and inspect the processes that call them.
+      # Clients write to a chunk server on the same node through a local socket, and inspect the processes that call them.
       hostNetwork: true
       hostPID: true
       # This exceeds the 60 s for which a pod waits for a successor.

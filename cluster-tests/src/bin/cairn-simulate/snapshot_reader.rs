@@ -39,22 +39,28 @@ impl SnapshotProgram {
                 self.pause().await;
                 continue;
             }
-            let name = Name::new(format!("f{}", self.dice.random_range(0..FILE_NAMES)).into_bytes()).expect("a name");
-            let before = self.live_attributes(&name).await;
+            // The workers rarely leave a file alone for long, so the program watches all files for a short time.
+            let mut watched = Vec::new();
+            for number in 0..FILE_NAMES {
+                let name = Name::new(format!("f{number}").into_bytes()).expect("a name");
+                watched.extend(self.live_attributes(&name).await.map(|before| (name, before)));
+            }
             let first_request = self.workload.snapshots.lock().requested;
             self.pause().await;
             let created = self.workload.snapshots.lock().of_root.range(first_request..).next().map(|(_, id)| *id);
-            if let (Some(before), Some(snapshot)) = (before, created) {
-                self.compare_if_unchanged(snapshot, name, before).await;
+            if let Some(snapshot) = created {
+                for (name, before) in watched {
+                    self.compare_if_unchanged(snapshot, name, before).await;
+                }
             }
-            if self.dice.random_bool(0.4) {
+            if self.dice.random_bool(0.2) {
                 self.browse().await;
             }
         }
     }
 
     async fn pause(&mut self) {
-        tokio::time::sleep(Duration::from_millis(self.dice.random_range(200..900)) * self.workload.leisure()).await;
+        tokio::time::sleep(Duration::from_millis(self.dice.random_range(100..400)) * self.workload.leisure()).await;
     }
 
     /// The workers check the live files, so this program ignores errors in them.

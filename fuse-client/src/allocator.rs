@@ -23,12 +23,19 @@ fn is_mapped(size: usize, alignment: usize) -> bool {
     size >= MAPPED_BYTES && alignment <= MAPPING_ALIGNMENT
 }
 
-/// Returns zeroed memory whose pages become resident only when they are used.
+/// Returns zeroed memory. The first page is resident, and the others become resident only when they are used.
+///
+/// A thread that has just been killed can still take a request from the kernel's queue, but the kernel no longer
+/// handles its page faults. If the thread's buffer were not resident, the kernel would fail the request with EIO and
+/// not keep it for a successor. Every request that a successor may repeat fits into one page.
 #[cold]
 fn map(size: usize) -> *mut u8 {
     // SAFETY: The kernel chooses an unused address.
     let mapping = unsafe { mmap_anonymous(null_mut(), size, ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE) };
-    mapping.map_or(null_mut(), |address| address.cast())
+    let Ok(block) = mapping.map(|address| address.cast::<u8>()) else { return null_mut() };
+    // SAFETY: The mapping is writable and not empty.
+    unsafe { block.write_volatile(0) };
+    block
 }
 
 // SAFETY: The layout of a block determines where the block comes from, and callers pass the same layout to free it.
@@ -102,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_zeroed_block_is_not_resident_even_after_reuse() {
+    fn only_the_start_of_a_large_zeroed_block_is_resident_even_after_reuse() {
         let layout = Layout::from_size_align(MAPPED_BYTES, MAPPING_ALIGNMENT).unwrap();
         for _ in 0..3 {
             let mut resident = vec![0_u8; MAPPED_BYTES / MAPPING_ALIGNMENT];
@@ -110,7 +117,9 @@ mod tests {
             unsafe {
                 let block = Allocator.alloc_zeroed(layout);
                 assert_eq!(libc::mincore(block.cast(), MAPPED_BYTES, resident.as_mut_ptr()), 0);
-                assert!(resident.iter().all(|page| page & 1 == 0));
+                assert_eq!(resident[0] & 1, 1);
+                // The first page may be a huge page.
+                assert!(resident[512..].iter().all(|page| page & 1 == 0));
                 assert_eq!(block.read(), 0);
                 block.write_bytes(1, MAPPED_BYTES);
                 Allocator.dealloc(block, layout);

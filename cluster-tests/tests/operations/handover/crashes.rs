@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Locker, Stopped, run, size, wait_for};
+use cairn_cluster_tests::harness::{Locker, Stopped, run, said, size, wait_for};
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::mount_control::Ending;
+use rustix::fs::statfs;
 use rustix::process::Signal;
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use super::client::{BOUND, Client, errno, first_byte, in_progress, open, signal, small_cluster};
 use super::load::Raise;
@@ -99,6 +101,33 @@ fn a_read_in_progress_is_repeated_and_a_change_in_progress_fails() {
         assert_eq!(errno(changing.join().expect("the thread")), Some(libc::EIO));
         assert_eq!(reading.join().expect("the thread").expect("read"), b'x');
     });
+}
+
+/// A killed thread takes a request from the kernel's queue if the request arrives before the thread runs again. The
+/// client shares one processor with this thread and cannot preempt it, which makes that order likely.
+#[test]
+fn a_call_that_a_dying_client_takes_as_its_first_request_is_repeated() {
+    let cluster = small_cluster();
+    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (mut one, processor) = (CpuSet::new(), sched_getcpu());
+    one.set(processor);
+    for _ in 0..3 {
+        client.replace_by(|client, old| {
+            let pid = old.to_string();
+            // These programs fail if a thread exits meanwhile.
+            wait_for("a change of the scheduling", BOUND, || {
+                let pinned = said(Command::new("taskset").args(["-acp", &processor.to_string(), &pid]));
+                let batched = said(Command::new("chrt").args(["--batch", "-ap", "0", &pid]));
+                (pinned.0 == 0 && batched.0 == 0).then_some(())
+            });
+            let kill_and_call = || {
+                sched_setaffinity(None, &one).expect("a usable processor");
+                signal(old, Signal::KILL);
+                statfs(&client.point).expect("the successor serves the call");
+            };
+            scope(|scope| drop(scope.spawn(kill_and_call)));
+        });
+    }
 }
 
 #[test]

@@ -474,7 +474,15 @@ impl fuser::Filesystem for FuseAdapter {
             let handle = filesystem.handle(fh.0)?;
             filesystem.sync_with_scope(request, &handle, wanted).await
         };
-        self.run_on_runtime("fsync", request, work, |result| reply_empty(reply, result));
+        let serving = self.serving.clone();
+        self.run_on_runtime("fsync", request, work, move |result| {
+            reply_empty(reply, result);
+            if result.is_err()
+                && let Ok(handle) = serving.core().handle(fh.0)
+            {
+                handle.note_reported_failures();
+            }
+        });
     }
 
     fn release(

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::session_recovery::KernelLeftovers;
+use cairn_client::filesystem::writeback::SyncScope;
 use cairn_client::handover::{HandoverError, Journal};
 use cairn_client::kernel_caches::NoKernel;
 use cairn_client::snapshots::SnapshotTree;
@@ -126,6 +127,25 @@ async fn a_failure_that_was_not_reported_outlasts_the_crash() {
     cluster.refused_puts.store(1, Ordering::SeqCst);
     sync(&old.mount.filesystem, informed).await.expect_err("the block is refused");
     assert!(reports_loss(&sync(&old.crash(&cluster).await.mount.filesystem, uninformed).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_outlasts_a_crash_between_an_fsync_and_its_reply() {
+    for has_replied in [false, true] {
+        let cluster = MemoryCluster::start().await;
+        let old = Client::start(&cluster).await;
+        let before = &old.mount.filesystem;
+        let (_, number) = create(before, "file").await;
+        before.sync_directory(caller()).await.expect("fsync");
+        write(before, number, 0, &[1; 100_000]).await;
+        cluster.refused_puts.store(1, Ordering::SeqCst);
+        let handle = before.handle(number).expect("an open file");
+        before.sync_with_scope(REQUEST, &handle, SyncScope::Everything).await.expect_err("the block is refused");
+        if has_replied {
+            handle.note_reported_failures();
+        }
+        assert_eq!(reports_loss(&sync(&old.crash(&cluster).await.mount.filesystem, number).await), !has_replied);
+    }
 }
 
 #[tokio::test(start_paused = true)]

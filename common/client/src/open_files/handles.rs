@@ -116,10 +116,12 @@ impl FileHandle {
             (inner.failures, inner.last_failure.clone())
         };
         let reported = self.reported_failures.swap(failures, Ordering::AcqRel);
-        if failures > reported {
-            self.reference.journal().update(Entry::Handle(self.save(self.number.load(Ordering::Relaxed))));
-        }
         last.filter(|_| failures > reported)
+    }
+
+    /// Records in the journal which failures this handle has reported, so that a successor does not report them again.
+    pub fn note_reported_failures(&self) {
+        self.reference.journal().update(Entry::Handle(self.save(self.number.load(Ordering::Relaxed))));
     }
 }
 

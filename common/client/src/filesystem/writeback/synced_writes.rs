@@ -45,10 +45,15 @@ impl Writeback {
 
     /// Implements fsync(2). When this returns, all earlier writes are on stable storage (guarantee P2).
     pub async fn sync(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
-        self.sync_with_scope(request, handle, SyncScope::Everything).await
+        self.sync_with_scope(request, handle, SyncScope::Everything)
+            .await
+            .inspect_err(|_| handle.note_reported_failures())
     }
 
     /// Implements fsync(2) or fdatasync(2), depending on `wanted`.
+    ///
+    /// After an error has reached the application, the caller calls [`FileHandle::note_reported_failures`]. If the
+    /// client dies before that, its successor repeats the fsync and must still find the failure in the journal.
     pub async fn sync_with_scope(
         &self,
         request: RequestId,

@@ -56,7 +56,10 @@ fn what_another_checkout_has_built_is_built_again() {
 /// Lints a directory with one file, and returns the linter's output if it rejects the file.
 fn complaint(name: &str, text: &str) -> Option<String> {
     let directory = tempfile::tempdir().expect("temporary directory");
-    fs::write(directory.path().join(name), text).expect("write");
+    let path = directory.path().join(name);
+    fs::write(&path, text).expect("write");
+    // All versions of a file have the same modification time, so a linter that relies on this time misses a change.
+    fs::File::open(&path).and_then(|file| file.set_modified(std::time::UNIX_EPOCH)).expect("utimes");
     let output = Command::new(root().join("deploy/lint-scripts")).arg(directory.path()).output().expect("it starts");
     (!output.status.success()).then(|| String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }

@@ -150,7 +150,11 @@ impl Transport for QuicTransport {
                 })
             }
         };
-        names::record_call(call.service, outcome(&result), started.elapsed());
+        let took = started.elapsed();
+        if matches!(result, Ok(_) | Err(TransportError::Refused { .. })) {
+            self.observed.note_response(address, took);
+        }
+        names::record_call(call.service, outcome(&result), took);
         result
     }
 

@@ -48,7 +48,8 @@ const WORSE: u32 = 3;
 const GAIN: Duration = Duration::from_millis(5);
 /// A transfer that moves the leader closer to the clients must save more than `1 / GAIN_PART` of the total latency.
 const GAIN_PART: u32 = 3;
-/// The interval at which the leader compares latencies.
+/// The interval at which the leader compares latencies. A new leader also waits this long before its first comparison,
+/// because a follower sends few requests and therefore has few measurements.
 const COMPARE: Duration = Duration::from_secs(10);
 /// The timeout of the request that asks another server how suitable it is as a leader.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -94,7 +95,8 @@ impl Handover {
     /// Starts the task, which runs until the Raft instance stops.
     pub(super) fn start(self) {
         tokio::spawn(async move {
-            let (mut lateness, mut next, mut rests_until) = (Lateness::default(), Instant::now() + COMPARE, None);
+            let (mut lateness, mut next, mut rests_until) = (Lateness::default(), Instant::now(), None);
+            let mut led_term = None;
             while !self.raft.has_ended() {
                 let begun = Instant::now();
                 tokio::time::sleep(TICK).await;
@@ -102,6 +104,9 @@ impl Handover {
                 self.network.late_permille.store(late, Ordering::Relaxed);
                 let Some(term) = *self.leadership.borrow() else { continue };
                 let now = Instant::now();
+                if led_term.replace(term) != Some(term) {
+                    next = now + COMPARE;
+                }
                 if (late < SLOW_PERMILLE && now < next) || rests_until.is_some_and(|until| now < until) {
                     continue;
                 }

@@ -158,7 +158,11 @@ fn affected(
 ) -> Result<Vec<AffectedInode>, ServiceError> {
     let view = context.group.view();
     let mut affected = plan::plan(&*view, &sent.mutation).map_err(broken)?;
-    if sent.is_hold() {
+    // A batch must not wait for another client's exclusive lease, because that client's batch may be waiting too. A
+    // correct batch changes no such inode, but its plan can include one. This happens if the batch is a retry that has
+    // already been applied, or if it releases an unlinked file that only the other client has registered. If the batch
+    // does change the inode, the state machine rejects it, and the inode is in `refused` at the next attempt.
+    if sent.is_hold() || sent.is_batch() {
         affected.retain(|known| known.exclusive.is_none_or(|holder| holder == sent.stamp.session));
     }
     for inode in refused {

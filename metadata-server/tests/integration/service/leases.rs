@@ -27,13 +27,6 @@ fn unlink(file: &str) -> Mutation {
     Mutation::Unlink { parent: ROOT, name: name(file) }
 }
 
-/// A mount that has taken the leader's generation over and keeps alive no longer.
-async fn mount(cluster: &Cluster, client: &str) -> Arc<Mount> {
-    let mount = Arc::new(cluster.mount(client).await);
-    until("a renewal", || async { mount.keep_alive().await.unwrap().then_some(()) }).await;
-    mount
-}
-
 /// Whether a lookup came with leases on the directory and on what was found.
 async fn is_leased(mount: &Mount, file: &str) -> bool {
     let (answer, grant) = mount.lease(lookup(file)).await;
@@ -51,7 +44,7 @@ async fn mode(mount: &Mount, inode: InodeId) -> u32 {
 #[tokio::test(start_paused = true)]
 async fn a_change_waits_until_the_holder_has_let_go() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, changer) = (mount(&cluster, "holder").await, mount(&cluster, "changer").await);
+    let (holder, changer) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("changer").await);
     let _alive = holder.beat();
     let inode = holder.create("file", None).await;
     assert!(is_leased(&holder, "file").await);
@@ -89,7 +82,7 @@ async fn a_change_waits_until_the_holder_has_let_go() {
 #[tokio::test(start_paused = true)]
 async fn absent_names_and_listings_are_leased_too() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (reader, maker) = (mount(&cluster, "reader").await, mount(&cluster, "maker").await);
+    let (reader, maker) = (cluster.renewed_mount("reader").await, cluster.renewed_mount("maker").await);
     let (_alive, _obeys) = (reader.beat(), reader.obey(false));
     let (answer, grant) = reader.lease(lookup("absent")).await;
     assert_eq!(answer, Err(FsError::NotFound));
@@ -107,7 +100,7 @@ async fn absent_names_and_listings_are_leased_too() {
 #[tokio::test(start_paused = true)]
 async fn a_stopped_holder_costs_a_shared_lease_once() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (stopped, changer) = (mount(&cluster, "stopped").await, mount(&cluster, "changer").await);
+    let (stopped, changer) = (cluster.renewed_mount("stopped").await, cluster.renewed_mount("changer").await);
     let _alive = changer.beat();
     let inode = stopped.create("file", None).await;
     let sent = Instant::now();
@@ -128,7 +121,7 @@ async fn a_stopped_holder_costs_a_shared_lease_once() {
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_keeps_alive_and_does_not_answer_loses_its_leases() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (deaf, changer) = (mount(&cluster, "deaf").await, mount(&cluster, "changer").await);
+    let (deaf, changer) = (cluster.renewed_mount("deaf").await, cluster.renewed_mount("changer").await);
     let _alive = (deaf.beat(), changer.beat());
     let inode = deaf.create("file", None).await;
     let generation = deaf.generation();
@@ -142,7 +135,7 @@ async fn a_holder_that_keeps_alive_and_does_not_answer_loses_its_leases() {
 #[tokio::test(start_paused = true)]
 async fn a_reader_sees_what_another_mount_holds_back() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (writer, reader) = (mount(&cluster, "writer").await, mount(&cluster, "reader").await);
+    let (writer, reader) = (cluster.renewed_mount("writer").await, cluster.renewed_mount("reader").await);
     let _alive = (writer.beat(), reader.beat());
     let inode = writer.create("shared", Some(OpenMode::Write)).await;
     assert_eq!(writer.size(inode).await, 0, "the writer does not wait for itself");
@@ -184,7 +177,7 @@ async fn a_reader_sees_what_another_mount_holds_back() {
 #[tokio::test(start_paused = true)]
 async fn an_exclusive_holder_covers_a_file_before_its_own_change_touches_it() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let writer = mount(&cluster, "writer").await;
+    let writer = cluster.renewed_mount("writer").await;
     let _alive = writer.beat();
     let inode = writer.create("file", Some(OpenMode::Write)).await;
     let stamp = writer.stamp();
@@ -207,8 +200,8 @@ async fn an_exclusive_holder_covers_a_file_before_its_own_change_touches_it() {
 async fn an_exclusive_holder_that_does_nothing_is_evicted() {
     let leases = LeaseRules { exclusive: Duration::from_millis(1500), ..LeaseRules::default() };
     let mut cluster = Cluster::start_paused(1, ServiceTimings { leases, ..quick() }).await;
-    let (stopped, deaf) = (mount(&cluster, "stopped").await, mount(&cluster, "deaf").await);
-    let reader = mount(&cluster, "reader").await;
+    let (stopped, deaf) = (cluster.renewed_mount("stopped").await, cluster.renewed_mount("deaf").await);
+    let reader = cluster.renewed_mount("reader").await;
     let _alive = (deaf.beat(), reader.beat());
     let obey = (stopped.obey(false), deaf.obey(false));
     let one = stopped.create("one", Some(OpenMode::Write)).await;
@@ -234,7 +227,7 @@ async fn an_exclusive_holder_that_does_nothing_is_evicted() {
 async fn two_unlinks_of_the_last_two_names_keep_a_file_that_is_open() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
     let (opener, one, two) =
-        (mount(&cluster, "opener").await, mount(&cluster, "one").await, mount(&cluster, "two").await);
+        (cluster.renewed_mount("opener").await, cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
     let _run = (opener.beat(), opener.obey(true), one.beat(), one.obey(false), two.beat(), two.obey(false));
     for round in 0..8 {
         let (a, b) = (format!("a{round}"), format!("b{round}"));
@@ -254,7 +247,7 @@ async fn two_unlinks_of_the_last_two_names_keep_a_file_that_is_open() {
 #[tokio::test(start_paused = true)]
 async fn a_file_goes_with_its_last_name_when_nobody_has_it_open() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, remover) = (mount(&cluster, "holder").await, mount(&cluster, "remover").await);
+    let (holder, remover) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("remover").await);
     let _run = (holder.beat(), holder.obey(false), remover.beat());
     let inode = holder.create("file", None).await;
     remover.mutate(unlink("file")).await.unwrap();
@@ -265,7 +258,7 @@ async fn a_file_goes_with_its_last_name_when_nobody_has_it_open() {
 #[tokio::test(start_paused = true)]
 async fn mounts_that_move_things_to_and_fro_do_not_block_each_other() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
+    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
     let _run = (one.beat(), one.obey(true), two.beat(), two.obey(true));
     let mut directories = Vec::new();
     for directory in ["d1", "d2"] {
@@ -312,7 +305,7 @@ async fn mounts_that_move_things_to_and_fro_do_not_block_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_file_that_bounces_is_leased_to_nobody_for_a_while() {
     let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
+    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
     let _run = (one.beat(), one.obey(true), two.beat(), two.obey(true));
     let inode = one.create("file", Some(OpenMode::Write)).await;
     two.mutate(Mutation::Open { inode, mode: OpenMode::Write, exclusive_lease: false }).await.unwrap();
@@ -334,7 +327,7 @@ async fn a_file_that_bounces_is_leased_to_nobody_for_a_while() {
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_changes_nothing_before_all_mounts_have_come() {
     let mut cluster = Cluster::start_paused(3, quick()).await;
-    let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
+    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
     let inode = one.create("file", None).await;
     let renewed = |mount: &Arc<Mount>| {
         let mount = mount.clone();
@@ -365,7 +358,7 @@ async fn a_new_leader_changes_nothing_before_all_mounts_have_come() {
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_waits_a_shared_lease_for_mounts_that_do_not_come() {
     let mut cluster = Cluster::start_paused(3, quick()).await;
-    let (one, absent) = (mount(&cluster, "one").await, mount(&cluster, "absent").await);
+    let (one, absent) = (cluster.renewed_mount("one").await, cluster.renewed_mount("absent").await);
     let inode = absent.create("file", None).await;
     let sent = Instant::now();
     assert!(absent.keep_alive().await.unwrap());
@@ -387,7 +380,7 @@ async fn a_new_leader_waits_a_shared_lease_for_mounts_that_do_not_come() {
 async fn an_administrator_sees_leases_and_ends_sessions() {
     let leases = LeaseRules { exclusive: Duration::from_millis(400), ..LeaseRules::default() };
     let mut cluster = Cluster::start_paused(1, ServiceTimings { leases, ..quick() }).await;
-    let (one, two) = (mount(&cluster, "one").await, mount(&cluster, "two").await);
+    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
     let _alive = (one.beat(), two.beat(), two.obey(false));
     let inode = one.create("file", Some(OpenMode::Write)).await;
     let admin = cluster.client(Role::Admin, "root");

@@ -2,6 +2,7 @@
 
 mod audit;
 mod backups;
+mod batches;
 mod chunk_control;
 mod collection;
 mod defrag;

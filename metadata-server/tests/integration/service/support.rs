@@ -231,6 +231,13 @@ impl Cluster {
             other => panic!("{other:?}"),
         }
     }
+
+    /// Returns a mount that has adopted the leader's lease epoch. It sends no further keep-alives by itself.
+    pub(crate) async fn renewed_mount(&self, name: &str) -> Arc<Mount> {
+        let mount = Arc::new(self.mount(name).await);
+        until("a renewal", || async { mount.keep_alive().await.unwrap().then_some(()) }).await;
+        mount
+    }
 }
 
 /// Waits for a condition; panics with `what` when it does not come.

@@ -18,7 +18,8 @@
 //! link through a handle may be refused because the kernel has counted its names itself; and a stat sees the
 //! number of links of a change that runs on its mount before that has returned. Kinds of names
 //! never change and directories keep their depth (see [`worker`]). Times, stores through mappings and
-//! the reason that a refused call names are not looked at.
+//! the reason that a refused call names are not looked at. A path lookup may see the old state of an entry while its own
+//! mount changes that entry (see [`entry_race`]).
 //!
 //! A call that was given up (ETIMEDOUT) may happen at any later time, or never.
 
@@ -30,6 +31,7 @@ use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_for};
 use rand::Rng;
 
 mod content;
+mod entry_race;
 mod handle;
 mod recorder;
 mod worker;
@@ -132,6 +134,9 @@ fn judge(cluster: &DevCluster, mut seen: Seen, longest: Duration) {
     eprintln!("{sizes} sizes and ends of reads beside a truncate to more on the same mount are not judged");
     let early = seen.take_in_reads_from_pages();
     eprintln!("{early} pages read while a write to them ran on the same mount are not judged");
+    let widened = entry_race::widen_lookups(&mut seen.path_lookups, &seen.operations);
+    seen.operations.append(&mut seen.path_lookups);
+    eprintln!("{widened} path lookups began while their own mount was changing the same entry");
     let stats = seen.leave_out_stats_beside_changes();
     eprintln!("{stats} stats beside a change of names on the same mount are not judged");
     let twice = seen.judge_names_listed_twice();

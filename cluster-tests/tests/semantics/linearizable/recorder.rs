@@ -49,6 +49,8 @@ pub(super) struct Seen {
     pub(super) operations: Vec<Operation>,
     /// Reads that Linux may have answered from its pages.
     pub(super) through_pages: Vec<Operation>,
+    /// Lookups that Linux may have answered from its cached directory entries. Listings are not among them.
+    pub(super) path_lookups: Vec<Operation>,
     /// Names that one listing showed twice.
     pub(super) twice: Vec<Twice>,
     /// What must never be, and is no reply of the model.
@@ -134,6 +136,15 @@ impl<'a> Recorder<'a> {
         self.seen.through_pages.extend(self.seen.operations.pop());
     }
 
+    /// Records the result of a call that has resolved a name.
+    pub(super) fn fact_of_path(&mut self, span: Span, call: Call, reply: Reply) {
+        let (is_lookup, before) = (matches!(call, Call::Lookup { .. }), self.seen.operations.len());
+        self.fact(span, call, reply);
+        if is_lookup {
+            self.seen.path_lookups.extend(self.seen.operations.drain(before..));
+        }
+    }
+
     /// The fact of a call that tells nothing but that it was done.
     pub(super) fn done<T>(&mut self, span: Span, call: Call, result: &Result<T, Errno>) {
         let reply = match result {
@@ -207,6 +218,7 @@ impl Seen {
     pub(super) fn merge(&mut self, other: Self) {
         self.operations.extend(other.operations);
         self.through_pages.extend(other.through_pages);
+        self.path_lookups.extend(other.path_lookups);
         self.twice.extend(other.twice);
         self.broken.extend(other.broken);
         for (kind, count) in other.kinds {

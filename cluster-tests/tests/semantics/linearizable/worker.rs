@@ -250,7 +250,7 @@ impl<'a> Worker<'a> {
             Ok((inode, _)) => Reply::Node(*inode),
             Err(error) => self.recorder.failure(&call, *error),
         };
-        self.recorder.fact(span, call, reply);
+        self.recorder.fact_of_path(span, call, reply);
         let (inode, fd) = opened.ok()?;
         Some(Handle { inode, fd, appends })
     }
@@ -330,14 +330,14 @@ impl<'a> Worker<'a> {
         let call = Call::Lookup { directory: directory.inode, name: name.into() };
         match result {
             Ok(found) => {
-                self.recorder.fact(span, call, Reply::Node(found.st_ino));
+                self.recorder.fact_of_path(span, call, Reply::Node(found.st_ino));
                 if name.starts_with('f') {
                     content::attributes(&mut self.recorder, span, found.st_ino, &found);
                 }
             }
             Err(error) => {
                 let reply = self.recorder.failure(&call, error);
-                self.recorder.fact(span, call, reply);
+                self.recorder.fact_of_path(span, call, reply);
             }
         }
     }

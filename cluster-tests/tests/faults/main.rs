@@ -2,12 +2,14 @@
 
 mod bit_rot;
 mod databases;
+mod deadlocks;
 mod failed_writeback;
 mod fsync_survives_kill;
 mod full_disk;
 mod kill_during_copy;
 mod leader_kills;
 mod links;
+mod losses;
 mod lost_quorum;
 mod lost_server;
 mod power_loss;

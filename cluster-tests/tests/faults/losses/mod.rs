@@ -1,0 +1,9 @@
+//! Changes that a client has acknowledged survive a pause, a partition, an outage of the servers and a crash of a
+//! supervised client. A change that conflicts with that of another client is kept aside and reported.
+
+mod applications;
+mod conflicts;
+mod crashes;
+mod pauses;
+mod supervised;
+mod support;

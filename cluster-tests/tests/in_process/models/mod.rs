@@ -7,3 +7,4 @@ mod block_gc;
 mod check;
 mod leases;
 mod rebalance;
+mod recalls;

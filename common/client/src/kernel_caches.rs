@@ -4,6 +4,7 @@
 use async_trait::async_trait;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
+use tokio::time::Instant;
 
 /// The caches of the kernel. Once an invalidation has returned, the kernel no longer uses any reply that the client
 /// sent before the invalidation began. This includes replies that were still in flight. An invalidation may wait for
@@ -11,7 +12,8 @@ use cairn_proto::name::Name;
 /// a file are being invalidated, the client continues to accept writes and serve reads of that file.
 #[async_trait]
 pub trait KernelCaches: Send + Sync + 'static {
-    /// Invalidates the attributes and access control lists (ACLs) of an inode.
+    /// Invalidates the attributes and access control lists (ACLs) of an inode. This call never waits for a request or
+    /// for an invalidation of pages.
     async fn invalidate_attributes(&self, inode: InodeId);
     /// Invalidates the ACLs of an inode, and possibly its attributes. This call never needs to wait, for two reasons. A
     /// reply that contains an ACL never adds a new inode to the kernel's cache. The kernel also does not cache an ACL
@@ -20,8 +22,15 @@ pub trait KernelCaches: Send + Sync + 'static {
     /// Invalidates the positive and negative entries of a directory.
     async fn invalidate_names(&self, directory: InodeId);
     /// Invalidates the attributes and pages of a file. Before this returns, the kernel writes back the pages that an
-    /// application has modified through a memory mapping.
+    /// application has modified through a memory mapping. The call waits for locked pages, so it may never return.
     async fn invalidate_pages(&self, inode: InodeId);
+    /// Like [`Self::invalidate_pages`], but does nothing if the invalidation cannot start before `latest_start`. A late
+    /// invalidation could make the kernel discard the reply that tells a read to drop stale pages. Returns whether the
+    /// pages were dropped. The default suits an implementation that starts every invalidation immediately.
+    async fn invalidate_pages_unless_late(&self, inode: InodeId, _latest_start: Instant) -> bool {
+        self.invalidate_pages(inode).await;
+        true
+    }
     /// Like [`Self::invalidate_pages`], but only for the pages in a byte range. A length of 0 extends to the end of the
     /// file. Returns whether the invalidation succeeded.
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool;

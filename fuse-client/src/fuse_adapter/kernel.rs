@@ -230,9 +230,15 @@ impl Kernel {
         self.notifier.get().cloned()
     }
 
-    async fn try_invalidate_pages(&self, notifier: &Notifier, inode: InodeId) -> io::Result<()> {
-        let begun = Instant::now();
-        match notifier.invalidate_pages(inode).await? {
+    /// Completes an invalidation of pages that began at `begun`, after the kernel has processed the notification.
+    async fn pages_invalidated(
+        &self,
+        notifier: &Notifier,
+        inode: InodeId,
+        begun: Instant,
+        result: io::Result<InvalidateResult>,
+    ) -> io::Result<()> {
+        match result? {
             // The kernel has no pages of the inode. The attributes must still be invalidated, because a response that
             // adds the inode to the kernel's cache may be in flight.
             InvalidateResult::Unknown => self.try_invalidate_attributes(notifier, inode).await,
@@ -310,8 +316,17 @@ impl KernelCaches for Kernel {
 
     async fn invalidate_pages(&self, inode: InodeId) {
         let Some(notifier) = self.notifier() else { return };
-        let notified = self.try_invalidate_pages(&notifier, inode).await;
-        or_wait("pages", inode, notified).await;
+        let (begun, result) = (Instant::now(), notifier.invalidate_pages(inode).await);
+        or_wait("pages", inode, self.pages_invalidated(&notifier, inode, begun, result).await).await;
+    }
+
+    async fn invalidate_pages_unless_late(&self, inode: InodeId, latest_start: tokio::time::Instant) -> bool {
+        let Some(notifier) = self.notifier() else { return true };
+        let begun = Instant::now();
+        let result = notifier.invalidate_pages_unless_late(inode, latest_start.into_std()).await;
+        let Some(result) = result.transpose() else { return false };
+        let notified = self.pages_invalidated(&notifier, inode, begun, result).await;
+        notified.inspect_err(|error| tracing::error!(%inode, %error, "cannot invalidate the kernel's pages")).is_ok()
     }
 
     async fn invalidate_range(&self, inode: InodeId, offset: u64, length: u64) -> bool {

@@ -11,6 +11,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, RawFd};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
@@ -28,7 +29,7 @@ type Answer = Box<dyn FnOnce() + Send>;
 
 /// Delivers the results of jobs to the waiting tasks. Waking a task may need descriptors that the job threads do not
 /// have, so a separate thread runs the callbacks.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct Answers(mpsc::Sender<Answer>);
 
 impl Answers {
@@ -42,51 +43,64 @@ impl Answers {
 /// A pool of threads. They exit when the pool is dropped.
 #[derive(Debug)]
 pub(super) struct LockWaiters {
+    name: &'static str,
     jobs: mpsc::Sender<Job>,
+    queue: Arc<Mutex<mpsc::Receiver<Job>>>,
+    answers: Answers,
+    /// The number of threads that the pool has tried to start.
+    threads: AtomicUsize,
 }
 
 impl LockWaiters {
     /// Starts `count` threads for a FUSE session.
-    pub(super) fn start(name: &str, count: usize, session: BorrowedFd<'_>) -> io::Result<Self> {
+    pub(super) fn start(name: &'static str, count: usize, session: BorrowedFd<'_>) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (answers, given) = mpsc::channel::<Answer>();
-        let answers = Answers(answers);
         thread::Builder::new()
             .name(format!("{name}-done"))
             .spawn(move || given.into_iter().for_each(|answer| answer()))?;
-        let queue = Arc::new(Mutex::new(queue));
-        for number in 0..count {
-            let (queue, answers) = (queue.clone(), answers.clone());
-            let device = device_of(session)?;
-            let descriptor = device.as_raw_fd();
-            let (separated, is_separated) = mpsc::channel();
-            thread::Builder::new().name(format!("{name}-{number}")).spawn(move || {
-                // The spawning thread waits for this message, so the send cannot fail.
-                let _ = separated.send(separate(descriptor));
-                // SAFETY: The descriptor is in this thread's own table. If `separate` failed, the table is still
-                // shared, and the spawning thread transfers its ownership of the descriptor to this thread.
-                let device = unsafe { File::from_raw_fd(descriptor) };
-                work(&device, &queue, &answers);
-            })?;
-            match is_separated.recv() {
-                Ok(Ok(())) => drop(device),
-                Ok(Err(error)) => {
-                    tracing::warn!(
-                        %error,
-                        "cannot give a notifier thread its own descriptor table; if this client is killed, \
-                         applications may hang until a forced unmount"
-                    );
-                    let _left_to_the_thread = device.into_raw_fd();
-                }
-                Err(_) => return Err(io::Error::other("a notifier thread exited immediately after it started")),
+        let (queue, answers) = (Arc::new(Mutex::new(queue)), Answers(answers));
+        let pool = Self { name, jobs, queue, answers, threads: AtomicUsize::new(0) };
+        (0..count).try_for_each(|_| pool.grow(count, session))?;
+        Ok(pool)
+    }
+
+    /// Adds a thread unless the pool already has `most` threads.
+    pub(super) fn grow(&self, most: usize, session: BorrowedFd<'_>) -> io::Result<()> {
+        let one_more = |threads| (threads < most).then_some(threads + 1);
+        let Ok(number) = self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more) else {
+            return Ok(());
+        };
+        let (queue, answers) = (self.queue.clone(), self.answers.clone());
+        let device = device_of(session)?;
+        let descriptor = device.as_raw_fd();
+        let (separated, is_separated) = mpsc::channel();
+        thread::Builder::new().name(format!("{}-{number}", self.name)).spawn(move || {
+            // The spawning thread waits for this message, so the send cannot fail.
+            let _ = separated.send(separate(descriptor));
+            // SAFETY: The descriptor is in this thread's own table. If `separate` failed, the table is still shared,
+            // and the spawning thread transfers its ownership of the descriptor to this thread.
+            let device = unsafe { File::from_raw_fd(descriptor) };
+            work(&device, &queue, &answers);
+        })?;
+        match is_separated.recv() {
+            Ok(Ok(())) => drop(device),
+            Ok(Err(error)) => {
+                tracing::warn!(
+                    %error,
+                    "cannot give a notifier thread its own descriptor table; if this client is killed, applications \
+                     may hang until a forced unmount"
+                );
+                let _left_to_the_thread = device.into_raw_fd();
             }
+            Err(_) => return Err(io::Error::other("a notifier thread exited immediately after it started")),
         }
-        Ok(Self { jobs })
+        Ok(())
     }
 
     /// Queues a job for the pool.
     pub(super) fn run(&self, job: impl FnOnce(&File, &Answers) + Send + 'static) {
-        // If the threads have exited, the job is dropped, and the task that waits for the job's result gets an error.
+        // The pool keeps the receiver, so the send cannot fail.
         let _ = self.jobs.send(Box::new(job));
     }
 }

@@ -25,10 +25,12 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::release_task::forbid_in_release;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use rustix::io::Errno;
@@ -48,8 +50,12 @@ const STORE: i32 = 4;
 const EXPIRE_ONLY: u32 = 1;
 /// The offset value that tells the kernel to invalidate no pages.
 const NO_PAGES: i64 = -1;
-/// The number of threads that invalidate pages. The pages of this many busy files can be invalidated in parallel.
+/// The initial number of threads that invalidate pages.
 const PAGE_THREADS: usize = 4;
+/// The maximum number of those threads. The pages of this many busy files can be invalidated in parallel.
+pub const MAX_PAGE_THREADS: usize = 64;
+/// An invalidation of pages that has found no free thread for this long adds a thread.
+const ADD_THREAD_AFTER: Duration = Duration::from_millis(50);
 /// The number of threads for page invalidations that must begin before the client responds to a WRITE request. These
 /// threads form a separate pool, because the responses to WRITE requests wait for them.
 const WRITE_THREADS: usize = 4;
@@ -146,6 +152,20 @@ impl Notifier {
         self.invalidate_pages_of(inode, 0, 0).await
     }
 
+    /// Like `invalidate_pages`, but does nothing and returns `None` if no thread is free before `latest_start`.
+    ///
+    /// # Errors
+    /// Fails in the same cases as `invalidate_pages`.
+    pub async fn invalidate_pages_unless_late(
+        &self,
+        inode: InodeId,
+        latest_start: Instant,
+    ) -> io::Result<Option<InvalidateResult>> {
+        let body = inval_inode(inode, 0, 0);
+        let job = move |device: &File| (Instant::now() < latest_start).then(|| send(device, INVAL_INODE, &body));
+        self.on_page_thread(move |device| job(device).transpose()).await
+    }
+
     /// Starts to invalidate a file's attributes and pages. Call this after performing a WRITE request and before
     /// responding to it. The kernel keeps the written pages locked until it receives the response.
     ///
@@ -193,17 +213,44 @@ impl Notifier {
     /// # Errors
     /// Fails in the same cases as `invalidate_pages`.
     pub async fn invalidate_pages_of(&self, inode: InodeId, offset: i64, length: i64) -> io::Result<InvalidateResult> {
-        wait(&self.pages, move |device| send(device, INVAL_INODE, &inval_inode(inode, offset, length))).await
+        self.on_page_thread(move |device| send(device, INVAL_INODE, &inval_inode(inode, offset, length))).await
+    }
+
+    /// Runs an invalidation of pages. The pool grows if its threads are blocked on the pages of other files.
+    async fn on_page_thread<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let has_started = Arc::new(AtomicBool::new(false));
+        let starts = has_started.clone();
+        let mut answer = pin!(wait(&self.pages, move |device| {
+            starts.store(true, Ordering::Relaxed);
+            job(device)
+        }));
+        if let Ok(result) = tokio::time::timeout(ADD_THREAD_AFTER, &mut answer).await {
+            return result;
+        }
+        if !has_started.load(Ordering::Relaxed)
+            && let Err(error) = self.pages.grow(MAX_PAGE_THREADS, self.device.as_fd())
+        {
+            tracing::warn!(%error, "cannot start another notifier thread; the invalidation waits for a free thread");
+        }
+        answer.await
     }
 }
 
-/// Runs a job on a pool of threads that may block, and waits for its result.
+/// Runs a job on a pool of threads that may block, and waits for its result. The job is skipped if the caller stops
+/// waiting before the job has started, because a notification must not be deferred.
 async fn wait<T: Send + 'static>(
     threads: &LockWaiters,
     job: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
+    forbid_in_release("a notification that may block in the kernel");
     let (done, answer) = oneshot::channel();
     threads.run(move |device, answers| {
+        if done.is_closed() {
+            return;
+        }
         let result = job(device);
         // The caller may have stopped waiting.
         answers.give(move || drop(done.send(result)));

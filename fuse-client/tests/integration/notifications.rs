@@ -4,13 +4,15 @@
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
+use std::pin::pin;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use crate::support_kernel::{Mounted, SOON};
-use cairn_mount::fuse_adapter::notifier::InvalidateResult;
+use cairn_mount::fuse_adapter::notifier::{InvalidateResult, MAX_PAGE_THREADS};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
+use futures::future::join_all;
 
 fn size(mounted: &Mounted, name: &str) -> Option<u64> {
     match fs::metadata(mounted.path(name)) {
@@ -272,6 +274,44 @@ async fn pages_go_and_mapped_changes_come_before_they_do() {
     mounted.shared.put("file", 10, b"two");
     mounted.notifier.invalidate_pages(InodeId(10)).await.unwrap();
     assert_eq!(mapping.get(0), b't', "a mapping reads the new page");
+}
+
+/// Blocks this many invalidations on a locked page, and then invalidates the modified page of another file, which may
+/// start within `patience`. Returns the result of that invalidation and the stored contents of the other file.
+async fn invalidate_behind(blocked: usize, patience: Duration) -> (Option<InvalidateResult>, Vec<u8>) {
+    let mounted = Mounted::new();
+    mounted.shared.put("locked", 10, b"old");
+    mounted.shared.put("mapped", 11, b"old");
+    // The file is closed at once. A new notifier thread would close its copy, and that would write the page back.
+    let mapping = Mapping::new(&File::options().read(true).write(true).open(mounted.path("mapped")).unwrap());
+    mapping.set(0, b'O');
+    mounted.shared.hold("read");
+    let locked = mounted.path("locked");
+    let reader = std::thread::spawn(|| fs::read(locked));
+    mounted.shared.wait_until_held();
+    let blocking = join_all((0..blocked).map(|_| mounted.notifier.invalidate_pages(InodeId(10))));
+    let behind = async {
+        // The blocked invalidations enter the queue first.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let mut result = pin!(mounted.notifier.invalidate_pages_unless_late(InodeId(11), Instant::now() + patience));
+        let in_time = tokio::time::timeout(patience, &mut result).await;
+        mounted.shared.release();
+        match in_time {
+            Ok(result) => result,
+            Err(_) => result.await,
+        }
+    };
+    let (_, result) = tokio::join!(blocking, behind);
+    reader.join().unwrap().unwrap();
+    (result.unwrap(), mounted.shared.contents("mapped"))
+}
+
+#[tokio::test]
+async fn blocked_invalidations_delay_other_files_only_if_they_occupy_all_threads() {
+    let outcome = invalidate_behind(MAX_PAGE_THREADS - 1, SOON).await;
+    assert_eq!(outcome, (Some(InvalidateResult::Known), b"Old".to_vec()));
+    let outcome = invalidate_behind(MAX_PAGE_THREADS, Duration::from_millis(500)).await;
+    assert_eq!(outcome, (None, b"old".to_vec()), "a notification is never sent late");
 }
 
 /// One page of a file, shared and writable.

@@ -168,13 +168,11 @@ async fn second_of_two_recalls(first_ms: u64, second_ms: u64) -> Duration {
     took
 }
 
-/// A READ that waits for the new holder of the lease would block the invalidation for as long as the recall lasts.
+/// A READ that waits for the new holder of the lease can block the second invalidation.
 #[tokio::test(start_paused = true)]
-async fn a_recall_waits_at_most_a_second_for_pages_after_the_lease_is_released() {
-    let took = second_of_two_recalls(50, 60_000).await;
-    assert!((1000..1200).contains(&took.as_millis()), "{took:?}");
-    let took = second_of_two_recalls(50, 900).await;
-    assert!((900..1000).contains(&took.as_millis()), "{took:?}");
-    let took = second_of_two_recalls(3000, 3000).await;
-    assert!((3000..3200).contains(&took.as_millis()), "the holder of the lease waits for longer: {took:?}");
+async fn overlapping_recalls_each_wait_at_most_a_second_for_pages() {
+    for durations in [(50, 60_000), (60_000, 60_000)] {
+        let took = second_of_two_recalls(durations.0, durations.1).await;
+        assert!(took < Duration::from_millis(1200), "{durations:?}: {took:?}");
+    }
 }

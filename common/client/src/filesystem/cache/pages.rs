@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_proto::ids::{DataVersion, InodeId};
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -18,10 +19,11 @@ use crate::open_files::FileState;
 const RECENT_READ: Duration = Duration::from_secs(60);
 /// When `read_at` has this many files, its expired entries are removed.
 const FILES_READ: usize = 1024;
-/// The maximum time that the client waits for the kernel to drop pages, in cases where the wait could be a deadlock.
+/// The maximum time that the recall of an exclusive lease, or a write, waits for the kernel to drop pages.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval at which a recall that waits for the kernel checks whether it must stop waiting.
-const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// The same limit for the end of a shared lease. It is shorter, so that the client responds before its shared leases
+/// expire.
+const SHARED_INVALIDATION_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// The client's record of the kernel's cached pages, per file.
 pub(crate) struct PageCache {
@@ -32,7 +34,9 @@ pub(crate) struct PageCache {
     /// The time of the last READ that filled pages of each file.
     read_at: Mutex<HashMap<InodeId, Instant>>,
     /// The number of WRITEs per file that are waiting for the cluster.
-    writes: Arc<Mutex<HashMap<InodeId, u32>>>,
+    writes: FileCounts,
+    /// The number of invalidations per file that recalls have started and the kernel has not finished.
+    invalidations: FileCounts,
     /// The files for which the kernel has pages from an earlier session.
     inherited: Mutex<HashSet<InodeId>>,
     /// The open files whose pages were invalidated by a recall. A file is removed when the kernel fills one of its
@@ -57,20 +61,35 @@ struct Unleased {
     is_notified: bool,
 }
 
-/// Counts a WRITE as waiting for the cluster until this guard is dropped.
+/// The number of operations of one kind that are in progress, per file.
+#[derive(Clone, Debug, Default)]
+struct FileCounts(Arc<Mutex<HashMap<InodeId, u32>>>);
+
+impl FileCounts {
+    fn begin(&self, inode: InodeId) -> InProgress {
+        *self.0.lock().entry(inode).or_default() += 1;
+        InProgress { counts: self.clone(), inode }
+    }
+
+    fn has_any(&self, inode: InodeId) -> bool {
+        self.0.lock().contains_key(&inode)
+    }
+}
+
+/// Counts an operation as in progress until this guard is dropped.
 #[derive(Debug)]
-pub(crate) struct WaitingWrite {
-    writes: Arc<Mutex<HashMap<InodeId, u32>>>,
+pub(crate) struct InProgress {
+    counts: FileCounts,
     inode: InodeId,
 }
 
-impl Drop for WaitingWrite {
+impl Drop for InProgress {
     fn drop(&mut self) {
-        let mut writes = self.writes.lock();
-        if let Some(count) = writes.get_mut(&self.inode) {
+        let mut counts = self.counts.0.lock();
+        if let Some(count) = counts.get_mut(&self.inode) {
             *count -= 1;
             if *count == 0 {
-                writes.remove(&self.inode);
+                counts.remove(&self.inode);
             }
         }
     }
@@ -83,7 +102,8 @@ impl PageCache {
             unleased: Mutex::default(),
             fills: AtomicU64::default(),
             read_at: Mutex::default(),
-            writes: Arc::default(),
+            writes: FileCounts::default(),
+            invalidations: FileCounts::default(),
             inherited: Mutex::default(),
             recalled: Mutex::default(),
         })
@@ -178,9 +198,8 @@ impl PageCache {
     }
 
     /// Counts a WRITE as waiting for the cluster.
-    pub(crate) fn write_waits(&self, inode: InodeId) -> WaitingWrite {
-        *self.writes.lock().entry(inode).or_default() += 1;
-        WaitingWrite { writes: self.writes.clone(), inode }
+    pub(crate) fn write_waits(&self, inode: InodeId) -> InProgress {
+        self.writes.begin(inode)
     }
 
     /// Records a READ that fills pages. Must be called before any data is read, because a GETATTR that arrives in the
@@ -205,7 +224,7 @@ impl PageCache {
     }
 
     /// Returns whether a recall is waiting for the kernel to drop the pages of a file.
-    pub(crate) fn is_recalling(&self, inode: InodeId) -> bool {
+    fn is_recalling(&self, inode: InodeId) -> bool {
         matches!(self.recalled.lock().get(&inode), Some(PageRecall::Running(_)))
     }
 
@@ -219,7 +238,9 @@ impl PageCache {
     pub(crate) fn answer_drops_pages(&self, inode: InodeId) -> bool {
         let mut unleased = self.unleased.lock();
         let Some(pages) = unleased.get_mut(&inode) else { return false };
-        if std::mem::replace(&mut pages.is_notified, true) {
+        // While an invalidation is unfinished, a read that drops the pages may be blocked on the same page. Further
+        // reads must not overtake it, so every reply tells the kernel to drop the pages.
+        if !self.invalidations.has_any(inode) && std::mem::replace(&mut pages.is_notified, true) {
             // This is the second reply that tells the kernel to drop the pages. The kernel discards at most one of the
             // two replies, so the pages are certain to be dropped and the record can be removed.
             unleased.remove(&inode);
@@ -237,7 +258,7 @@ impl PageCache {
         let Some(newest) = self.newest_unleased(inode) else { return };
         // Only the last WRITE to finish starts the invalidation. An earlier invalidation would block on the pages of
         // the WRITEs that are still waiting for the cluster.
-        if !self.writes.lock().contains_key(&inode) {
+        if !self.writes.has_any(inode) {
             let pages = self.clone();
             let gone = Box::new(move || pages.dropped_unleased(inode, newest));
             self.shared.kernel().begin_to_invalidate_pages(inode, gone).await;
@@ -259,48 +280,51 @@ impl PageCache {
     }
 
     /// Invalidates a file's pages because the lease that covers them is ending. `exclusive` means that the leader is
-    /// recalling the exclusive lease.
+    /// recalling the exclusive lease. This function returns after a fixed time even if the kernel never finishes.
     pub(crate) async fn recall_pages(&self, inode: InodeId, exclusive: bool) {
+        let timeout = if exclusive { INVALIDATION_TIMEOUT } else { SHARED_INVALIDATION_TIMEOUT };
+        self.recall_pages_until(inode, Instant::now() + timeout).await;
+    }
+
+    /// Invalidates the pages of files whose shared leases have ended. One time limit applies to all files together.
+    pub(crate) async fn recall_pages_of(&self, inodes: &[InodeId]) {
+        let deadline = Instant::now() + SHARED_INVALIDATION_TIMEOUT;
+        join_all(inodes.iter().map(|inode| self.recall_pages_until(*inode, deadline))).await;
+    }
+
+    async fn recall_pages_until(&self, inode: InodeId, deadline: Instant) {
         let running = PageRecall::Running(self.fills.fetch_add(1, Ordering::Relaxed));
         // Only open files are recorded, because the kernel is certain to have their inodes. The kernel therefore sends
         // a FORGET later, and the FORGET removes this entry.
         if self.shared.files.get(inode).is_some_and(|file| file.is_open()) {
             self.recalled.lock().insert(inode, running);
         }
-        let kernel = self.shared.kernel();
-        let are_dropped = !self.writes.lock().contains_key(&inode)
-            && tokio::select! {
-                biased;
-                () = kernel.invalidate_pages(inode) => true,
-                () = self.until_invalidation_may_deadlock(inode), if exclusive => false,
-            };
-        if !are_dropped {
-            // The kernel keeps the pages of a WRITE locked until the reply, so invalidating the pages now would wait
-            // for the WRITE. The WRITE may be waiting for another client, which is in turn waiting for this recall. To
-            // avoid that deadlock, the pages are dropped later, before the kernel serves them to an application.
+        // The kernel keeps the pages of a WRITE locked until the reply. If a WRITE is waiting for the cluster, an
+        // invalidation would probably only use up the time.
+        if self.writes.has_any(inode) || !self.invalidate_until(inode, deadline).await {
+            // The remaining pages are dropped before the kernel serves them to a read. They are recorded first, so that
+            // no reply after the invalidation of the attributes has a TTL.
             self.fills_unleased(inode);
-            kernel.invalidate_attributes(inode).await;
+            self.shared.kernel().invalidate_attributes(inode).await;
         }
         if let Some(recall) = self.recalled.lock().get_mut(&inode).filter(|recall| **recall == running) {
             *recall = PageRecall::Done;
         }
     }
 
-    /// Returns when the recall of an exclusive lease must stop waiting for the invalidation of pages. An earlier recall
-    /// may have released the lease already. A READ or WRITE may then keep a page locked while it waits for the new
-    /// holder, whose commits wait for this recall. The wait therefore ends when a WRITE waits for the cluster without
-    /// the lease, and at the latest `INVALIDATION_TIMEOUT` after the release. The recall of a shared lease needs no such
-    /// limit, because the leader stops waiting for it when the lease expires.
-    async fn until_invalidation_may_deadlock(&self, inode: InodeId) {
-        let mut last_held = Instant::now();
-        loop {
-            if self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held()) {
-                last_held = Instant::now();
-            } else if self.writes.lock().contains_key(&inode) || last_held.elapsed() >= INVALIDATION_TIMEOUT {
-                return;
-            }
-            tokio::time::sleep(BLOCKED_CHECK_INTERVAL).await;
+    /// Returns whether the kernel has dropped a file's pages by the deadline. An invalidation that has started
+    /// continues after the deadline, and the modified pages that it finds then arrive as ordinary writes.
+    async fn invalidate_until(&self, inode: InodeId, deadline: Instant) -> bool {
+        let (kernel, in_progress) = (self.shared.kernel(), self.invalidations.begin(inode));
+        let invalidation = self.shared.runtime.spawn(async move {
+            let _in_progress = in_progress;
+            kernel.invalidate_pages_unless_late(inode, deadline).await
+        });
+        let are_dropped = matches!(tokio::time::timeout_at(deadline, invalidation).await, Ok(Ok(true)));
+        if !are_dropped {
+            tracing::debug!(%inode, "the kernel has not dropped the pages of a file in time; the lease ends anyway");
         }
+        are_dropped
     }
 
     /// Drops the cached pages in the range of a write that bypassed the page cache. The pages are dropped before the

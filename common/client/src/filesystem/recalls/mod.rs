@@ -1,7 +1,8 @@
 //! Handles recalls, by which the leader takes back a lease that another client is waiting for. The steps are:
 //!
 //! 1. The client stops caching new data about the inode, both in its own cache and in the kernel.
-//! 2. It invalidates the kernel's caches, while it continues to accept writes and serve reads.
+//! 2. It invalidates the kernel's caches, while it continues to accept writes and serve reads. It waits for the
+//!    kernel's pages only for a fixed time.
 //! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
 //! 4. It acknowledges the recall.
 //!
@@ -9,7 +10,9 @@
 //! clients are streaming writers, this client finishes its turn before the first step.
 //!
 //! Each recall runs in its own task, and no recall waits for another recall. The recall of a shared lease depends on no
-//! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients.
+//! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients
+//! ([`crate::release_task`]). Two recalls of one lease may overlap. Each then performs all steps, because the client
+//! cannot tell whether the second recall concerns a newer lease.
 
 mod orphaned_registrations;
 pub(super) mod session_events;
@@ -35,6 +38,7 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::open_files::FileState;
+use crate::release_task::as_release;
 
 /// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -157,7 +161,7 @@ impl Recalls {
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.
     async fn flush_and_release(&self, request: RequestId, inode: InodeId) {
         // The client sends a release even if it has no record of the lease. The response that grants the lease may
-        // still be in flight.
+        // still be in flight. The steps are also the same if the leader has revoked the lease in the meantime.
         //
         // Taking a reference creates the file's state if necessary, so that the state can record that the lease is
         // ending. A concurrent open needs that record. Otherwise the open could obtain a new lease. The release that is
@@ -192,7 +196,7 @@ impl Recalls {
         }
         let files: Vec<&Arc<FileState>> = references.iter().map(|reference| reference.file()).collect();
         let stores: Vec<_> = files.iter().map(|file| self.store_for_release(request, file)).collect();
-        join_all(stores).await;
+        as_release(join_all(stores)).await;
         files.iter().for_each(|file| file.lock().exclusive_lease.leave());
         let delegations = self.router.release_exclusive(request, self.delegations.begin_release_of_all());
         tokio::join!(self.router.release_exclusive(request, release), delegations);
@@ -208,8 +212,8 @@ impl Recalls {
         self.locks.report_locks_until_done(request, file.inode).await;
     }
 
-    /// Reports progress to the leader while file data is being transferred, so that the leader does not consider a slow
-    /// client dead.
+    /// Reports progress to the leader while file data is being transferred. Without these reports, a leader that is
+    /// older than `cairn/4` evicts a slow client.
     async fn report_progress(&self) -> Infallible {
         let Some(transport) = self.shared.backend.transport() else { return std::future::pending().await };
         let mut moved = transport.moving(None);

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::Recalls;
 use crate::cluster::{ClientError, ClientEvent};
 use crate::open_files::FileState;
+use crate::release_task::as_release;
 
 /// The delay before a failed reclaim is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -39,7 +40,7 @@ pub(crate) async fn run(
             }
             ClientEvent::FromLeader(event) => drop(tokio::spawn(async move {
                 let SessionEvent::Recall { inode, exclusive, .. } = event;
-                recalls.clone().handle_recall(event).await;
+                as_release(recalls.clone().handle_recall(event)).await;
                 if !exclusive {
                     recalls.refresh_held_attributes(inode).await;
                 }
@@ -49,7 +50,7 @@ pub(crate) async fn run(
                 // The task is restarted after a panic, because the client gets no leases until the task completes.
                 tokio::spawn(persistent::run("reclaiming leases in a new lease epoch", move || {
                     let recalls = recalls.clone();
-                    async move { recalls.switch_epoch(generation).await }
+                    as_release(async move { recalls.switch_epoch(generation).await })
                 }));
             }
         }
@@ -114,6 +115,7 @@ impl Recalls {
             }
         }
         let reclaimed = begun.elapsed();
+        let mut changed = Vec::new();
         for (file, before) in versions {
             let leased = self.shared.leases.lock().remembered(file.inode).map(|attributes| attributes.data_version);
             let exclusive = file.lock().exclusive_lease.is_held();
@@ -124,11 +126,12 @@ impl Recalls {
             // waiting for the file's size during the leader election. An invalidation would make the kernel discard the
             // reply with that size, and end the read at the old size.
             if !is_unchanged && self.cache.pages().may_have_leased_pages(file.inode) {
-                self.cache.pages().recall_pages(file.inode, false).await;
+                changed.push(file.inode);
             }
         }
+        self.cache.pages().recall_pages_of(&changed).await;
         self.shared.backend.check_in(generation);
-        if !is_first {
+        if !is_first || self.shared.backend.metadata().is_resumed() {
             tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
         }
         // The duration is logged because every mutation in the cluster waits until this client has confirmed the new

@@ -19,6 +19,7 @@ use crate::cluster::ClientError;
 use crate::extent_page::AllExtents;
 use crate::lease::{InFlightRequest, LeaseOutcome};
 use crate::open_files::{FileState, OpenReference};
+use crate::release_task::forbid_in_release;
 
 /// Maintains the cluster's record of the files that this client has open.
 pub(crate) struct Registrations {
@@ -111,6 +112,7 @@ impl Registrations {
         request: RequestId,
         reference: &OpenReference,
     ) -> Result<(), ClientError> {
+        forbid_in_release("the registration of a file");
         let _registering = reference.file().registering.lock().await;
         let mode = reference.mode();
         if reference.file().lock().registration(mode).registered {
@@ -131,6 +133,7 @@ impl Registrations {
         request: RequestId,
         file: &Arc<FileState>,
     ) -> Result<bool, ClientError> {
+        forbid_in_release("the registration of a file");
         let _registering = file.registering.lock().await;
         {
             let mut inner = file.lock();

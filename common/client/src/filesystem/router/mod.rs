@@ -23,10 +23,12 @@ use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
 use crate::backend::unexpected;
+use crate::cluster::slot_pool::SlotClass;
 use crate::cluster::{Changed, ClientError};
 use crate::detached_call::check_deadline;
 use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
 use crate::lease_manager::{LeaseManager, LeaseRelease};
+use crate::release_task::{forbid_in_release, is_release};
 
 /// Decides how each query and mutation is carried out.
 pub(super) struct Router {
@@ -42,6 +44,7 @@ impl Router {
 
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
     pub(super) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
+        forbid_in_release("a query");
         let lease = !matches!(
             query,
             Query::Statfs | Query::LockInTheWay { .. } | Query::KeptForReaders { .. } | Query::Scan { .. }
@@ -151,7 +154,9 @@ impl Router {
         };
         let is_write_back = match properties.writes_back {
             WritesBack::Nothing => false,
-            WritesBack::Changes(inode) => self.has_buffered_changes(inode),
+            // A release may flush data that has outlasted an earlier lease. The leader regards this client as the
+            // holder, even if the client has no record of the recalled lease.
+            WritesBack::Changes(inode) => is_release() || self.has_buffered_changes(inode),
             WritesBack::Locks(inode) => self.shared.locks.keeps_any(inode),
         };
         let suspended = Arc::new(SuspendedEntries::begin(
@@ -162,6 +167,9 @@ impl Router {
             !is_write_back && self.waits_for_turn(mutation),
             expected_dentries,
         ));
+        if SlotClass::of(mutation, &*suspended) == SlotClass::MayWait {
+            forbid_in_release("an unreserved request slot");
+        }
         self.delegations.mark_moved_as_seen(mutation, &suspended.inodes());
         suspended.invalidate_kernel(&suspended.inodes()).await;
         let mut settling = None;
@@ -203,16 +211,13 @@ impl Router {
         result
     }
 
-    /// Returns whether a mutation belongs to a write that is willing to wait for its turn. A write must not wait while
-    /// a recall invalidates the file's pages, because that could deadlock. The invalidation may be waiting for this
-    /// write, while the writers ahead in the queue are waiting for the recall.
+    /// Returns whether a mutation belongs to a write that is willing to wait for its turn.
     fn waits_for_turn(&self, mutation: &Mutation) -> bool {
         let (Mutation::AcquireExclusive { inode } | Mutation::CommitStored { inode, append: false, .. }) = *mutation
         else {
             return false;
         };
         self.shared.files.get(inode).is_some_and(|file| file.lock().pace.is_streaming(self.shared.leases.time().now))
-            && !self.cache.pages().is_recalling(inode)
     }
 
     fn has_exclusive_lease(&self, inode: InodeId) -> bool {

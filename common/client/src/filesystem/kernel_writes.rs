@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
 
 use super::Caller;
 use super::cache::MetadataCache;
@@ -12,6 +13,7 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use super::writes::{Place, Writer};
 use crate::cluster::ClientError;
+use crate::open_files::FileHandle;
 
 /// A WRITE, as the kernel describes it.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +92,7 @@ impl KernelWrites {
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
         if self.has_inherited_pages(write) {
-            return Some(Err(self.shared.session_is_over()));
+            return Some(self.rejected(write, data.len(), self.shared.session_is_over()));
         }
         if !write.past_pages {
             self.cache.pages().fills_pages(write.inode);
@@ -104,7 +106,7 @@ impl KernelWrites {
             // requires waiting, which this function must not do.
             return None;
         }
-        let handle = self.handles.handle(write.handle).ok()?;
+        let handle = self.handle_for(write).ok()?;
         // A rejected write is left to `write_for_kernel`. The pages of such a write must be dropped, which requires
         // waiting.
         let written = self
@@ -123,8 +125,9 @@ impl KernelWrites {
 
     /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
     pub async fn write_for_kernel(&self, caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
+        let length = data.len();
         if self.has_inherited_pages(&write) {
-            return Err(self.shared.session_is_over());
+            return self.rejected(&write, length, self.shared.session_is_over());
         }
         let waiting = self.cache.pages().write_waits(write.inode);
         let written = self.write_and_sync(caller, &write, data).await;
@@ -140,13 +143,39 @@ impl KernelWrites {
         }
         drop(waiting);
         self.cache.pages().drop_pages_after_write(write.inode).await;
-        written
+        written.or_else(|error| self.rejected(&write, length, error))
+    }
+
+    /// Returns the reply to a WRITE that has failed.
+    ///
+    /// No application waits for the writeback of a mapping, so its failure is recorded for the file's handles, like the
+    /// failure of a background flush. The kernel is then told that the WRITE has succeeded. Otherwise Linux would
+    /// report the failure a second time, and would turn it into EIO for whichever write or close comes next.
+    fn rejected(&self, write: &KernelWrite, length: usize, error: ClientError) -> Result<u32, ClientError> {
+        let Some(handle) = self.handles.handle(write.handle).ok().filter(|_| write.stores_mapping) else {
+            return Err(error);
+        };
+        let file = handle.file();
+        tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
+        // A refusal by a quota does not stop writes, so it must not replace a pending failure that does.
+        let earlier = is_over_quota(&error).then(|| self.pending_failure_of(file.inode)).flatten();
+        file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
+        self.shared.files.note_changes(file);
+        // After the end of the session, the successor may already have taken over the handles without this failure.
+        if self.shared.backend.is_fenced() { Err(error) } else { Ok(length as u32) }
+    }
+
+    /// Returns a failure that some handle of the file has not reported yet.
+    fn pending_failure_of(&self, inode: InodeId) -> Option<ClientError> {
+        let handles = self.handles.table().all();
+        handles.iter().filter(|(_, handle)| handle.file().inode == inode).find_map(|(_, it)| it.pending_failure())
     }
 
     async fn write_and_sync(&self, caller: Caller, write: &KernelWrite, data: Bytes) -> Result<u32, ClientError> {
-        let handle = self.handles.handle(write.handle)?;
+        let handle = self.handle_for(write)?;
         let range = write.range(data.len());
-        let written = self.writer.write_to(caller, handle.file(), Place::new(write.offset, write.append), data).await?;
+        let place = Place::new(write.offset, write.append);
+        let written = self.writer.write_to(caller, handle.file(), place, data, write.stores_mapping).await?;
         if write.must_sync() {
             self.writeback.sync(caller.request, &handle).await?;
         }
@@ -156,9 +185,24 @@ impl KernelWrites {
         Ok(written)
     }
 
+    /// Returns the handle of a WRITE. Fails if the handle has not reported a loss yet, with two exceptions. If the
+    /// WRITE stores a mapping, the application has already made those changes, and refusing them would lose them too.
+    /// If a quota has refused mapped pages, no acknowledged change is lost, and overwriting must still work.
+    fn handle_for(&self, write: &KernelWrite) -> Result<Arc<FileHandle>, ClientError> {
+        let handle = self.handles.handle(write.handle)?;
+        match handle.check_intact() {
+            Err(error) if !write.stores_mapping && !is_over_quota(&error) => Err(error),
+            _ => Ok(handle),
+        }
+    }
+
     /// Returns whether a WRITE contains pages that the kernel cached in a previous session. Storing such pages would
     /// overwrite newer writes by other clients.
     fn has_inherited_pages(&self, write: &KernelWrite) -> bool {
         write.stores_mapping && self.cache.pages().has_inherited(write.inode)
     }
+}
+
+fn is_over_quota(error: &ClientError) -> bool {
+    matches!(error, ClientError::Fs(FsError::QuotaExceeded))
 }

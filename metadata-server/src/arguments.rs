@@ -100,6 +100,22 @@ pub struct RunArguments {
     /// or none]
     #[arg(long, value_name = "HOST:PORT", value_parser = address::one)]
     pub metrics: Option<SocketAddr>,
+    /// Silence after which a client loses an exclusive lease that another client needs
+    /// [default: `lease_timeout_s` in the configuration, or 10]
+    #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    pub lease_timeout_s: Option<u32>,
+    /// Time that a responsive client has to release an exclusive lease that another client needs
+    /// [default: `recall_timeout_s` in the configuration, or 120]
+    #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    pub recall_timeout_s: Option<u32>,
+    /// Silence after which a session expires if another client needs one of its locks
+    /// [default: `lock_timeout_s` in the configuration, or 30]
+    #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    pub lock_timeout_s: Option<u32>,
+    /// Silence after which a session expires in any case
+    /// [default: `session_timeout_s` in the configuration, or 300]
+    #[arg(long, value_name = "SECONDS", help_heading = "Timeouts for clients")]
+    pub session_timeout_s: Option<u32>,
 }
 
 /// `cairn-meta format`

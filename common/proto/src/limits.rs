@@ -49,20 +49,25 @@ pub const DEFAULT_REPLICAS: u8 = 3;
 /// The maximum replication factor of any pool.
 pub const MAX_REPLICAS: u8 = 8;
 
-/// A session expires when its client has been unresponsive for this long. The session's locks, open files and space
-/// reservation are then released. The timeout must exceed [`EXCLUSIVE_LEASE`]. With a shorter timeout, a client could
-/// still write after its session has expired.
-pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// By default, a session expires when its client has been silent for this long. The session's locks and open files are
+/// then released.
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(300);
+/// By default, a client that has been silent for this long loses its space reservation. Its session expires as soon as
+/// another client needs one of its locks. The timeout must exceed [`EXCLUSIVE_LEASE`]. With a shorter timeout, a client
+/// could still write after its session has expired.
+pub const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+/// By default, a client that still renews its session has this long to release a recalled exclusive lease.
+pub const RECALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval at which a client renews its session and its leases.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a keep-alive keeps shared leases valid. The period starts when the client sends the keep-alive. Kernel
 /// caches expire together with the leases. A new leader waits this long before its first mutation, so that the old
 /// leader's leases expire. The wait ends early if all clients confirm that they have dropped those leases.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
-/// How long a client may use its exclusive leases after it sent its last renewal. A client may be evicted only after it
-/// has been unresponsive for at least this long.
+/// How long a client may use its exclusive leases after it sent its last renewal. The leader revokes a lease only after
+/// it has not renewed the lease for at least this long.
 pub const EXCLUSIVE_LEASE: Duration = Duration::from_secs(10);
-const _: () = assert!(SESSION_TIMEOUT.as_millis() > EXCLUSIVE_LEASE.as_millis(), "sessions must outlive their leases");
+const _: () = assert!(LOCK_TIMEOUT.as_millis() > EXCLUSIVE_LEASE.as_millis(), "sessions must outlive their leases");
 /// The maximum number of inodes in one lease message.
 pub const MAX_LEASES_PER_MESSAGE: usize = 4096;
 /// The maximum number of shared leases of one session. The leader grants no leases beyond this limit.

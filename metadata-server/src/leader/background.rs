@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::protocol::ServiceError;
+use cairn_runtime::telemetry::metric_names as names;
 
 use super::access::enforcement::{Enforcement, NameIndex};
 use super::access::key_records::KeyRecords;
@@ -23,8 +24,10 @@ use super::replication::conversion::Conversion;
 use super::replication::placement::Placement;
 use super::replication::repair::RepairScan;
 use super::replication::replica_count::ReplicaCount;
+use super::sessions::expiry::SessionExpiry;
+use super::sessions::outage_watch::OutageWatch;
 use super::sessions::reserve_budget::ReserveBudget;
-use super::sessions::session_end::{SessionEviction, SessionExpiry};
+use super::sessions::revocation::LeaseRevocation;
 use super::snapshots::release::HistoryRelease;
 use super::snapshots::schedule::Scheduler;
 use super::workers::Runner;
@@ -38,6 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Starts and stops the workers whenever this server gains or loses the leadership. Runs until the server stops.
 pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<CurrentLeader>) {
+    names::begin_at_zero(&[names::LEASE_REVOCATIONS, names::LEASE_FORBIDDEN_WAITS, names::SESSIONS_RESUMED]);
     let mut leadership = context.group.leadership();
     loop {
         let term = *leadership.borrow_and_update();
@@ -53,6 +57,7 @@ pub(crate) async fn follow_leadership(context: Arc<Context>, current: Arc<Curren
         let replicas = current.get().and_then(|_| context.partition_table()).map_or(0, |table| table.most_replicas());
         current.set(None);
         gauges::clear(replicas);
+        metrics::gauge!(names::LEASE_OLDEST_RECALL_SECONDS).set(0.0);
         if changed.is_err() {
             return;
         }
@@ -74,7 +79,8 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
     let term = Term { context: context.clone(), leader };
     let runner = Runner::new(&term, &*context.clock, &term.leader.workers)
         .with(SessionExpiry::new(context))
-        .with(SessionEviction::default())
+        .with(LeaseRevocation::default())
+        .with(OutageWatch::default())
         .with(Placement::default())
         .with(ReserveBudget::default())
         .with(RepairScan)
@@ -126,6 +132,8 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
     let leader = Arc::new(Leader::new(record, leases, Ledger::new(known())));
     let now = context.clock.monotonic();
     sessions.iter().for_each(|record| leader.sessions.learn(record.session, now));
+    leader.transitions.lock().await.epochs.extend(sessions.iter().map(|record| (record.session, record.epoch)));
+    leader.last_served.advance(now, |_| ());
     leader.reload_chunk_servers(context)?;
     Ok(leader)
 }

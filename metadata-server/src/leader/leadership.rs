@@ -15,6 +15,7 @@ use super::cluster::second_group::SecondGroup;
 use super::context::{Context, broken};
 use super::defrag::progress::DefragProgress;
 use super::gc::collection::Collection;
+use super::recent_losses::RecentLosses;
 use super::replication::chunk_server_registry::ChunkServerRegistry;
 use super::replication::conversion_progress::ConversionProgress;
 use super::replication::redundancy::ReplicaCounter;
@@ -23,8 +24,11 @@ use super::sessions::activity::SessionActivity;
 use super::sessions::client_releases::ClientReleases;
 use super::sessions::leases::Leases;
 use super::sessions::lock_waits::LockWaits;
+use super::sessions::outages::LastServed;
+use super::sessions::parked::ParkedRequests;
 use super::sessions::release_checks::ReleaseChecks;
 use super::sessions::reserve::WriteReserve;
+use super::sessions::transitions::Transitions;
 use super::sessions::turn_queues::TurnQueues;
 use super::workers::status::WorkerStatuses;
 use crate::lease::LeaseTable;
@@ -59,6 +63,12 @@ pub(crate) struct Leader {
     /// Clients that are being asked whether they still hold a lock.
     pub(crate) release_checks: ReleaseChecks,
     pub(crate) turns: TurnQueues,
+    /// The requests whose clients have been told to wait for a wake.
+    pub(crate) parked: ParkedRequests,
+    /// A task holds this lock while it decides that a session expires, is evicted or is resumed.
+    pub(crate) transitions: Mutex<Transitions>,
+    /// The last time at which this leader was known to have a quorum.
+    pub(crate) last_served: LastServed,
     /// The chunk servers and their latest reports.
     pub(crate) chunk_servers: ChunkServerRegistry,
     /// The repair tasks for the chunk servers.
@@ -80,6 +90,8 @@ pub(crate) struct Leader {
     pub(crate) disks_changed: Notify,
     /// Detects that the chunk servers' data belongs to another group, in which case this group must not serve requests.
     pub(crate) second_group: SecondGroup,
+    /// The changes that clients could not store.
+    pub(crate) losses: RecentLosses,
     /// The runs and errors of the background workers.
     pub(crate) workers: WorkerStatuses,
     closed: watch::Sender<bool>,
@@ -97,6 +109,9 @@ impl Leader {
             locks: LockWaits::default(),
             release_checks: ReleaseChecks::default(),
             turns: TurnQueues::default(),
+            parked: ParkedRequests::default(),
+            transitions: Mutex::default(),
+            last_served: LastServed::default(),
             chunk_servers: ChunkServerRegistry::default(),
             repair: RepairTasks::default(),
             collection: Collection::default(),
@@ -108,6 +123,7 @@ impl Leader {
             table_changes: Mutex::new(()),
             disks_changed: Notify::new(),
             second_group: SecondGroup::default(),
+            losses: RecentLosses::default(),
             workers: WorkerStatuses::default(),
             closed: watch::channel(false).0,
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cairn_proto::ids::ClusterId;
-use cairn_proto::limits::{CHUNK_SERVER_TIMEOUT, SESSION_TIMEOUT};
+use cairn_proto::limits::{CHUNK_SERVER_TIMEOUT, LOCK_TIMEOUT, SESSION_TIMEOUT};
 
 use crate::lease::LeaseRules;
 
@@ -26,6 +26,8 @@ pub struct ServiceOptions {
 pub struct ServiceTimings {
     /// A session expires if its client sends no request for this long.
     pub session_timeout: Duration,
+    /// See [`Self::lock_timeout`].
+    pub lock_timeout: Duration,
     /// The durations and limits of leases.
     pub leases: LeaseRules,
     /// A chunk server is shown as down if it sends no report for this long.
@@ -48,10 +50,25 @@ pub struct ServiceTimings {
     pub defrag_delay: Duration,
 }
 
+impl ServiceTimings {
+    /// Returns the silence after which a session loses its space reservation, and expires if another session needs one
+    /// of its locks.
+    pub fn lock_timeout(&self) -> Duration {
+        self.lock_timeout.min(self.session_timeout)
+    }
+
+    /// Returns the silence after which a session expires in any case. A session that cannot be resumed ends early,
+    /// because the leader cannot take single leases away from it.
+    pub(crate) fn silence_limit(&self, has_claims: bool) -> Duration {
+        if has_claims { self.session_timeout } else { self.lock_timeout() }
+    }
+}
+
 impl Default for ServiceTimings {
     fn default() -> Self {
         Self {
             session_timeout: SESSION_TIMEOUT,
+            lock_timeout: LOCK_TIMEOUT,
             leases: LeaseRules::default(),
             chunk_timeout: CHUNK_SERVER_TIMEOUT,
             first_table_grace: Duration::from_secs(2),

@@ -44,7 +44,15 @@ impl ServiceTimings {
     /// # Errors
     /// If the value is malformed, or if a lease could outlive its session.
     pub fn with_test_timeouts(list: &str) -> Result<Self, TestTimeoutsError> {
-        let mut timings = Self::default();
+        Self::default().overridden_by(list)
+    }
+
+    /// Like [`Self::with_test_timeouts`], but starts with these timings.
+    ///
+    /// # Errors
+    /// If the value is malformed, or if a lease could outlive its session.
+    pub fn overridden_by(self, list: &str) -> Result<Self, TestTimeoutsError> {
+        let mut timings = self;
         for entry in list.split(',') {
             let malformed = || TestTimeoutsError::Malformed(entry.to_owned());
             let (name, value) = entry.split_once('=').ok_or_else(malformed)?;
@@ -60,7 +68,7 @@ impl ServiceTimings {
         if exclusive <= shared {
             return Err(TestTimeoutsError::ExclusiveLeaseTooShort { exclusive, shared });
         }
-        let (session, lease) = (timings.session_timeout, LeaseRules::counted(exclusive));
+        let (session, lease) = (timings.lock_timeout(), LeaseRules::counted(exclusive));
         if session <= lease {
             return Err(TestTimeoutsError::SessionTooShort { session, lease });
         }

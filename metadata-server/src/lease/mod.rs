@@ -14,6 +14,7 @@
 
 mod background_changes;
 mod contention;
+mod exclusive;
 mod holders;
 mod mutations;
 mod pending_mutation;

@@ -9,7 +9,8 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::metadata::AFTER_TURN;
 
 use super::contention::Access;
-use super::pending_mutation::{MutationId, Need, PendingMutation, Readiness};
+use super::pending_mutation::{Kind, MutationId, Need, PendingMutation, Readiness};
+use super::recall::Recall;
 use super::table::{LeaseTable, Output};
 
 impl LeaseTable {
@@ -40,8 +41,13 @@ impl LeaseTable {
     pub fn recall_shared(&mut self, inodes: &BTreeSet<InodeId>, now: Duration) {
         let need =
             |inode| Need { inode, change: true, last_name: false, open: false, suspended: false, exclusive: None };
+        self.recall_without_waiting(&inodes.iter().copied().map(need).collect::<Vec<_>>(), now);
+    }
+
+    /// Issues the recalls for `needs`. No request waits for them, so they never lead to a revocation or an eviction.
+    pub fn recall_without_waiting(&mut self, needs: &[Need], now: Duration) {
         let id = self.begin_without_session();
-        self.need(id, &inodes.iter().copied().map(need).collect::<Vec<_>>(), now);
+        self.need(id, needs, now);
         self.abandon(id);
     }
 
@@ -72,6 +78,7 @@ impl LeaseTable {
             }
             if need.last_name {
                 change.last_names.insert(need.inode, *need);
+                self.removals.insert((need.inode, id));
             }
             if need.last_name && need.open {
                 change.openers.insert(change.sender);
@@ -85,8 +92,14 @@ impl LeaseTable {
         let mut holders: BTreeSet<SessionId> =
             need.exclusive.into_iter().filter(|holder| *holder != change.sender).collect();
         if need.change {
+            let is_recalled = |session: SessionId| {
+                let mut recalls =
+                    self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(need.inode));
+                recalls.any(|(_, recall)| !recall.kind().has_ended())
+            };
             let known = self.holders.on(need.inode);
-            let matters = known.filter(|(_, on)| on.leased || on.recalls > 0 || (on.open && need.last_name));
+            let matters =
+                known.filter(|(session, on)| on.leased || (on.open && need.last_name) || is_recalled(*session));
             holders.extend(matters.map(|(session, _)| session));
         }
         self.recall_from(holders, id, change, need, now);
@@ -102,16 +115,26 @@ impl LeaseTable {
         for inode in inodes {
             self.holders.change(session, *inode, |holding| holding.open = true);
         }
-        let inodes: BTreeSet<InodeId> = inodes.iter().copied().collect();
-        let mut pending = std::mem::take(&mut self.pending);
-        for (id, change) in &mut pending {
-            let needs: Vec<Need> =
-                change.last_names.values().filter(|need| inodes.contains(&need.inode)).copied().collect();
-            for need in needs {
-                self.recall_from([session], *id, change, &Need { exclusive: None, ..need }, now);
+        for inode in inodes {
+            let removals = self.removals.range((*inode, MutationId(0))..=(*inode, MutationId(u64::MAX)));
+            for id in removals.map(|(_, id)| *id).collect::<Vec<_>>() {
+                self.recall_shared_for(id, session, *inode, now);
             }
         }
-        self.pending = pending;
+    }
+
+    /// Makes a pending mutation wait until the session has dropped its cached state of an inode that the mutation
+    /// changes. If the mutation removes the last link, the session is also asked whether it has the file open.
+    pub(super) fn recall_shared_for(&mut self, id: MutationId, session: SessionId, inode: InodeId, now: Duration) {
+        let Some(mut change) = self.pending.remove(&id) else { return };
+        let changes = Need { inode, change: true, exclusive: None, last_name: false, suspended: false, open: false };
+        if let Some(need) = change.last_names.get(&inode).copied().or(change.fenced.contains(&inode).then_some(changes))
+        {
+            self.recall_from([session], id, &mut change, &Need { exclusive: None, ..need }, now);
+            // The new recall may have an earlier deadline than the others.
+            self.outputs.insert(Output::Wake(id));
+        }
+        self.pending.insert(id, change);
     }
 
     fn recall_from(
@@ -131,26 +154,28 @@ impl LeaseTable {
             if own && (need.suspended || !need.change || need.exclusive == Some(session)) {
                 continue;
             }
-            let exclusive = !own && need.exclusive == Some(session);
+            let kind = if need.exclusive == Some(session) { Kind::Exclusive } else { Kind::Shared };
             let Some(known) = self.sessions.get_mut(&session) else { continue };
-            let after_turn = exclusive && change.in_turn;
-            let ticket =
-                known.recalls.covering(need.inode, exclusive, need.last_name, after_turn).unwrap_or_else(|| {
-                    conflict |= !own;
-                    let ticket = self.next_ticket | if after_turn { AFTER_TURN } else { 0 };
-                    self.next_ticket += 1;
-                    known.recalls.insert(need.inode, ticket, exclusive, need.last_name, now);
-                    self.holders.change(session, need.inode, |holding| {
-                        (holding.leased, holding.open) = (false, false);
-                        holding.recalls += 1;
-                    });
-                    self.outputs.insert(Output::Notify(session));
-                    ticket
+            let after_turn = kind == Kind::Exclusive && change.in_turn;
+            let ticket = known.recalls.covering(need.inode, kind, need.last_name, after_turn).unwrap_or_else(|| {
+                // A shared recall that accompanies or follows an exclusive one belongs to the same conflict.
+                let mut earlier = known.recalls.of_inode(need.inode).map(|(_, recall)| recall.kind());
+                conflict |= !own && (kind == Kind::Exclusive || earlier.all(|earlier| earlier == Kind::Shared));
+                drop(earlier);
+                let ticket = self.next_ticket | if after_turn { AFTER_TURN } else { 0 };
+                self.next_ticket += 1;
+                known.recalls.insert(need.inode, ticket, Recall::new(kind, need.last_name, now, self.outages.storing));
+                self.holders.change(session, need.inode, |holding| {
+                    (holding.leased, holding.open) = (false, false);
+                    holding.recalls += 1;
                 });
-            if let Some(recall) = known.recalls.get_mut(ticket) {
-                recall.waiters.insert(id);
+                self.outputs.insert(Output::Notify(session));
+                ticket
+            });
+            if let Some(waiters) = known.recalls.waiters_mut(ticket) {
+                waiters.insert(id);
             }
-            change.awaits.insert(ticket, session);
+            change.awaits.insert((session, kind, ticket));
         }
         if conflict {
             self.contention.recalled(need.inode, now, &self.rules);
@@ -166,7 +191,7 @@ impl LeaseTable {
         }
         let mut until: Option<Duration> = None;
         let mut waits = false;
-        for (ticket, session) in change.awaits.clone() {
+        for (session, _, ticket) in change.awaited().collect::<Vec<_>>() {
             let Some(limit) = self.limit(session, ticket, now) else { continue };
             waits = true;
             until = [until, limit].into_iter().flatten().min();
@@ -187,14 +212,15 @@ impl LeaseTable {
     fn limit(&mut self, session: SessionId, ticket: u64, now: Duration) -> Option<Option<Duration>> {
         let known = self.sessions.get_mut(&session)?;
         let recall = known.recalls.get(ticket)?;
-        if recall.exclusive {
-            if known.evicting {
+        if recall.kind() == Kind::Exclusive {
+            if known.lapsed {
                 return Some(None);
             }
-            if now < known.exclusive_expiry {
-                return Some(Some(known.exclusive_expiry));
+            let revocable = known.revocable_from(&self.rules, self.outages);
+            if now < revocable {
+                return Some(Some(revocable));
             }
-            known.evicting = true;
+            known.lapsed = true;
             self.outputs.insert(Output::Evict(session));
             return Some(None);
         }
@@ -221,12 +247,15 @@ impl LeaseTable {
     /// mutation may still be applied.
     pub fn abandon(&mut self, id: MutationId) {
         let Some(change) = self.pending.remove(&id) else { return };
-        for (ticket, session) in change.awaits {
-            if let Some(recall) = self.sessions.get_mut(&session).and_then(|known| known.recalls.get_mut(ticket)) {
-                recall.waiters.remove(&id);
+        for (session, _, ticket) in change.awaits {
+            if let Some(waiters) = self.sessions.get_mut(&session).and_then(|known| known.recalls.waiters_mut(ticket)) {
+                waiters.remove(&id);
             }
         }
-        for inode in change.fenced {
+        for inode in change.last_names.keys() {
+            self.removals.remove(&(*inode, id));
+        }
+        for inode in change.fenced.into_iter().chain(change.places) {
             if let Some(count) = self.mutation_fences.get_mut(&inode) {
                 *count -= 1;
                 if *count == 0 {

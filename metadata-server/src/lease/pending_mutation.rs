@@ -1,6 +1,7 @@
 //! The lease table's record of a mutation in progress: the inodes that it needs and the sessions that it waits for.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
@@ -46,6 +47,28 @@ pub enum Readiness {
     },
 }
 
+/// The lease that a recall concerns. Requests wait only for recalls of the first two kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Kind {
+    /// The session must drop what it has cached.
+    Shared,
+    /// The session must also store its buffered changes and release its exclusive lease.
+    Exclusive,
+    /// The session has released the exclusive lease, and only the acknowledgment is missing.
+    Released,
+    /// The exclusive lease has become a claim, which the session must release like the lease.
+    Revoked,
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 4] = [Self::Shared, Self::Exclusive, Self::Released, Self::Revoked];
+
+    /// Returns whether the exclusive lease that was recalled no longer exists.
+    pub(super) fn has_ended(self) -> bool {
+        matches!(self, Self::Released | Self::Revoked)
+    }
+}
+
 /// A mutation that has begun and has not finished.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingMutation {
@@ -54,8 +77,10 @@ pub(super) struct PendingMutation {
     pub(super) in_turn: bool,
     /// The inodes on which the mutation blocks new leases.
     pub(super) fenced: BTreeSet<InodeId>,
-    /// The IDs (tickets) of the recalls that the mutation waits for, each with the session that must respond.
-    pub(super) awaits: BTreeMap<u64, SessionId>,
+    /// Further inodes on which new leases are blocked, so that the request finds them free when it is repeated.
+    pub(super) places: BTreeSet<InodeId>,
+    /// The outstanding recalls that the mutation waits for: the session that must respond, the kind and the ticket.
+    pub(super) awaits: BTreeSet<(SessionId, Kind, u64)>,
     /// The [`Need`] for each file whose last link the mutation removes.
     pub(super) last_names: BTreeMap<InodeId, Need>,
     /// The sessions that have reported that they have one of the files of `last_names` open.
@@ -68,9 +93,18 @@ impl PendingMutation {
             sender,
             in_turn: false,
             fenced: BTreeSet::new(),
-            awaits: BTreeMap::new(),
+            places: BTreeSet::new(),
+            awaits: BTreeSet::new(),
             last_names: BTreeMap::new(),
             openers: BTreeSet::new(),
         }
+    }
+
+    /// Returns one awaited recall for each session and kind. All such recalls have the same deadline.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = (SessionId, Kind, u64)> {
+        let next = |&(session, kind, _): &(SessionId, Kind, u64)| {
+            self.awaits.range((Bound::Excluded((session, kind, u64::MAX)), Bound::Unbounded)).next().copied()
+        };
+        std::iter::successors(self.awaits.first().copied(), next)
     }
 }

@@ -1,4 +1,5 @@
-//! The recalls that a session has not acknowledged yet.
+//! The recalls that a session has not acknowledged yet. A session can have very many, so every operation uses an index
+//! and touches only the recalls that it returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,20 +7,42 @@ use std::time::Duration;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{AFTER_TURN, SessionEvent};
 
-use super::pending_mutation::MutationId;
+use super::pending_mutation::{Kind, MutationId};
 
 /// A request in which the leader asks a session to release its lease on an inode.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Recall {
-    /// The session must also release its exclusive lease.
-    pub(super) exclusive: bool,
+    kind: Kind,
     /// The last link to the file is being removed, so the response must say whether an application has the file open.
     pub(super) last_name: bool,
     pub(super) issued: Duration,
+    /// The value of `Outages::storing` when the recall was issued.
+    pub(super) outages_before: Duration,
     /// The time at which the recall was last sent to the client.
     handed_out: Option<Duration>,
     /// The mutations that wait for the acknowledgment.
     pub(super) waiters: BTreeSet<MutationId>,
+}
+
+impl Recall {
+    pub(super) fn new(kind: Kind, last_name: bool, issued: Duration, outages_before: Duration) -> Self {
+        Self { kind, last_name, issued, outages_before, handed_out: None, waiters: BTreeSet::new() }
+    }
+
+    pub(super) fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    fn orders(&self) -> [Order; 2] {
+        [Order::Issued(self.kind, self.issued), Order::HandedOut(self.handed_out)]
+    }
+}
+
+/// The place of a recall in one of the two orders in which recalls are searched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Order {
+    Issued(Kind, Duration),
+    HandedOut(Option<Duration>),
 }
 
 /// All unacknowledged recalls of a session.
@@ -27,49 +50,71 @@ pub(super) struct Recall {
 pub(super) struct Recalls {
     open: BTreeMap<(InodeId, u64), Recall>,
     inode_of: BTreeMap<u64, InodeId>,
+    ordered: BTreeSet<(Order, u64)>,
 }
 
 impl Recalls {
-    pub(super) fn insert(&mut self, inode: InodeId, ticket: u64, exclusive: bool, last_name: bool, now: Duration) {
-        let recall = Recall { exclusive, last_name, issued: now, handed_out: None, waiters: BTreeSet::new() };
+    pub(super) fn insert(&mut self, inode: InodeId, ticket: u64, recall: Recall) {
+        self.ordered.extend(recall.orders().map(|order| (order, ticket)));
         self.open.insert((inode, ticket), recall);
         self.inode_of.insert(ticket, inode);
     }
 
-    /// Looks for an outstanding recall of the inode that already asks for everything that `exclusive` and `last_name`
-    /// ask for. Returns the ID (ticket) of that recall.
-    pub(super) fn covering(&self, inode: InodeId, exclusive: bool, last_name: bool, after_turn: bool) -> Option<u64> {
-        let suffices = |ticket: u64, recall: &Recall| {
-            recall.exclusive >= exclusive && recall.last_name >= last_name && (after_turn || ticket & AFTER_TURN == 0)
-        };
-        let of_inode = self.open.range((inode, 0)..=(inode, u64::MAX));
-        of_inode.filter(|((_, ticket), recall)| suffices(*ticket, recall)).map(|((_, ticket), _)| *ticket).next()
+    /// Returns the recalls of one inode with their IDs (tickets).
+    pub(super) fn of_inode(&self, inode: InodeId) -> impl Iterator<Item = (u64, &Recall)> {
+        self.open.range((inode, 0)..=(inode, u64::MAX)).map(|((_, ticket), recall)| (*ticket, recall))
     }
 
-    pub(super) fn get_mut(&mut self, ticket: u64) -> Option<&mut Recall> {
-        let inode = *self.inode_of.get(&ticket)?;
-        self.open.get_mut(&(inode, ticket))
+    /// Looks for an outstanding recall of the inode that has this kind and already asks for everything that `last_name`
+    /// and `after_turn` ask for. Returns the ticket of that recall.
+    pub(super) fn covering(&self, inode: InodeId, kind: Kind, last_name: bool, after_turn: bool) -> Option<u64> {
+        let suffices = |ticket: u64, recall: &Recall| {
+            recall.kind == kind && recall.last_name >= last_name && (after_turn || ticket & AFTER_TURN == 0)
+        };
+        self.of_inode(inode).find(|(ticket, recall)| suffices(*ticket, recall)).map(|(ticket, _)| ticket)
+    }
+
+    pub(super) fn waiters_mut(&mut self, ticket: u64) -> Option<&mut BTreeSet<MutationId>> {
+        let inode = self.inode(ticket)?;
+        self.open.get_mut(&(inode, ticket)).map(|recall| &mut recall.waiters)
+    }
+
+    pub(super) fn inode(&self, ticket: u64) -> Option<InodeId> {
+        #[cfg(test)]
+        LOOKUPS.set(LOOKUPS.get() + 1);
+        self.inode_of.get(&ticket).copied()
     }
 
     pub(super) fn get(&self, ticket: u64) -> Option<&Recall> {
-        let inode = *self.inode_of.get(&ticket)?;
-        self.open.get(&(inode, ticket))
+        self.open.get(&(self.inode(ticket)?, ticket))
     }
 
     pub(super) fn remove(&mut self, ticket: u64) -> Option<(InodeId, Recall)> {
-        let inode = self.inode_of.remove(&ticket)?;
-        self.open.remove(&(inode, ticket)).map(|recall| (inode, recall))
+        let inode = self.inode(ticket)?;
+        self.inode_of.remove(&ticket);
+        let recall = self.open.remove(&(inode, ticket))?;
+        for order in recall.orders() {
+            self.ordered.remove(&(order, ticket));
+        }
+        Some((inode, recall))
     }
 
-    /// Returns the recalls with their IDs, in the order in which the recalls were issued.
-    pub(super) fn all(&self) -> impl Iterator<Item = (u64, &Recall)> {
-        self.inode_of.iter().filter_map(|(ticket, inode)| Some((*ticket, self.open.get(&(*inode, *ticket))?)))
+    /// Changes the kind of a recall. Returns its waiters, which no longer wait for it.
+    pub(super) fn change_kind(&mut self, ticket: u64, kind: Kind) -> BTreeSet<MutationId> {
+        let Some((inode, mut recall)) = self.remove(ticket) else { return BTreeSet::new() };
+        let waiters = std::mem::take(&mut recall.waiters);
+        self.insert(inode, ticket, Recall { kind, ..recall });
+        waiters
     }
 
-    /// Returns the time at which the oldest unacknowledged recall was issued. `exclusive` selects whether recalls of
-    /// exclusive leases or of shared leases are considered.
-    pub(super) fn oldest(&self, exclusive: bool) -> Option<Duration> {
-        self.all().filter(|(_, recall)| recall.exclusive == exclusive).map(|(_, recall)| recall.issued).min()
+    /// Returns the recalls of one kind with their tickets, the oldest first.
+    pub(super) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = (u64, &Recall)> {
+        let range = (Order::Issued(kind, Duration::ZERO), 0)..=(Order::Issued(kind, Duration::MAX), u64::MAX);
+        self.ordered.range(range).filter_map(|(_, ticket)| Some((*ticket, self.get(*ticket)?)))
+    }
+
+    pub(super) fn oldest(&self, kind: Kind) -> Option<&Recall> {
+        self.of_kind(kind).next().map(|(_, recall)| recall)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -79,19 +124,21 @@ impl Recalls {
     /// Returns at most `limit` recalls to send now: those that were never sent, and those that were last sent at least
     /// `redeliver` ago.
     pub(super) fn take(&mut self, now: Duration, redeliver: Duration, limit: usize) -> Vec<SessionEvent> {
-        let mut events = Vec::new();
-        for (ticket, inode) in &self.inode_of {
-            let Some(recall) = self.open.get_mut(&(*inode, *ticket)) else { continue };
-            if recall.handed_out.is_some_and(|at| now.saturating_sub(at) < redeliver) {
-                continue;
-            }
-            recall.handed_out = Some(now);
-            let Recall { exclusive, last_name, .. } = *recall;
-            events.push(SessionEvent::Recall { inode: *inode, ticket: *ticket, exclusive, last_name });
-            if events.len() == limit {
-                break;
-            }
+        let due = (Order::HandedOut(None), 0)..=(Order::HandedOut(now.checked_sub(redeliver)), u64::MAX);
+        let tickets: Vec<u64> = self.ordered.range(due).map(|(_, ticket)| *ticket).take(limit).collect();
+        let mut events = Vec::with_capacity(tickets.len());
+        for ticket in tickets {
+            let Some((inode, recall)) = self.remove(ticket) else { continue };
+            let exclusive = matches!(recall.kind, Kind::Exclusive | Kind::Revoked);
+            events.push(SessionEvent::Recall { inode, ticket, exclusive, last_name: recall.last_name });
+            self.insert(inode, ticket, Recall { handed_out: Some(now), ..recall });
         }
         events
     }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The number of recalls that this thread has looked up, by which tests measure the work of an operation.
+    pub(super) static LOOKUPS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 
+use super::pending_mutation::Kind;
 use super::table::LeaseTable;
 
 /// A summary of the leases of one session.
@@ -64,6 +65,13 @@ impl LeaseTable {
     /// Returns whether the inode is contended, in which case no leases are granted on it.
     pub fn is_contended(&self, inode: InodeId, now: Duration) -> bool {
         self.contention.is_contended(inode, now)
+    }
+
+    /// Returns the time at which the oldest unacknowledged recall was issued.
+    pub fn oldest_recall(&self) -> Option<Duration> {
+        let recalled = self.sessions.values().filter(|known| known.recalls.len() > 0);
+        let oldest = recalled.flat_map(|known| Kind::ALL.map(|kind| known.recalls.oldest(kind)));
+        oldest.flatten().map(|recall| recall.issued).min()
     }
 
     /// Returns the size of the table.

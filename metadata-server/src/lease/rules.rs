@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_proto::limits::{EXCLUSIVE_LEASE, SHARED_LEASE};
+use cairn_proto::limits::{EXCLUSIVE_LEASE, RECALL_TIMEOUT, SHARED_LEASE};
 use cairn_proto::tunables::tunables;
 
 /// The durations and limits of leases.
@@ -12,9 +12,10 @@ pub struct LeaseRules {
     pub shared: Duration,
     /// The time for which a client may use exclusive leases after it sent its last keep-alive.
     pub exclusive: Duration,
-    /// A client can delay the recall of an exclusive lease by reporting that it is still sending file data. This is the
-    /// maximum delay. During this time, the client keeps its exclusive leases even if none of the data arrives.
-    pub sending: Duration,
+    /// The further time for which the leader waits before it revokes an exclusive lease that has run out.
+    pub grace: Duration,
+    /// The time that a client which still sends keep-alives has to release a recalled exclusive lease.
+    pub release: Duration,
     /// If a client does not acknowledge a shared recall within this time, the leader stops renewing the client's
     /// leases. The leases then expire even though the client still sends keep-alives.
     pub recall_timeout: Duration,
@@ -34,7 +35,8 @@ impl Default for LeaseRules {
         Self {
             shared: SHARED_LEASE,
             exclusive: EXCLUSIVE_LEASE,
-            sending: 10 * EXCLUSIVE_LEASE,
+            grace: Duration::ZERO,
+            release: RECALL_TIMEOUT,
             recall_timeout: SHARED_LEASE / 3,
             redeliver: SHARED_LEASE / 4,
             hot_recalls: 4,

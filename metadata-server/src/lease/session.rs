@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::LeaseGeneration;
 
+use super::pending_mutation::Kind;
 use super::recall::Recalls;
 use super::rules::LeaseRules;
 
@@ -12,11 +13,20 @@ use super::rules::LeaseRules;
 const COUNT_BITS: u32 = 24;
 const COUNT_MAX: u32 = (1 << COUNT_BITS) - 1;
 
+/// The total time for which the servers could not serve clients during this term. It does not count against a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Outages {
+    /// The time for which clients could not renew their leases.
+    pub(super) renewing: Duration,
+    /// The time for which clients could not store their changes, which includes `renewing`.
+    pub(super) storing: Duration,
+}
+
 /// The lease state of a session that exists in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Session {
     /// A counter that starts at 1 and increases each time the session's shared leases are revoked.
-    count: u32,
+    pub(super) count: u32,
     /// Whether the client has confirmed this leader's lease epoch. If it has, the table knows all of the client's
     /// shared leases.
     pub(super) checked_in: bool,
@@ -24,12 +34,14 @@ pub(super) struct Session {
     pub(super) expiry: Duration,
     /// The time after which the client uses no exclusive lease.
     pub(super) exclusive_expiry: Duration,
-    /// The time at which the session last acknowledged a recall or committed something.
-    pub(super) progress: Duration,
+    /// The value of `Outages::renewing` when the exclusive leases were last renewed.
+    outages_before: Duration,
     /// The session is being ended, so no lease is renewed or granted to it.
     pub(super) fenced: bool,
-    /// The caller has been told to evict the session.
-    pub(super) evicting: bool,
+    /// The caller has been told that the exclusive leases have run out under a recall.
+    pub(super) lapsed: bool,
+    /// The caller has decided to revoke exclusive leases, and the replicated state may not show that yet.
+    pub(super) revoking: bool,
     /// The sequence number of the last request with which the session returned leases.
     pub(super) returned: u64,
     pub(super) recalls: Recalls,
@@ -38,15 +50,16 @@ pub(super) struct Session {
 impl Session {
     /// Creates the state of a session. `checked_in` is true if the session is known to hold no leases from an earlier
     /// leader. Otherwise the session may hold such leases until `expiry`.
-    pub(super) fn new(checked_in: bool, rules: &LeaseRules, now: Duration) -> Self {
+    pub(super) fn new(checked_in: bool, rules: &LeaseRules, outages: Outages, now: Duration) -> Self {
         Self {
             count: 1,
             checked_in,
             expiry: now + LeaseRules::counted(rules.shared),
             exclusive_expiry: now + LeaseRules::counted(rules.exclusive),
-            progress: now,
+            outages_before: outages.renewing,
             fenced: false,
-            evicting: false,
+            lapsed: false,
+            revoking: false,
             returned: 0,
             recalls: Recalls::default(),
         }
@@ -68,22 +81,27 @@ impl Session {
         !self.fenced && self.count < COUNT_MAX
     }
 
-    /// If the recall of an exclusive lease is outstanding, returns the time since which the session has made no
-    /// progress.
-    pub(super) fn stuck_since(&self) -> Option<Duration> {
-        self.recalls.oldest(true).map(|issued| issued.max(self.progress))
+    /// Returns the time from which the session's recalled exclusive leases may be taken away.
+    pub(super) fn revocable_from(&self, rules: &LeaseRules, outages: Outages) -> Duration {
+        self.exclusive_expiry + rules.grace + (outages.renewing - self.outages_before)
     }
 
     /// Renews shared and exclusive leases for a keep-alive that arrived at `received`. Returns how long the client may
     /// use exclusive leases, measured from the time at which the keep-alive was sent.
-    pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules) -> Duration {
+    pub(super) fn renew(&mut self, received: Duration, rules: &LeaseRules, outages: Outages) -> Duration {
         self.checked_in = true;
         self.expiry = self.expiry.max(received + LeaseRules::counted(rules.shared));
-        // The leader may evict a session that makes no progress on a recall. The session's exclusive leases are
-        // extended only up to the earliest time of that eviction.
-        let limit = self.stuck_since().map(|since| (since + rules.exclusive).saturating_sub(received));
-        let exclusive = limit.map_or(rules.exclusive, |limit| limit.min(rules.exclusive));
+        // The exclusive leases must have run out when the time for the oldest recall is over.
+        let left = self.recalls.oldest(Kind::Exclusive).map(|oldest| {
+            let end = oldest.issued + rules.release + (outages.storing - oldest.outages_before);
+            end.saturating_sub(received + rules.grace)
+        });
+        let exclusive = left.map_or(rules.exclusive, |left| left.min(rules.exclusive));
+        if self.revoking || exclusive.is_zero() {
+            return Duration::ZERO;
+        }
         self.exclusive_expiry = self.exclusive_expiry.max(received + LeaseRules::counted(exclusive));
+        self.outages_before = outages.renewing;
         exclusive
     }
 }

@@ -3,7 +3,8 @@
 //! The invariant is that a client may serve an inode from its cache only if one of these conditions holds:
 //!
 //! - The table records the client's session as a holder of a lease on the inode.
-//! - The session has an unacknowledged recall for the inode.
+//! - The session has an unacknowledged recall of a shared or exclusive lease on the inode. If the exclusive lease ends
+//!   before the acknowledgment, the table records a shared lease in its place.
 //! - The session has not confirmed the current lease epoch, and its leases have not expired.
 //!
 //! A mutation is proposed only when none of these conditions holds for the inodes that the mutation affects. A mutation
@@ -18,10 +19,10 @@ use cairn_proto::tunables::tunables;
 
 use super::contention::{Access, Contention};
 use super::holders::Holders;
-use super::pending_mutation::{MutationId, PendingMutation};
+use super::pending_mutation::{Kind, MutationId, PendingMutation};
 use super::recall::Recall;
 use super::rules::LeaseRules;
-use super::session::Session;
+use super::session::{Outages, Session};
 
 /// An action that the caller must take. See [`LeaseTable::drain`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,7 +32,8 @@ pub enum Output {
     Notify(SessionId),
     /// The task that handles this mutation must call [`LeaseTable::poll`] again.
     Wake(MutationId),
-    /// The session has made no progress on an exclusive recall for too long, and the caller must end the session.
+    /// The session's exclusive leases have run out while a request waits for one of them. The caller must revoke the
+    /// disputed leases (see [`LeaseTable::begin_revocation`]) or end the session.
     Evict(SessionId),
     /// The session did not respond in time, and all its shared leases were revoked.
     GaveUp(SessionId),
@@ -86,7 +88,12 @@ pub struct LeaseTable {
     /// For each inode, the number of pending mutations that block new leases on it.
     pub(super) mutation_fences: BTreeMap<InodeId, u32>,
     pub(super) pending: BTreeMap<MutationId, PendingMutation>,
+    /// Each file whose last link a pending mutation removes, with that mutation.
+    pub(super) removals: BTreeSet<(InodeId, MutationId)>,
     pub(super) contention: Contention,
+    pub(super) outages: Outages,
+    /// The highest epoch counter of a session that has ended. A resumed session continues above it.
+    ended_count: u32,
     pub(super) next_ticket: u64,
     pub(super) next_mutation: u64,
     pub(super) outputs: BTreeSet<Output>,
@@ -96,8 +103,9 @@ impl LeaseTable {
     /// Creates the table for the leader of `term`, which became the leader at `began`. `sessions` are all sessions in
     /// the replicated state. Any leases that they hold come from an earlier leader.
     pub fn new(rules: LeaseRules, term: u64, began: Duration, sessions: impl IntoIterator<Item = SessionId>) -> Self {
+        let outages = Outages::default();
         let sessions: BTreeMap<_, _> =
-            sessions.into_iter().map(|session| (session, Session::new(false, &rules, began))).collect();
+            sessions.into_iter().map(|session| (session, Session::new(false, &rules, outages, began))).collect();
         Self {
             term,
             settled: began + LeaseRules::counted(rules.shared),
@@ -106,7 +114,10 @@ impl LeaseTable {
             holders: Holders::default(),
             mutation_fences: BTreeMap::new(),
             pending: BTreeMap::new(),
+            removals: BTreeSet::new(),
             contention: Contention::default(),
+            outages,
+            ended_count: 0,
             // The ID (ticket) of each recall includes the Raft term, so a late response to a previous leader's recall
             // does not match any recall of this leader.
             next_ticket: (term << 32) | 1,
@@ -128,17 +139,33 @@ impl LeaseTable {
 
     /// Records a session that was opened under this leader and therefore holds no leases.
     pub fn open_session(&mut self, session: SessionId, now: Duration) {
-        self.sessions.entry(session).or_insert_with(|| Session::new(true, &self.rules, now));
+        self.sessions.entry(session).or_insert_with(|| Session::new(true, &self.rules, self.outages, now));
+    }
+
+    /// Records that a session continues in a new session epoch, whether or not the table still knows it. The client
+    /// must no longer use its shared leases. Until it has confirmed the new lease epoch, any file may be open on it.
+    pub fn resume_session(&mut self, session: SessionId, now: Duration) {
+        let known = self.sessions.entry(session).or_insert_with(|| {
+            let mut new = Session::new(false, &self.rules, self.outages, now);
+            new.count = self.ended_count;
+            new
+        });
+        (known.fenced, known.returned) = (false, 0);
+        self.start_epoch(session);
+    }
+
+    /// Returns the times until which a session may use its leases.
+    pub fn expiry(&self, session: SessionId) -> Option<LeaseExpiry> {
+        self.sessions.get(&session).map(|known| LeaseExpiry { shared: known.expiry, exclusive: known.exclusive_expiry })
     }
 
     /// Stops renewing and granting leases for the session. Returns the expiry times of the session's current leases.
     /// The caller must wait until these times have passed before it ends the session in the replicated state. No wait
     /// is needed if the client closes the session itself.
     pub fn fence(&mut self, session: SessionId) -> Option<LeaseExpiry> {
-        let known = self.sessions.get_mut(&session)?;
-        known.fenced = true;
+        self.sessions.get_mut(&session)?.fenced = true;
         self.outputs.insert(Output::Notify(session));
-        Some(LeaseExpiry { shared: known.expiry, exclusive: known.exclusive_expiry })
+        self.expiry(session)
     }
 
     /// Removes a session that has ended in the replicated state and no longer uses any lease.
@@ -146,13 +173,16 @@ impl LeaseTable {
         let Some(ended) = self.sessions.remove(&session) else { return };
         self.check_in(session);
         self.holders.remove(session);
-        let waiters = ended.recalls.all().flat_map(|(_, recall)| recall.waiters.iter());
-        self.outputs.extend(waiters.map(|change| Output::Wake(*change)));
+        self.ended_count = self.ended_count.max(ended.count);
+        for (ticket, recall) in Kind::ALL.into_iter().flat_map(|kind| ended.recalls.of_kind(kind)) {
+            self.stop_waiting(&recall.waiters, (session, recall.kind(), ticket));
+        }
         self.outputs.insert(Output::Notify(session));
     }
 
     /// Handles a keep-alive that arrived at `received` and carries `epoch`. The caller must have confirmed two facts:
     /// the session exists in the replicated state, and this server was still the leader after the keep-alive arrived.
+    /// If the session has claims, the caller must not tell the client that its exclusive leases were renewed.
     pub fn keep_alive(
         &mut self,
         session: SessionId,
@@ -167,7 +197,10 @@ impl LeaseTable {
         if current != epoch {
             return Renewal::Changed { epoch: current };
         }
-        let overdue = known.recalls.oldest(false).is_some_and(|issued| issued + self.rules.recall_timeout <= received);
+        let overdue = known
+            .recalls
+            .oldest(Kind::Shared)
+            .is_some_and(|oldest| oldest.issued + self.rules.recall_timeout <= received);
         if overdue && now < known.expiry {
             return Renewal::Overdue { until: known.expiry };
         }
@@ -175,7 +208,7 @@ impl LeaseTable {
             self.revoke_shared(session);
             return Renewal::Changed { epoch: self.epoch(session).unwrap_or_default() };
         }
-        let exclusive = known.renew(received, &self.rules);
+        let exclusive = known.renew(received, &self.rules, self.outages);
         self.check_in(session);
         Renewal::Renewed { epoch, exclusive }
     }
@@ -189,38 +222,25 @@ impl LeaseTable {
 
     /// Revokes the session's shared leases. The leases must have expired, so that the client no longer uses them.
     pub(super) fn revoke_shared(&mut self, session: SessionId) {
+        self.start_epoch(session);
+        self.outputs.insert(Output::GaveUp(session));
+    }
+
+    fn start_epoch(&mut self, session: SessionId) {
         let Some(known) = self.sessions.get_mut(&session) else { return };
         known.next_epoch();
         self.unchecked.insert(session);
         self.holders.drop_leases(session);
-        let shared: Vec<u64> =
-            known.recalls.all().filter(|(_, recall)| !recall.exclusive).map(|(ticket, _)| ticket).collect();
+        let shared: Vec<u64> = known.recalls.of_kind(Kind::Shared).map(|(ticket, _)| ticket).collect();
         for ticket in shared {
             self.resolve(session, ticket);
         }
-        self.outputs.extend([Output::GaveUp(session), Output::Notify(session)]);
+        self.outputs.insert(Output::Notify(session));
     }
 
     /// Returns the epoch under which shared leases are granted to the session.
     pub fn epoch(&self, session: SessionId) -> Option<LeaseGeneration> {
         self.sessions.get(&session).map(|known| known.epoch(self.term))
-    }
-
-    /// Records that the session has committed or released something, which shows that it is not stuck.
-    pub fn progress(&mut self, session: SessionId, now: Duration) {
-        if let Some(known) = self.sessions.get_mut(&session) {
-            known.progress = known.progress.max(now);
-        }
-    }
-
-    /// Records a client's report that it is still sending the data that recalls are waiting for. These reports count as
-    /// progress only until `LeaseRules::sending` has passed since the oldest outstanding recall of an exclusive lease.
-    /// Afterwards, only data that actually arrives counts as progress.
-    pub fn is_sending(&mut self, session: SessionId, now: Duration) {
-        let oldest = self.sessions.get(&session).and_then(|known| known.recalls.oldest(true));
-        if oldest.is_some_and(|issued| now < issued + self.rules.sending) {
-            self.progress(session, now);
-        }
     }
 
     /// Grants the session shared leases on the inodes. The caller must call this function before it reads the data for
@@ -274,26 +294,52 @@ impl LeaseTable {
     /// Records that the session has completed a recall. Returns how long the recall took, or None if the recall with
     /// the ID `ticket` is no longer outstanding.
     pub fn recall_done(&mut self, session: SessionId, ticket: u64, open: bool, now: Duration) -> Option<Duration> {
-        self.progress(session, now);
+        let (inode, recall) = self.acknowledge(session, ticket, open)?;
+        if recall.kind().has_ended() {
+            // No lease was granted while the recall was outstanding, so the client has nothing cached. The response
+            // therefore also serves the shared recalls that have taken the place of this one.
+            self.holders.change(session, inode, |holding| holding.leased = false);
+            let is_served = |other: &Recall| other.kind() == Kind::Shared && other.last_name <= recall.last_name;
+            let others = self.sessions.get(&session)?.recalls.of_inode(inode);
+            let served: Vec<u64> = others.filter(|(_, other)| is_served(other)).map(|(ticket, _)| ticket).collect();
+            for ticket in served {
+                self.acknowledge(session, ticket, open);
+            }
+        }
+        Some(now.saturating_sub(recall.issued))
+    }
+
+    fn acknowledge(&mut self, session: SessionId, ticket: u64, open: bool) -> Option<(InodeId, Recall)> {
         let (inode, recall) = self.resolve(session, ticket)?;
         if open {
             for waiter in &recall.waiters {
-                if let Some(change) = self.pending.get_mut(waiter).filter(|_| recall.last_name) {
+                let removes = recall.last_name && self.removals.contains(&(inode, *waiter));
+                if let Some(change) = self.pending.get_mut(waiter).filter(|_| removes) {
                     change.openers.insert(session);
                 }
             }
             self.holders.change(session, inode, |holding| holding.open = true);
         }
-        Some(now.saturating_sub(recall.issued))
+        Some((inode, recall))
     }
 
-    pub(super) fn resolve(&mut self, session: SessionId, ticket: u64) -> Option<(InodeId, Recall)> {
+    fn resolve(&mut self, session: SessionId, ticket: u64) -> Option<(InodeId, Recall)> {
         let known = self.sessions.get_mut(&session)?;
         let (inode, recall) = known.recalls.remove(ticket)?;
         self.holders.change(session, inode, |holding| holding.recalls = holding.recalls.saturating_sub(1));
-        self.outputs.extend(recall.waiters.iter().map(|change| Output::Wake(*change)));
+        self.stop_waiting(&recall.waiters, (session, recall.kind(), ticket));
         // A keep-alive may be waiting for this recall to be resolved.
         self.outputs.insert(Output::Notify(session));
         Some((inode, recall))
+    }
+
+    /// Ends the wait of mutations for one recall, and wakes those that wait for nothing else.
+    pub(super) fn stop_waiting(&mut self, waiters: &BTreeSet<MutationId>, recall: (SessionId, Kind, u64)) {
+        for id in waiters {
+            let Some(change) = self.pending.get_mut(id) else { continue };
+            if change.awaits.remove(&recall) && change.awaits.is_empty() {
+                self.outputs.insert(Output::Wake(*id));
+            }
+        }
     }
 }

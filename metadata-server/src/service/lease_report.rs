@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::Patience;
 use crate::namespace::cluster::SessionRecord;
 use crate::namespace::{self, cluster};
 use crate::storage::ReadView;
@@ -120,7 +121,8 @@ pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         let name = Name::new(name.to_vec()).map_err(|_| unknown())?;
         if let Some(holder) = cluster::exclusive_holder(&*view, parent).map_err(broken)? {
-            recall_exclusive(context, leader, Instant::now() + RECALL_TIMEOUT, None, parent, holder).await?;
+            recall_exclusive(context, leader, &Patience::until(Instant::now() + RECALL_TIMEOUT), None, parent, holder)
+                .await?;
             view = context.fresh_view().await?;
         }
         match namespace::answer(&*view, &Query::Lookup { parent, name }).map_err(broken)? {

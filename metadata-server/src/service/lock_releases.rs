@@ -1,7 +1,7 @@
 //! A `flock` or OFD lock must be released when its open file is closed. However, the kernel notifies the client only
 //! after the application's `close` has returned, so the lock can briefly outlive the file. The leader therefore does
 //! not report such a lock as a conflict immediately. It first asks the lock's client to finish any unlocking that is in
-//! progress.
+//! progress. A lock whose client has been silent for long is not reported either, because that session then expires.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,23 +12,41 @@ use cairn_proto::limits::SHARED_LEASE;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::locks::{HeldLock, LockRequest};
 use futures::future::join_all;
-use tokio::time::Instant;
 
 use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::session_end;
 use crate::namespace::{cluster, locks};
 
 /// A lock holder that does not respond within this time keeps its lock. The value is shorter than a client's timeout
 /// for one attempt of a request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// Lets the sessions expire that hold a conflicting lock and have been silent for the lock timeout. Returns the locks
+/// that the file had before.
+pub(super) async fn expire_silent_holders(
+    context: &Context,
+    leader: &Leader,
+    session: SessionId,
+    lock: &LockRequest,
+) -> Result<Vec<HeldLock>, ServiceError> {
+    let held = locks::held(&*context.group.view(), lock.inode).map_err(broken)?;
+    let conflicting = held.iter().filter(|held| held.session != session && held.blocks(session, lock));
+    let holders: BTreeSet<SessionId> = conflicting.map(|held| held.session).collect();
+    for holder in holders {
+        session_end::expire_if_silent(context, leader, holder, context.options.timings.lock_timeout()).await?;
+    }
+    Ok(held)
+}
+
 /// Waits for other sessions to release locks that conflict with `lock` and belong to files that are already closed. The
 /// wait covers every file that was closed before this call.
 pub(super) async fn await_releases(
     context: &Context,
     leader: &Arc<Leader>,
-    deadline: Instant,
+    patience: &Patience,
     session: SessionId,
     lock: &LockRequest,
 ) -> Result<(), ServiceError> {
@@ -36,15 +54,16 @@ pub(super) async fn await_releases(
     if let Some(holder) = exclusive.filter(|holder| *holder != session) {
         // The client that holds the exclusive lease may have granted locks locally. The recall makes the client report
         // these locks.
-        recall_exclusive(context, leader, deadline, Some(session), lock.inode, holder).await?;
+        recall_exclusive(context, leader, patience, Some(session), lock.inode, holder).await?;
     }
-    let held = locks::held(&*context.group.view(), lock.inode).map_err(broken)?;
+    let held = expire_silent_holders(context, leader, session, lock).await?;
     let may_be_closed = |held: &&HeldLock| {
         held.session != session && held.owner.kind.ends_with_open_file() && held.blocks(session, lock)
     };
     let mut holders: BTreeSet<SessionId> = held.iter().filter(may_be_closed).map(|held| held.session).collect();
     // A client that has stopped sending keep-alives is not asked, because it would not respond.
     let now = context.clock.monotonic();
+    holders.retain(|holder| leader.leases.with(|table| table.is_live(*holder)));
     holders.retain(|holder| leader.sessions.silence(*holder, now).is_none_or(|silence| silence < SHARED_LEASE));
     if holders.is_empty() {
         return Ok(());
@@ -55,7 +74,7 @@ pub(super) async fn await_releases(
         biased;
         _ = tokio::time::timeout(RESPONSE_TIMEOUT, join_all(holders.into_iter().map(ask))) => Ok(()),
         () = leader.ended() => Err(ServiceError::NotLeader { leader: None }),
-        () = tokio::time::sleep_until(deadline) => {
+        () = tokio::time::sleep_until(patience.deadline) => {
             Err(ServiceError::Unavailable { reason: "the holder of a lock has not responded yet; try again".into() })
         }
     }

@@ -8,6 +8,7 @@ use cairn_proto::protocol::locks::{LockRequest, LockWait};
 use cairn_proto::protocol::metadata::MetadataReply;
 use tokio::time::Instant;
 
+use super::lock_releases::expire_silent_holders;
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::lock_queue::{TURN_TIMEOUT, Ticket};
@@ -26,6 +27,10 @@ pub(super) async fn wait(
     tokio::pin!(ended);
     loop {
         let state = poll.check(context, lock)?;
+        if state == LockWait::Busy {
+            // The expiry of a holder notifies this poll.
+            expire_silent_holders(context, leader, ticket.0, lock).await?;
+        }
         if state != LockWait::Busy || Instant::now() >= deadline {
             return Ok(MetadataReply::LockWait(state));
         }

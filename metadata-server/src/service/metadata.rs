@@ -6,8 +6,8 @@ use std::time::Duration;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity};
 use cairn_proto::ids::{InodeId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::access::KnownGrant;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
+use cairn_proto::protocol::access::{Grant, KnownGrant};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult, wake_ticket};
 use cairn_proto::protocol::{FsError, ServiceError, WireVersion};
 use cairn_proto::rooted_ids::with_root;
 use tokio::time::Instant;
@@ -19,17 +19,20 @@ use super::folder_replicas;
 use super::gateways;
 use super::lock_releases::await_releases;
 use super::lock_wait;
+use super::loss_reports;
 use super::management;
 use super::moved_directories;
 use super::mutations::{self, MutationRequest};
 use super::operation_log;
 use super::queries::{self, QueryRequest};
+use super::resumption;
 use super::scope;
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
+use crate::leader::sessions::mutation_fence::Patience;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::changes;
 use crate::namespace::usage::reports;
@@ -51,12 +54,49 @@ pub(super) async fn handle(
     let leader = current.get()?;
     let grant = leader.access.grant_of(context, &peer.name)?;
     let message = with_root(grant.folder, || incoming.message::<MetadataRequest>())?;
+    // If a request has to wait for other clients and cannot be parked, the leader lets it wait until the requesting
+    // client has timed out. An earlier error response would make the requesting client search for another leader.
+    let deadline = Instant::now() + incoming.timeout;
+    let patience = match message.session().filter(|_| incoming.version >= WireVersion::V4 && may_park(&message)) {
+        Some(session) => Patience::or_parked(&leader, deadline, (session, wake_ticket(incoming.request))),
+        None => Patience::until(deadline),
+    };
+    match serve(context, &leader, (peer, grant), incoming, &patience, message).await {
+        Ok(reply) => with_root(grant.folder, || Answer::message(&reply)),
+        Err(_) if patience.is_parked() => Answer::message(&MetadataReply::Busy),
+        // The client discards or replays its changes when it is told that its session has ended. A leader without a
+        // quorum cannot know that.
+        Err(fenced @ ServiceError::SessionFenced { .. }) => context.group.linearize().await.and(Err(fenced)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether the response to a request may be `Busy`. The wait for a turn is short, and a batch waits for no
+/// exclusive lease.
+fn may_park(message: &MetadataRequest) -> bool {
+    match message {
+        MetadataRequest::Query { .. } => true,
+        MetadataRequest::Mutate { mutation, .. } | MetadataRequest::MutateFor { mutation, .. } => {
+            !matches!(mutation, Mutation::Batch { .. })
+        }
+        _ => false,
+    }
+}
+
+async fn serve(
+    context: &Arc<Context>,
+    leader: &Arc<Leader>,
+    (peer, grant): (&PeerIdentity, Grant),
+    incoming: &Incoming,
+    patience: &Patience,
+    message: MetadataRequest,
+) -> Result<MetadataReply, ServiceError> {
     let (message, in_turn) = message.without_turn();
     let (mut message, user) = message.without_user();
+    let session = message.session();
     checks::check(&message)?;
-    let deadline = Instant::now() + incoming.timeout;
-    let admission = scope::admit(context, &leader, deadline, (&peer.name, grant), &mut message).await?;
-    moved_directories::flush_holders(context, &leader, deadline, &message).await?;
+    let admission = scope::admit(context, leader, patience, (&peer.name, grant), &mut message).await?;
+    moved_directories::flush_holders(context, leader, patience, &message).await?;
     let mut reply = match message {
         MetadataRequest::Grant { .. } => {
             MetadataReply::Grant(KnownGrant { grant, is_subdirectory: grant.folder != InodeId::ROOT })
@@ -69,7 +109,7 @@ pub(super) async fn handle(
             snapshot_reads::list(context, (session, grant), directory, of_ancestors, name).await?
         }
         MetadataRequest::QueryAt { session, snapshot, query } => {
-            snapshot_reads::query(context, leader, (session, grant), snapshot, query).await?
+            snapshot_reads::query(context, leader.clone(), (session, grant), snapshot, query).await?
         }
         MetadataRequest::SnapshotChanges { session, comparison, from } => {
             let read = move |view: &dyn ReadView| changes::page(view, grant.folder, comparison, from).map_err(broken);
@@ -86,12 +126,19 @@ pub(super) async fn handle(
             MetadataReply::Usage(usage.ok_or(FsError::Stale))
         }
         MetadataRequest::Manage { request, .. } => {
-            MetadataReply::Managed(management::handle(context, &leader, peer, incoming, request).await?)
+            MetadataReply::Managed(management::handle(context, leader, peer, incoming, request).await?)
         }
         MetadataRequest::Gateway { request, .. } => {
             MetadataReply::Gateway(gateways::serve(context, peer, incoming.request, request).await?)
         }
-        message => answer(context, leader, peer, incoming, user, in_turn, message).await?,
+        MetadataRequest::ResumeSession { session, epoch } => {
+            resumption::resume(context, leader, incoming.request, session, epoch).await?
+        }
+        MetadataRequest::Holdings { session, after } => resumption::holdings(context, session, after).await?,
+        MetadataRequest::ReportLosses { session, report } => {
+            loss_reports::record(context, leader, (peer, grant), session, report).await?
+        }
+        message => answer(context, leader.clone(), peer, incoming, patience, (user, in_turn), message).await?,
     };
     if let MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } = &mut reply {
         *statfs = reports::tightest(&*context.group.view(), grant.folder).map_err(broken)?.apply_to(*statfs);
@@ -100,7 +147,10 @@ pub(super) async fn handle(
         compat::v2::translate_quota_error(&mut reply);
     }
     scope::limit_reply(context, &admission, &mut reply)?;
-    with_root(grant.folder, || Answer::message(&reply))
+    if let Some(session) = session.filter(|_| incoming.version < WireVersion::V4) {
+        compat::v3::end_session_on_conflict(context, leader, incoming.request, session, &reply).await?;
+    }
+    Ok(reply)
 }
 
 async fn answer(
@@ -108,15 +158,12 @@ async fn answer(
     leader: Arc<Leader>,
     peer: &PeerIdentity,
     incoming: &Incoming,
-    user: Option<u32>,
-    in_turn: bool,
+    patience: &Patience,
+    (user, in_turn): (Option<u32>, bool),
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
     let received = context.clock.monotonic();
-    // If a request has to wait for other clients, the leader lets it wait until the requesting client has timed out. An
-    // earlier error response would make the requesting client search for another leader.
-    let deadline = Instant::now() + incoming.timeout;
     match message {
         MetadataRequest::OpenSession { client } => {
             let reply = sessions::open(context, &leader, request, peer, client).await?;
@@ -129,7 +176,7 @@ async fn answer(
             leader.access.record_address(session, incoming.from);
             let reserve = checks::bounded(reserve);
             let sent = KeepAlive { session, epoch, leases, reserve, received };
-            sessions::keep_alive(context, &leader, deadline, sent).await
+            sessions::keep_alive(context, &leader, patience.deadline, sent).await
         }
         MetadataRequest::CloseSession { session, epoch } => {
             sessions::close(context, &leader, request, session, epoch).await
@@ -154,22 +201,22 @@ async fn answer(
             // (`ticket` is 0) waits here until that release is complete. A blocking request waits in the lock queue
             // instead, and is woken when the conflicting lock is released.
             if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
-                await_releases(context, &leader, deadline, stamp.session, lock).await?;
+                await_releases(context, &leader, patience, stamp.session, lock).await?;
             }
             let mutation = leader.locks.enqueue(context, stamp.session, mutation);
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
             let sent =
                 MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for, in_turn };
-            let reply = mutations::mutate(context, &leader, request, deadline, sent).await?;
+            let reply = mutations::mutate(context, &leader, request, patience, sent).await?;
             if is_v1_commit { compat::v1::commit_reply(context, &leader, reply).await } else { Ok(reply) }
         }
         MetadataRequest::Query { session, query, lease } => {
             leader.sessions.renew_if_known(session, received);
             if let Query::LockInTheWay { lock, .. } = &query {
-                await_releases(context, &leader, deadline, session, lock).await?;
+                await_releases(context, &leader, patience, session, lock).await?;
             }
             let sent = QueryRequest { session, query: &query, lease };
-            queries::answer(context, &leader, deadline, &sent).await
+            queries::answer(context, &leader, patience, &sent).await
         }
         MetadataRequest::Reclaim { session, inodes } => {
             leader.sessions.renew_if_known(session, received);
@@ -187,6 +234,7 @@ async fn answer(
                 biased;
                 recalls = sessions::poll(context, &leader, session, wait) => recalls?,
                 checks = leader.release_checks.next(&leader.leases, session) => checks,
+                wakes = leader.parked.next(&leader.leases, session) => wakes,
             }))
         }
         MetadataRequest::RecallsDone { session, recalls } => {
@@ -219,7 +267,6 @@ async fn answer(
         }
         MetadataRequest::StillSending { session } => {
             leader.sessions.renew_if_known(session, received);
-            leader.leases.with(|table| table.is_sending(session, received));
             Ok(MetadataReply::Done)
         }
         MetadataRequest::Distances { session, asked, leader_us, others_us } => {
@@ -245,6 +292,9 @@ async fn answer(
         | MetadataRequest::Usage { .. }
         | MetadataRequest::Gateway { .. }
         | MetadataRequest::Manage { .. }
+        | MetadataRequest::ResumeSession { .. }
+        | MetadataRequest::Holdings { .. }
+        | MetadataRequest::ReportLosses { .. }
         | MetadataRequest::PoolOf { .. } => Err(ServiceError::Invalid {
             reason: "this request should have been handled at an earlier stage".to_owned(),
         }),

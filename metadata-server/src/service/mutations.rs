@@ -19,15 +19,16 @@ use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::audit::{self, Audited, Author};
+use super::lease_releases;
 use super::scope;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::{MutationFence, deadline_missed};
+use crate::leader::sessions::mutation_fence::{MutationFence, Patience, deadline_missed};
 use crate::leader::sessions::turn_queues::QueuePlace;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::plan::{self, AffectedInode};
-use crate::namespace::{self, cluster};
+use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
 
 /// The interval between attempts to determine the outcome of a command.
@@ -69,10 +70,10 @@ pub(super) async fn mutate(
     context: &Arc<Context>,
     leader: &Arc<Leader>,
     request: RequestId,
-    deadline: Instant,
+    patience: &Patience,
     sent: MutationRequest,
 ) -> Result<MetadataReply, ServiceError> {
-    let session = sent.stamp.session;
+    let (session, deadline) = (sent.stamp.session, patience.deadline);
     let mut first_place = wait_for_turn(context, leader, deadline, &sent).await?;
     let mut refused = BTreeSet::new();
     let mut affected = affected(context, &sent, &refused)?;
@@ -84,7 +85,7 @@ pub(super) async fn mutate(
             return Ok(MetadataReply::NotCovered { inodes });
         }
         let removes_last_name = affected.iter().any(|known| known.last_name);
-        let keep_open = fence.ready(context, deadline).await?;
+        let keep_open = fence.ready(context, patience).await?;
         let removed = affected.iter().filter(|known| known.last_name).map(|known| known.inode);
         let keep_open = scope::permitted_readers(context, leader, keep_open, removed).map_err(broken)?;
         if sent.is_hold() {
@@ -99,7 +100,8 @@ pub(super) async fn mutate(
         };
         let audited = audit::begin(context, &sent.author, sent.stamp, &sent.mutation);
         let outcome;
-        (fence, outcome) = propose(context, leader, request, fence, action, audited).await?;
+        let releases = (session, lease_releases::candidates(&sent.mutation));
+        (fence, outcome) = propose(context, leader, request, fence, action, audited, releases).await?;
         match outcome {
             Outcome::Mutated { result, changed, remembered } => {
                 leader.locks.changed(context, session, &sent.mutation, &result);
@@ -114,7 +116,7 @@ pub(super) async fn mutate(
                     first_place = wait_for_turn(context, leader, deadline, &sent).await?;
                 }
                 affected = self::affected(context, &sent, &refused)?;
-                fence.extend(|table, id| enter(context, table, id, &mut affected, &sent));
+                fence.extend(|table, id| enter(context, table, id, &mut affected, &sent))?;
             }
             Outcome::Fenced => return Err(ServiceError::SessionFenced { session }),
             Outcome::BadSequence => return Err(ServiceError::BadSequence),
@@ -158,6 +160,13 @@ fn affected(
 ) -> Result<Vec<AffectedInode>, ServiceError> {
     let view = context.group.view();
     let mut affected = plan::plan(&*view, &sent.mutation).map_err(broken)?;
+    // A change that conflicts with another client's is refused, so it must not disturb that client.
+    if !sent.is_batch()
+        && !affected.is_empty()
+        && claims::refuses(&*view, sent.stamp.session, &sent.mutation).map_err(broken)?
+    {
+        affected.clear();
+    }
     // A batch must not wait for another client's exclusive lease, because that client's batch may be waiting too. A
     // correct batch changes no such inode, but its plan can include one. This happens if the batch is a retry that has
     // already been applied, or if it releases an unlinked file that only the other client has registered. If the batch
@@ -217,13 +226,18 @@ fn enter(
     id: MutationId,
     affected: &mut [AffectedInode],
     sent: &MutationRequest,
-) -> Readiness {
-    let now = context.clock.monotonic();
+) -> Result<Readiness, ServiceError> {
+    let (session, now) = (sent.stamp.session, context.clock.monotonic());
     if sent.in_turn {
         table.wait_for_turn(id);
     }
     let mut needs = Vec::with_capacity(affected.len());
     for known in affected {
+        // The lease may have been released since the plan was made. Under the table's lock, a release is either in the
+        // state, or finds the recall in the table and completes it.
+        if known.exclusive.is_some_and(|holder| holder != session) {
+            known.exclusive = cluster::exclusive_holder(&*context.group.view(), known.inode).map_err(broken)?;
+        }
         known.take &= sent.is_batch()
             || table.may_take_exclusive(id, known.inode, now)
             || table.may_take_turn(id, known.inode, known.exclusive, now);
@@ -237,11 +251,15 @@ fn enter(
         });
     }
     table.need(id, &needs, now);
-    table.poll(id, now)
+    if table.blocked_since(id).is_some() {
+        lease_releases::assert_may_wait(context, session, &sent.mutation).map_err(broken)?;
+    }
+    Ok(table.poll(id, now))
 }
 
 /// Proposes the action in a separate task, which continues even if the request is canceled. The task owns the mutation
-/// fence, so the fence stays in place until the outcome is known.
+/// fence, so the fence stays in place until the outcome is known. `releases` are the exclusive leases of the
+/// sending session that the action may end.
 async fn propose(
     context: &Arc<Context>,
     leader: &Arc<Leader>,
@@ -249,12 +267,16 @@ async fn propose(
     fence: MutationFence,
     action: Action,
     audited: Option<Audited>,
+    (session, releases): (SessionId, Vec<InodeId>),
 ) -> Result<(MutationFence, Outcome), ServiceError> {
     let (context, leader) = (context.clone(), leader.clone());
     let proposing = tokio::spawn(async move {
         let outcome = context.group.propose(request, action).await;
         if let Some(audited) = audited {
             audited.end(&context, &outcome);
+        }
+        if let Ok(Outcome::Mutated { .. }) = &outcome {
+            lease_releases::complete_recalls(&context, &leader, session, &releases).map_err(broken)?;
         }
         match outcome {
             Ok(outcome) => Ok((fence, outcome)),
@@ -296,16 +318,9 @@ fn answer(
     remembered: bool,
 ) -> Result<MetadataReply, StorageError> {
     let session = sent.stamp.session;
-    let progress = matches!(
-        sent.mutation,
-        Mutation::Commit { .. }
-            | Mutation::CommitStored { .. }
-            | Mutation::GiveUpExclusive { .. }
-            | Mutation::Batch { .. }
-    );
     let grants = plan::needs_mutation_fence(&sent.mutation) && !remembered;
     let written = if grants { &changed[..] } else { &[] };
-    let (granted, epoch) = fence.finish(context, written, progress);
+    let (granted, epoch) = fence.finish(context, written);
     let view = context.group.view();
     if sent.is_batch() {
         let changed = not_held(context, &fence, &*view, session, changed, &granted)?;

@@ -15,8 +15,7 @@ use tokio::time::Instant;
 
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::MutationFence;
-use crate::lease::{LeaseTable, Need};
+use crate::leader::sessions::mutation_fence::{MutationFence, Patience, recall_all, still_held};
 use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};
 
@@ -34,7 +33,7 @@ pub(super) struct QueryRequest<'q> {
 pub(super) async fn answer(
     context: &Context,
     leader: &Arc<Leader>,
-    deadline: Instant,
+    patience: &Patience,
     sent: &QueryRequest<'_>,
 ) -> Result<MetadataReply, ServiceError> {
     // The leader recalls another client's exclusive lease before it grants any shared lease. In the opposite order, the
@@ -44,7 +43,7 @@ pub(super) async fn answer(
     if let Some(inode) = needs_of_holder(sent.query)
         && let Some(holder) = other_exclusive_holder(&*context.group.view(), sent.session, inode).map_err(broken)?
     {
-        recall_exclusive(context, leader, deadline, Some(sent.session), inode, holder).await?;
+        recall_exclusive(context, leader, patience, Some(sent.session), inode, holder).await?;
     }
     loop {
         let mut grants = LeaseGrants::new(context, leader, sent);
@@ -60,10 +59,10 @@ pub(super) async fn answer(
                 return Ok(MetadataReply::Answered { answer: complete(leader, answer), sequence, grant });
             }
             Read::Exclusive { inode, holder } => {
-                recall_exclusive(context, leader, deadline, Some(sent.session), inode, holder).await?;
+                recall_exclusive(context, leader, patience, Some(sent.session), inode, holder).await?;
             }
         }
-        if Instant::now() >= deadline {
+        if Instant::now() >= patience.deadline {
             return Err(ServiceError::Unavailable {
                 reason: "other clients are continuously writing to the file".into(),
             });
@@ -76,23 +75,20 @@ pub(super) async fn answer(
 pub(super) async fn recall_exclusive(
     context: &Context,
     leader: &Arc<Leader>,
-    deadline: Instant,
+    patience: &Patience,
     session: Option<SessionId>,
     inode: InodeId,
     holder: SessionId,
 ) -> Result<(), ServiceError> {
-    let need = Need { inode, change: false, exclusive: Some(holder), last_name: false, suspended: false, open: false };
-    let recall = |table: &mut LeaseTable, id| {
+    let Some(session) = session else {
+        return recall_all(context, leader, patience.deadline, vec![(inode, holder)]).await;
+    };
+    let mut fence = MutationFence::begin(leader, session, |table, id| {
         let now = context.clock.monotonic();
-        table.need(id, &[need], now);
-        table.poll(id, now)
-    };
-    let mut fence = match session {
-        Some(session) => MutationFence::begin(leader, session, recall)?,
-        None => MutationFence::without_session(leader, recall),
-    };
-    fence.ready(context, deadline).await?;
-    Ok(())
+        table.need(id, &still_held(&*context.group.view(), &[(inode, holder)])?, now);
+        Ok(table.poll(id, now))
+    })?;
+    fence.ready(context, patience).await.map(drop)
 }
 
 /// The result of reading the state.

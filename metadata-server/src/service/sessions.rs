@@ -17,11 +17,12 @@ use tokio::time::Instant;
 use super::mutations;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::RECALLS_PER_LOCK;
 use crate::leader::sessions::session_end;
 use crate::lease::Renewal;
-use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
+use crate::namespace::{claims, cluster};
 
 /// The maximum length of a client name, in bytes. Longer names are truncated.
 const CLIENT_NAME_MAX_BYTES: usize = 512;
@@ -50,7 +51,8 @@ pub(super) async fn open(
     client.truncate(cut);
     tracing::info!(request = request.0, %client, "opening a session");
     let (name, slots) = (client.clone(), tunables().session_slots);
-    let action = match context.features()?.has(Feature::AccessControl) {
+    let features = context.features()?;
+    let action = match features.has(Feature::AccessControl) {
         true => Action::OpenSessionOf { client: name, slots, certificate: peer.name.clone() },
         false => Action::OpenSession { client: name, slots },
     };
@@ -67,14 +69,14 @@ pub(super) async fn open(
                 // A client chooses its own name and could claim the name of another client. A matching name therefore
                 // counts only if both sessions belong to the same certificate.
                 if leader.access.is_owner(context, older.session, &peer.name)? == Some(true) {
-                    leader.sessions.supersede(older.session);
+                    leader.sessions.supersede(older.session, now);
                 }
             }
             Ok(MetadataReply::Session {
                 session,
                 epoch,
                 slots: tunables().session_slots,
-                timeout_ms: context.options.timings.session_timeout.as_millis() as u32,
+                timeout_ms: context.options.timings.silence_limit(features.has(Feature::Claims)).as_millis() as u32,
                 servers: context.group.addresses(),
             })
         }
@@ -101,14 +103,18 @@ pub(super) async fn keep_alive(
     sent: KeepAlive,
 ) -> Result<MetadataReply, ServiceError> {
     let fenced = ServiceError::SessionFenced { session: sent.session };
-    let table = {
-        let view = context.fresh_view().await?;
+    let revocations = leader.leases.revocations();
+    let (table, has_claims) = {
+        let view = context.leader_view().await?;
         let record = cluster::session(&*view, sent.session).map_err(broken)?;
         if record.is_none_or(|record| record.epoch != sent.epoch) {
             return Err(fenced);
         }
-        cluster::table_epoch(&*view).map_err(broken)?
+        (cluster::table_epoch(&*view).map_err(broken)?, claims::has_any(&*view, sent.session).map_err(broken)?)
     };
+    if has_claims {
+        recall_claims(context, leader, sent.session)?;
+    }
     leader.sessions.renew(sent.session, context.clock.monotonic());
     let notify = leader.leases.session_notify(sent.session);
     let ended = leader.ended();
@@ -119,6 +125,10 @@ pub(super) async fn keep_alive(
         let renewal = leader.leases.with(|table| table.keep_alive(sent.session, sent.leases, sent.received, now));
         let until = match renewal {
             Renewal::Renewed { epoch, exclusive } => {
+                // The client may take a claim for a lease, so it must not use any exclusive lease. The table counts the
+                // renewal all the same, which gives the client its time for the recalls of its remaining leases.
+                let may_have_claims = has_claims || leader.leases.revocations() != revocations;
+                let exclusive = if may_have_claims { Duration::ZERO } else { exclusive };
                 break (epoch, exclusive, leader.reserve.report(sent.session, sent.reserve));
             }
             Renewal::Changed { epoch } => break (epoch, Duration::ZERO, None),
@@ -143,6 +153,17 @@ pub(super) async fn keep_alive(
         exclusive_lease_ms: exclusive.as_millis() as u32,
         reserve,
     })
+}
+
+/// Asks a session to release its claims, unless it is already being asked. The claims may stem from an expiry, from an
+/// earlier leader, or from a lease that the session acquired again while the revocation was in flight.
+fn recall_claims(context: &Context, leader: &Leader, session: SessionId) -> Result<(), ServiceError> {
+    if !leader.leases.with(|table| table.is_recalling_claims(session)) {
+        for inodes in claims::of_session(&*context.group.view(), session).map_err(broken)?.chunks(RECALLS_PER_LOCK) {
+            leader.leases.with(|table| table.recall_claims(session, inodes, context.clock.monotonic()));
+        }
+    }
+    Ok(())
 }
 
 /// Grants leases on open files again after the lease epoch has changed. The leases are granted before the attributes

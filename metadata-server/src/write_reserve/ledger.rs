@@ -74,7 +74,13 @@ impl Ledger {
         self.holders.entry(session).or_default();
     }
 
-    /// Removes a session that has ended, and releases its reservation.
+    /// Records that a session was resumed. It keeps its reservation, but the numbers of its reports start at 1 again.
+    pub fn resume(&mut self, session: SessionId) {
+        self.holders.entry(session).or_default().number = 0;
+    }
+
+    /// Removes a session that has ended or has been silent for long, and releases its reservation. If the session
+    /// reports again, its reservation counts again.
     pub fn end(&mut self, session: SessionId) {
         self.unreported.remove(&session);
         if let Some(holder) = self.holders.remove(&session) {

@@ -166,6 +166,9 @@ impl Model {
             MetadataRequest::OpenSession { .. }
             | MetadataRequest::KeepAlive { .. }
             | MetadataRequest::CloseSession { .. }
+            | MetadataRequest::ResumeSession { .. }
+            | MetadataRequest::Holdings { .. }
+            | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::Reclaim { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }

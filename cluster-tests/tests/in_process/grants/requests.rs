@@ -6,10 +6,11 @@ use bytes::Bytes;
 use cairn_cluster_tests::memory_cluster::name;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionId, SnapshotId, TableEpoch};
+use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionEpoch, SessionId, SnapshotId, TableEpoch};
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::losses::LossReport;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, MetadataRequest, Mutation, NewNode, OpenMode, Query, Stamp, TakenFor, TimeChange,
@@ -194,6 +195,8 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
     let (generation, known) = (LeaseGeneration::default(), TableEpoch(0));
     let taken_for = vec![TakenFor { parent: directory, name: name(ENTRY), inode: file }];
     let nothing = Mutation::Release { opens: Vec::new() };
+    let (reason, named, wanted) = ("a test".to_owned(), Vec::new(), vec![file]);
+    let report = LossReport { id: 1, reason, recovery: None, count: 1, lost_bytes: 0, named, top: directory, wanted };
     vec![
         MetadataRequest::OpenSession { client: "another".into() },
         MetadataRequest::KeepAlive { session, epoch, leases: generation, reserve: ReserveReport::default() },
@@ -229,6 +232,9 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::Manage { session, request: ManageRequest::SetQuota { directory, quota: Quota::default() } },
         MetadataRequest::Gateway { session, request: GatewayRequest::Fetch { keys: None, buckets: None } },
         MetadataRequest::MutateInTurn { stamp, mutation: Mutation::AcquireExclusive { inode: file }, covered: vec![] },
-        MetadataRequest::CloseSession { session, epoch },
+        MetadataRequest::Holdings { session, after: None },
+        MetadataRequest::ReportLosses { session, report },
+        MetadataRequest::ResumeSession { session, epoch },
+        MetadataRequest::CloseSession { session, epoch: SessionEpoch(epoch.0 + 1) },
     ]
 }

@@ -11,9 +11,10 @@ use super::channel::Channel;
 use super::compat;
 use super::error::ClientError;
 use super::lease_clock::LeaseClock;
-use super::sender_memory::SenderMemory;
-use super::slot_pool::{Slot, SlotPool};
+use super::sender_memory::{NoCache, SenderMemory};
+use super::slot_pool::{Slot, SlotClass, SlotPool};
 use super::space_reservation::SpaceReservation;
+use super::wakes::{Wake, Wakes};
 use cairn_net::membership::table_cache::TableCache;
 use cairn_proto::clock::Clock;
 use cairn_proto::ids::{LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
@@ -58,6 +59,8 @@ pub(super) struct Session {
     pub(super) renew_now: Notify,
     pub(super) table_fetch: tokio::sync::Mutex<()>,
     pub(super) slots: SlotPool,
+    /// The calls that the leader may tell to wait.
+    pub(super) wakes: Wakes,
     /// The number of queries and mutations since this count was last reported to the leader.
     pub(super) asked: AtomicU64,
     pub(super) fenced: watch::Sender<bool>,
@@ -85,6 +88,7 @@ impl Session {
             renew_now: Notify::new(),
             table_fetch: tokio::sync::Mutex::new(()),
             slots,
+            wakes: Wakes::default(),
             asked: AtomicU64::new(0),
             fenced: watch::Sender::new(false),
             closed: AtomicBool::new(false),
@@ -118,6 +122,7 @@ impl Session {
             && !self.fenced.send_replace(true)
         {
             self.leases.end();
+            self.wakes.wake_all();
             tracing::error!(session = %self.id, "the cluster has ended this session");
         }
         result
@@ -148,15 +153,121 @@ impl Session {
         }
     }
 
-    /// Sends a mutation, and retries until there is a definite response.
-    pub(super) async fn settle(
+    /// Sends a query, and repeats it while the leader is busy with another client's lease.
+    pub(super) async fn read(
+        &self,
+        request: RequestId,
+        message: &MetadataRequest,
+        deadline: Instant,
+    ) -> Result<MetadataReply, ClientError> {
+        let (begun, mut wake) = (Instant::now(), self.wakes.subscribe(request));
+        loop {
+            match self.call("read", request, message, deadline).await? {
+                MetadataReply::Busy => wake.wait(deadline.min(self.next_attempt())).await,
+                reply => return Ok(reply),
+            }
+            if Instant::now() >= deadline {
+                let tried = "the leader, which waits for another client to release its lease".to_owned();
+                return Err(ClientError::TimedOut { what: "read", waited: begun.elapsed(), tried });
+            }
+        }
+    }
+
+    /// Returns the time at which a call that the leader has not woken is repeated. The wake may have been lost.
+    fn next_attempt(&self) -> Instant {
+        Instant::now() + self.channel.settings.attempt_timeout
+    }
+
+    /// Performs a mutation, and retries until there is a definite response. While the mutation waits for another
+    /// client, it occupies no request slot.
+    pub(super) async fn perform(
+        &self,
+        request: RequestId,
+        mutation: &Mutation,
+        memory: &dyn SenderMemory,
+    ) -> Result<Changed, ClientError> {
+        let mut wake = self.wakes.subscribe(request);
+        loop {
+            let slot = self.slots.take(SlotClass::of(mutation, memory)).await;
+            let result = self.settle(request, &slot, mutation, memory, &mut wake).await;
+            self.release(request, slot, result.as_ref().err());
+            match result? {
+                Some(changed) => return Ok(changed),
+                None => wake.wait(self.next_attempt()).await,
+            }
+        }
+    }
+
+    /// Returns a slot to the pool, unless the outcome of its mutation is unknown.
+    fn release(&self, request: RequestId, slot: Slot, error: Option<&ClientError>) {
+        match error {
+            None | Some(ClientError::Fs(_)) => self.slots.settled(slot),
+            // If the mutation was rejected before it was proposed to Raft, the next mutation in this request slot can
+            // reuse the sequence number. The slot is also released if the session has ended. An occupied slot would
+            // block the waiting tasks forever, and they would never learn that the session has ended.
+            Some(
+                ClientError::SessionFenced { .. }
+                | ClientError::Refused { .. }
+                | ClientError::NoSpace { .. }
+                | ClientError::ReadOnly
+                | ClientError::Protocol { .. }
+                | ClientError::TooOld { .. },
+            ) => self.slots.unused(slot),
+            Some(
+                error @ (ClientError::TimedOut { .. }
+                | ClientError::NoReplica { .. }
+                | ClientError::OutOfSequence { .. }),
+            ) => {
+                tracing::error!(
+                    %request, slot = %slot.id, %error,
+                    "the outcome of a mutation is unknown; its slot will not be reused"
+                );
+                self.slots.abandon();
+            }
+        }
+    }
+
+    /// Sends a mutation in a slot. Returns `None` if the mutation must wait for another client. It has then not been
+    /// applied, and the slot's sequence number is used up.
+    async fn settle(
         &self,
         request: RequestId,
         slot: &Slot,
         mutation: &Mutation,
         memory: &dyn SenderMemory,
-    ) -> Result<Changed, ClientError> {
+        wake: &mut Wake<'_>,
+    ) -> Result<Option<Changed>, ClientError> {
         let stamp = Stamp { session: self.id, epoch: self.epoch, slot: slot.id, sequence: slot.sequence };
+        memory.is_stamped(stamp);
+        loop {
+            if let Some(changed) = self.send(request, stamp, mutation, memory).await? {
+                return Ok(Some(changed));
+            }
+            // Buffered changes keep their stamp, because the successor of a crashed client concludes from a used
+            // sequence number that they are stored.
+            if !memory.is_write_back() && self.withdraw(stamp).await? {
+                return Ok(None);
+            }
+            wake.wait(self.next_attempt()).await;
+        }
+    }
+
+    /// Uses up a stamp with an empty batch, so that no earlier attempt with that stamp can be applied any more. Returns
+    /// false if such an attempt has come first, in which case the slot has remembered the result of that attempt.
+    async fn withdraw(&self, stamp: Stamp) -> Result<bool, ClientError> {
+        let nothing = Mutation::Batch { operations: Vec::new() };
+        let changed = self.send(RequestId::random(), stamp, &nothing, &NoCache).await?;
+        Ok(matches!(changed, Some(Changed { result: Ok(MutationResult::Batch { .. }), .. })))
+    }
+
+    /// Sends a mutation until the leader responds with its outcome, or with `Busy`, for which `None` is returned.
+    async fn send(
+        &self,
+        request: RequestId,
+        stamp: Stamp,
+        mutation: &Mutation,
+        memory: &dyn SenderMemory,
+    ) -> Result<Option<Changed>, ClientError> {
         let mut mutation = mutation.clone();
         let mut user = memory.user().filter(|_| mutation.is_audited());
         let mut in_turn = memory.waits_for_turn();
@@ -174,7 +285,8 @@ impl Session {
                 false => self.channel.deadline(),
             };
             match self.call("change", request, &message, deadline).await {
-                Ok(MetadataReply::Mutated { result, effects }) => return Ok(Changed { result, effects }),
+                Ok(MetadataReply::Mutated { result, effects }) => return Ok(Some(Changed { result, effects })),
+                Ok(MetadataReply::Busy) => return Ok(None),
                 // The retry uses the same `stamp` (session, epoch, slot and sequence number), so that the leader can
                 // detect a duplicate. A previous attempt may have been applied although its response was lost.
                 Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
@@ -184,7 +296,10 @@ impl Session {
                 // does the same if the leader is too old to support the queue.
                 Err(ClientError::TimedOut { .. } | ClientError::TooOld { .. }) if in_turn => in_turn = false,
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
-                    tracing::warn!(%request, slot = %slot.id, tried, "no response to a mutation yet; sending it again");
+                    tracing::warn!(
+                        %request, slot = %stamp.slot, tried,
+                        "no response to a mutation yet; sending it again"
+                    );
                 }
                 // This retry also keeps the identifying stamp, because the request still describes the same mutation.
                 Err(ClientError::TooOld { .. }) if compat::downgrade(&mut mutation, &mut user) => {}
@@ -233,6 +348,10 @@ pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
         MetadataReply::Usage(_) => "Usage",
         MetadataReply::Managed(_) => "Managed",
         MetadataReply::Gateway(_) => "Gateway",
+        MetadataReply::Resumed(_) => "Resumed",
+        MetadataReply::Holdings(_) => "Holdings",
+        MetadataReply::Losses(_) => "Losses",
+        MetadataReply::Busy => "Busy",
     };
     ClientError::Protocol { reason: format!("{what}: the server responded with {kind}") }
 }

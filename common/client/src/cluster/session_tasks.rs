@@ -15,7 +15,7 @@ use super::introduction;
 use super::session::{ClientEvent, Session};
 use cairn_proto::ids::{LeaseGeneration, RequestId};
 use cairn_proto::limits;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, SessionEvent, is_wake_ticket};
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
 
@@ -96,8 +96,12 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
                 } else {
                     session.leases.lose_shared();
                     let is_announced = std::mem::replace(&mut announced, leases) == leases;
-                    if !is_announced && events.send(ClientEvent::NewGeneration(leases)).is_err() {
-                        return;
+                    if !is_announced {
+                        // A new leader does not know which calls are waiting.
+                        session.wakes.wake_all();
+                        if events.send(ClientEvent::NewGeneration(leases)).is_err() {
+                            return;
+                        }
                     }
                 }
                 session.channel.route.learn(&servers);
@@ -143,7 +147,10 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
         match session.call("wait for events", RequestId::random(), &message, deadline).await {
             Ok(MetadataReply::Events(received)) => {
                 for event in received {
-                    if events.send(ClientEvent::FromLeader(event)).is_err() {
+                    let SessionEvent::Recall { ticket, .. } = event;
+                    if is_wake_ticket(ticket) {
+                        session.wakes.wake(ticket);
+                    } else if events.send(ClientEvent::FromLeader(event)).is_err() {
                         return;
                     }
                 }

@@ -16,7 +16,8 @@ use cairn_proto::ids::{
     CommitSequence, InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch,
 };
 use cairn_proto::protocol::metadata::{
-    ChangeEffects, MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, QueryResult, Statfs,
+    ChangeEffects, MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, QueryResult,
+    SessionEvent, Statfs, wake_ticket,
 };
 use cairn_proto::protocol::{FsError, ServiceError};
 use parking_lot::Mutex;
@@ -50,7 +51,15 @@ struct State {
     slots: HashMap<SlotId, (u64, Result<MutationResult, FsError>)>,
     /// Inodes of the opens that were applied, in order.
     applied: Vec<u64>,
+    /// The opens of inodes from [`LEASED`] on, and all queries, are answered with `Busy`.
+    is_busy: bool,
+    /// An open that is answered with `Busy` is applied by an earlier attempt just afterwards.
+    has_late_attempts: bool,
+    /// The events for the next poll.
+    events: Vec<SessionEvent>,
 }
+
+const LEASED: u64 = 1000;
 
 impl State {
     fn answer(&mut self, message: MetadataRequest) -> Result<MetadataReply, ServiceError> {
@@ -73,12 +82,22 @@ impl State {
                 if stamp.sequence != last + 1 {
                     return Err(ServiceError::BadSequence);
                 }
-                let Mutation::Open { inode, .. } = mutation else { panic!("only opens here") };
+                let Mutation::Open { inode, .. } = mutation else {
+                    assert_eq!(mutation, Mutation::Batch { operations: Vec::new() });
+                    let result = Ok(MutationResult::Batch { stored: Vec::new(), refused: Vec::new() });
+                    self.slots.insert(stamp.slot, (stamp.sequence, result.clone()));
+                    return Ok(mutated(result));
+                };
+                let is_busy = self.is_busy && inode.0 >= LEASED;
+                if is_busy && !self.has_late_attempts {
+                    return Ok(MetadataReply::Busy);
+                }
                 self.applied.push(inode.0);
                 let result = if inode.0 % 10 == 0 { Err(FsError::NotFound) } else { Ok(MutationResult::Done) };
                 self.slots.insert(stamp.slot, (stamp.sequence, result.clone()));
-                mutated(result)
+                if is_busy { MetadataReply::Busy } else { mutated(result) }
             }
+            MetadataRequest::Query { .. } if self.is_busy => MetadataReply::Busy,
             MetadataRequest::Query { .. } => MetadataReply::Answered {
                 answer: Ok(QueryResult::Statfs(Statfs::default())),
                 sequence: CommitSequence(1),
@@ -94,7 +113,7 @@ impl State {
                 reserve: None,
             },
             MetadataRequest::PartitionTable { .. } | MetadataRequest::WholeTable { .. } => MetadataReply::Table(None),
-            MetadataRequest::PollEvents { .. } => MetadataReply::Events(Vec::new()),
+            MetadataRequest::PollEvents { .. } => MetadataReply::Events(std::mem::take(&mut self.events)),
             _ => MetadataReply::Done,
         })
     }
@@ -265,4 +284,49 @@ async fn leases_of_a_leader_count_after_the_check_in_and_end_with_the_next_leade
     group.state.lock().fenced = true;
     wait_until_valid(false).await;
     assert!(!client.leases().read().exclusive_valid(), "nothing is left to a session that was ended");
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_that_wait_for_another_client_hold_no_slot_and_happen_once() {
+    let group = Arc::new(Group::default());
+    *group.state.lock() = State { leader: Some(1), is_busy: true, ..State::default() };
+    let client = client(&group, Duration::from_secs(5)).await;
+    let inodes = LEASED + 1..LEASED + 10;
+    let waiting = Vec::from_iter(inodes.clone().map(|n| client.submit(RequestId(n), open(n), Arc::new(NoCache))));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    client.mutate(RequestId::random(), open(1), Arc::new(NoCache)).await.expect("nine calls wait, with four slots");
+    group.state.lock().is_busy = false;
+    for changed in futures::future::join_all(waiting).await {
+        assert_eq!(changed.unwrap().result, Ok(MutationResult::Done));
+    }
+    let mut applied = group.state.lock().applied.clone();
+    applied.sort_unstable();
+    assert_eq!(applied, Vec::from_iter([1].into_iter().chain(inodes)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_an_earlier_attempt_applies_after_busy_is_not_sent_with_a_new_number() {
+    let group = Arc::new(Group::default());
+    *group.state.lock() = State { leader: Some(1), is_busy: true, has_late_attempts: true, ..State::default() };
+    let client = client(&group, Duration::from_secs(5)).await;
+    let changed = client.mutate(RequestId::random(), open(LEASED + 1), Arc::new(NoCache)).await.unwrap();
+    assert_eq!((changed.result, &group.state.lock().applied[..]), (Ok(MutationResult::Done), &[LEASED + 1][..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_that_waits_for_another_client_is_woken_or_times_out() {
+    let group = Arc::new(Group::default());
+    *group.state.lock() = State { leader: Some(1), is_busy: true, ..State::default() };
+    let client = client(&group, Duration::from_secs(5)).await;
+    let begun = Instant::now();
+    let read = client.query(RequestId(1), Query::Statfs, false).await;
+    assert!(matches!(read, Err(ClientError::TimedOut { .. })) && begun.elapsed().as_secs() == 5, "{read:?}");
+    let begun = Instant::now();
+    let (read, ()) = tokio::join!(client.query(RequestId(2), Query::Statfs, false), async {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let (mut state, ticket) = (group.state.lock(), wake_ticket(RequestId(2)));
+        state.is_busy = false;
+        state.events.push(SessionEvent::Recall { inode: InodeId::ROOT, ticket, exclusive: false, last_name: false });
+    });
+    assert!(read.is_ok() && begun.elapsed() < Duration::from_millis(100), "{read:?} after {:?}", begun.elapsed());
 }

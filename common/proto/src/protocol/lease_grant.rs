@@ -2,13 +2,28 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{CommitSequence, InodeId, LeaseGeneration};
+use crate::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId};
 use crate::protocol::attributes::Attributes;
 
 /// A bit in the ticket of a `SessionEvent::Recall` for an exclusive lease. If the bit is set, all clients that are
 /// waiting for the lease are streaming writers, which take turns writing to the file. The holder may then finish its
 /// turn before it handles the recall. An older client ignores the bit and releases the lease immediately.
 pub const AFTER_TURN: u64 = 1 << 62;
+
+/// The highest bit that is set in a [`wake_ticket`]. The tickets of recalls do not have this bit, and those of release
+/// checks have a higher one.
+const WAKE: u64 = 1 << 61;
+
+/// Returns the ticket of the `SessionEvent::Recall` that tells a client to repeat a request after the response `Busy`.
+/// Such an event recalls nothing, and is not acknowledged.
+pub fn wake_ticket(request: RequestId) -> u64 {
+    WAKE | (request.0 % WAKE)
+}
+
+/// Returns whether a ticket is the [`wake_ticket`] of a request.
+pub fn is_wake_ticket(ticket: u64) -> bool {
+    ticket / WAKE == 1
+}
 
 /// The shared leases that are granted with a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,4 +59,22 @@ pub struct Covered {
     /// If the mutation removes the last link of such a file, the cluster registers the client as a reader, so that the
     /// file stays readable. The client releases that registration when the application closes the file.
     pub open: bool,
+}
+
+/// An event that a client must handle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionEvent {
+    /// The client must release its leases on an inode and then send `RecallDone`, because another client is waiting for
+    /// the inode.
+    Recall {
+        /// The inode.
+        inode: InodeId,
+        /// The ID of the recall, which the client returns in `RecallDone`.
+        ticket: u64,
+        /// The recall includes the exclusive lease. The client flushes its changes, sends `GiveUpExclusive`, and then
+        /// sends `RecallDone`.
+        exclusive: bool,
+        /// The inode's last link is being removed. The client must report whether an application has the file open.
+        last_name: bool,
+    },
 }

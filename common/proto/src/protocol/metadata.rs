@@ -6,8 +6,10 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use super::attributes::{AccessRule, Attributes, NodeKind};
-pub use super::lease_grant::{AFTER_TURN, ChangeEffects, Covered, LeaseGrant};
+pub use super::attributes::{AccessRule, Attributes, DirectoryEntry, NodeKind};
+pub use super::lease_grant::{
+    AFTER_TURN, ChangeEffects, Covered, LeaseGrant, SessionEvent, is_wake_ticket, wake_ticket,
+};
 pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,
     TimeChange, XattrMode,
@@ -26,10 +28,12 @@ use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::catalog::{GatewayReply, GatewayRequest};
 use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
+use crate::protocol::losses::{LossReceipt, LossReport};
 use crate::protocol::management::{ManageReply, ManageRequest};
 use crate::protocol::programs::Program;
 use crate::protocol::publication::ScannedName;
 use crate::protocol::quotas::InodeUsage;
+use crate::protocol::resumption::{Holding, Resumed};
 use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use crate::protocol::snapshots::VisibleSnapshot;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
@@ -172,8 +176,8 @@ pub enum MetadataRequest {
         /// The blocks, at most `MAX_DELETES`.
         blocks: Vec<BlockId>,
     },
-    /// Reports that the client is making progress with a recall. Since its previous report, the client has sent more of
-    /// the file data that the recall is waiting for. Response: `Done`.
+    /// Reports that the client has sent more of the file data that a recall is waiting for. Only the leaders of release
+    /// 0.3.0 and older need this report. Response: `Done`.
     StillSending {
         /// The session.
         session: SessionId,
@@ -321,6 +325,31 @@ pub enum MetadataRequest {
         /// The request.
         request: GatewayRequest,
     },
+    // The following variants were added in cairn/4.
+    /// Continues a session in the next epoch, even if the session has expired. The session keeps its exclusive leases,
+    /// claims, registrations and locks, but loses its shared leases. The client must no longer use those. A repeated
+    /// request receives the same epoch. Response: `Resumed`, or `SessionFenced` if the session was closed or evicted.
+    ResumeSession {
+        /// The session.
+        session: SessionId,
+        /// The session's epoch so far.
+        epoch: SessionEpoch,
+    },
+    /// Lists what the cluster has recorded for the session, ordered by inode. Response: `Holdings`.
+    Holdings {
+        /// The session.
+        session: SessionId,
+        /// The last inode of the previous page.
+        after: Option<InodeId>,
+    },
+    /// Reports acknowledged changes that the client could not store, so that administrators see them. Response:
+    /// `Losses`.
+    ReportLosses {
+        /// The session.
+        session: SessionId,
+        /// The losses.
+        report: LossReport,
+    },
 }
 
 /// Identifies the sender of a mutation and the session slot that the mutation uses. The slot ensures that the mutation
@@ -466,22 +495,6 @@ pub enum Query {
     },
 }
 
-/// An entry of a directory.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct DirectoryEntry {
-    /// The file name.
-    pub name: Name,
-    /// The inode that the entry refers to.
-    pub inode: InodeId,
-    /// The inode's kind.
-    pub kind: NodeKind,
-    /// The position of the entry in the directory, which is at least 3 and below 2^63. The position never changes while
-    /// the entry exists. The cookies 1 and 2 are reserved for `.` and `..`, which the server does not return.
-    pub cookie: u64,
-    /// The attributes, if they were requested.
-    pub attributes: Option<Attributes>,
-}
-
 impl Query {
     /// Returns the inode that the query concerns, if there is one.
     pub fn inode(&self) -> Option<InodeId> {
@@ -563,24 +576,6 @@ pub enum QueryResult {
         extents: Option<Vec<Extent>>,
         /// The version of the data.
         data_version: DataVersion,
-    },
-}
-
-/// An event that a client must handle.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SessionEvent {
-    /// The client must release its leases on an inode and then send `RecallDone`, because another client is waiting for
-    /// the inode.
-    Recall {
-        /// The inode.
-        inode: InodeId,
-        /// The ID of the recall, which the client returns in `RecallDone`.
-        ticket: u64,
-        /// The recall includes the exclusive lease. The client flushes its changes, sends `GiveUpExclusive`, and then
-        /// sends `RecallDone`.
-        exclusive: bool,
-        /// The inode's last link is being removed. The client must report whether an application has the file open.
-        last_name: bool,
     },
 }
 
@@ -686,6 +681,17 @@ pub enum MetadataReply {
     Managed(Result<ManageReply, FsError>),
     /// The outcome of a gateway's request.
     Gateway(Result<GatewayReply, FsError>),
+    // The following variants were added in cairn/4.
+    /// The session continues.
+    Resumed(Resumed),
+    /// A page of what the cluster has recorded for a session. Only the last page is empty.
+    Holdings(Vec<Holding>),
+    /// The leader has recorded the losses.
+    Losses(LossReceipt),
+    /// This attempt of a `Query` or a mutation has had no effect, because it would have to wait for another client's
+    /// exclusive lease. The leader keeps the request's place for a short time. The client repeats the request under the
+    /// same request ID when it receives the event with the [`wake_ticket`] of that ID, or after one attempt timeout.
+    Busy,
 }
 
 impl MetadataRequest {
@@ -736,6 +742,9 @@ impl MetadataRequest {
             | Self::Gateway { session, .. }
             | Self::PoolOf { session, .. }
             | Self::Describe { session, .. }
+            | Self::ResumeSession { session, .. }
+            | Self::Holdings { session, .. }
+            | Self::ReportLosses { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {
                 Some(stamp.session)
@@ -772,6 +781,7 @@ impl Versioned for MetadataRequest {
             | Self::Usage { .. }
             | Self::Gateway { .. }
             | Self::Manage { .. } => WireVersion::V3,
+            Self::ResumeSession { .. } | Self::Holdings { .. } | Self::ReportLosses { .. } => WireVersion::V4,
             _ => WireVersion::V1,
         }
     }

@@ -105,7 +105,8 @@ impl Access {
         }
         let view = context.group.view();
         if cluster::session(&*view, session).map_err(broken)?.is_none() {
-            return Ok(None);
+            // An expired session still has its owner, who may resume it.
+            return Ok(access::session_owner(&*view, session).map_err(broken)?.map(|owner| owner == certificate));
         }
         let owner = access::session_owner(&*view, session).map_err(broken)?;
         let is_allowed = is_owner(&owner);

@@ -50,6 +50,12 @@ impl Worker for Enforcement {
     }
 }
 
+/// Returns whether the access rights of a session's certificate have changed since the session was opened. The worker
+/// misses such a change if the session has expired and is resumed later.
+pub(crate) fn is_outdated(context: &Context, session: SessionId) -> Result<bool, ServiceError> {
+    Ok(overdue(context, &Changes::new())?.is_some_and(|(_, sessions)| sessions.contains(&session)))
+}
+
 /// The time of the latest revocation or grant change for each certificate.
 type Changes = BTreeMap<String, Timestamp>;
 

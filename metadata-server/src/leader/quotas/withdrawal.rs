@@ -3,16 +3,20 @@
 
 use std::time::Duration;
 
-use cairn_proto::limits::SESSION_TIMEOUT;
 use tokio::time::Instant;
 
 use crate::leader::context::{broken, read_state};
 use crate::leader::leadership::Term;
-use crate::leader::sessions::mutation_fence::recall_all;
+use crate::leader::sessions::mutation_fence::recall_without_waiting;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::usage::reports;
 
-/// Recalls the leases that exist at the start of a run.
+/// The delay after a run that has found leases. The operation logs that the clients then send may create further
+/// leases.
+const BUSY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Recalls the leases that exist at the start of a run. The worker does not wait for the holders, so a frozen client
+/// keeps its leases and delays no other client's recall.
 pub(crate) struct LeaseWithdrawal;
 
 impl Worker for LeaseWithdrawal {
@@ -26,12 +30,9 @@ impl Worker for LeaseWithdrawal {
             return Ok(Next::Idle);
         }
         let held = read_state(move || reports::leases_to_withdraw(&*view)).await?;
-        if held.is_empty() {
-            // A quota can stay full for long, and the search reads every exclusive lease of the cluster.
-            return Ok(Next::After(Self::INTERVAL.max(began.elapsed() * 4)));
-        }
-        recall_all(context, leader, began + SESSION_TIMEOUT, held).await.map_err(Failure::expected)?;
-        // The operation logs that the clients have just sent may have created further leases.
-        Ok(Next::After(Duration::from_millis(1)))
+        recall_without_waiting(context, leader, &held).await?;
+        // A quota can stay full for long, and the search reads every exclusive lease of the cluster.
+        let interval = if held.is_empty() { Self::INTERVAL } else { BUSY_INTERVAL };
+        Ok(Next::After(interval.max(began.elapsed() * 4)))
     }
 }

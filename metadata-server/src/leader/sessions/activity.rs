@@ -5,7 +5,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use cairn_proto::ids::SessionId;
+use cairn_proto::limits::{KEEP_ALIVE_INTERVAL, SHARED_LEASE};
 use parking_lot::Mutex;
+
+/// The timeout of a session that appears to be abandoned. A session appears abandoned if its client was restarted and
+/// has opened a newer session. If the old client process is in fact still running, it renews the session within this
+/// time. If the process is gone, this time is long enough for the session's shared leases to expire.
+const SUPERSEDED_TIMEOUT: Duration = SHARED_LEASE.saturating_add(KEEP_ALIVE_INTERVAL);
 
 /// The last request of each session, on the leader's monotonic clock.
 #[derive(Default)]
@@ -19,36 +25,78 @@ struct Activity {
     at: Duration,
     /// True if the session has sent a request to this leader, and false if it is known only from the replicated state.
     heard: bool,
-    /// Whether the session's client was restarted. Such a session is assumed to belong to a dead process unless further
-    /// requests arrive for the session.
-    superseded: bool,
+    /// The time at which the session's client was restarted. Such a session is assumed to belong to a dead process
+    /// unless further requests arrive for the session.
+    superseded: Option<Duration>,
+    /// The leader has decided that the session expires, so further requests do not save it.
+    is_expiring: bool,
+}
+
+/// A session whose time is over.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Overdue {
+    pub(crate) silence: Duration,
+    pub(crate) is_superseded: bool,
+}
+
+impl Activity {
+    fn new(at: Duration, heard: bool) -> Self {
+        Self { at, heard, superseded: None, is_expiring: false }
+    }
+
+    fn renew(&mut self, now: Duration) {
+        (self.at, self.heard) = (now, true);
+        // A process that was only exiting would be gone by now.
+        self.superseded.take_if(|since| now > *since + SUPERSEDED_TIMEOUT);
+    }
+
+    fn overdue(&self, timeout: Duration, now: Duration) -> Option<Overdue> {
+        let (silence, is_superseded) = (now.saturating_sub(self.at), self.superseded.is_some());
+        let timeout = if is_superseded { timeout.min(SUPERSEDED_TIMEOUT) } else { timeout };
+        (self.is_expiring || silence > timeout).then_some(Overdue { silence, is_superseded })
+    }
 }
 
 impl SessionActivity {
     /// Starts the timer of a session that is in the replicated state but is not tracked yet.
     pub(crate) fn learn(&self, session: SessionId, now: Duration) {
-        self.seen.lock().entry(session).or_insert(Activity { at: now, heard: false, superseded: false });
+        self.seen.lock().entry(session).or_insert(Activity::new(now, false));
     }
 
     /// Restarts the timer for a request that claims to come from a session. Unknown sessions are ignored.
     pub(crate) fn renew_if_known(&self, session: SessionId, now: Duration) {
         if let Some(known) = self.seen.lock().get_mut(&session) {
-            (known.at, known.heard) = (now, true);
+            known.renew(now);
         }
     }
 
     /// Restarts the timer of a session that is known to exist.
     pub(crate) fn renew(&self, session: SessionId, now: Duration) {
-        let mut seen = self.seen.lock();
-        let known = seen.entry(session).or_insert(Activity { at: now, heard: true, superseded: false });
-        (known.at, known.heard) = (now, true);
+        self.seen.lock().entry(session).or_insert(Activity::new(now, true)).renew(now);
+    }
+
+    /// Starts afresh with a session that is being resumed.
+    pub(crate) fn resume(&self, session: SessionId, now: Duration) {
+        self.seen.lock().insert(session, Activity::new(now, true));
     }
 
     /// Records that the same client has opened a newer session.
-    pub(crate) fn supersede(&self, session: SessionId) {
+    pub(crate) fn supersede(&self, session: SessionId, now: Duration) {
         if let Some(known) = self.seen.lock().get_mut(&session) {
-            known.superseded = true;
+            known.superseded = Some(now);
         }
+    }
+
+    /// Keeps a session overdue until it has ended or is resumed, so that an interrupted expiry is repeated.
+    pub(crate) fn set_expiring(&self, session: SessionId) {
+        if let Some(known) = self.seen.lock().get_mut(&session) {
+            known.is_expiring = true;
+        }
+    }
+
+    /// Returns whether there is no session.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.seen.lock().is_empty()
     }
 
     /// Removes a session that has ended.
@@ -61,29 +109,24 @@ impl SessionActivity {
         self.seen.lock().get(&session).filter(|known| known.heard).map(|known| now.saturating_sub(known.at))
     }
 
-    /// Returns the sessions that have been idle for longer than `timeout`, each with its idle time.
-    /// `superseded_timeout` applies instead to sessions whose client was restarted.
-    pub(crate) fn expired(
-        &self,
-        timeout: Duration,
-        superseded_timeout: Duration,
-        now: Duration,
-    ) -> Vec<(SessionId, Duration)> {
-        let seen = self.seen.lock();
-        let mut expired: Vec<_> = seen
-            .iter()
-            .map(|(session, known)| (*session, known.superseded, now.saturating_sub(known.at)))
-            .filter(|(_, superseded, silence)| *silence > if *superseded { superseded_timeout } else { timeout })
-            .map(|(session, _, silence)| (session, silence))
-            .collect();
-        expired.sort_unstable();
-        expired
+    /// Returns `Some` if the session has been idle for longer than `timeout`. A shorter timeout applies to a session
+    /// whose client was restarted.
+    pub(crate) fn overdue(&self, session: SessionId, timeout: Duration, now: Duration) -> Option<Overdue> {
+        self.seen.lock().get(&session)?.overdue(timeout, now)
     }
 
-    /// Extends all deadlines by `gap`. This server was stopped or starved of CPU for that time, so no client could
-    /// reach the server.
-    pub(crate) fn extend_deadlines(&self, gap: Duration) {
-        self.seen.lock().values_mut().for_each(|known| known.at += gap);
+    /// Returns the sessions that are [overdue](Self::overdue), in ascending order.
+    pub(crate) fn silent(&self, timeout: Duration, now: Duration) -> Vec<SessionId> {
+        let seen = self.seen.lock();
+        let overdue = seen.iter().filter(|(_, known)| known.overdue(timeout, now).is_some());
+        let mut silent: Vec<_> = overdue.map(|(session, _)| *session).collect();
+        silent.sort_unstable();
+        silent
+    }
+
+    /// Extends all deadlines by `gap`, the time until `now` in which this server could not serve any client.
+    pub(crate) fn extend_deadlines(&self, gap: Duration, now: Duration) {
+        self.seen.lock().values_mut().for_each(|known| known.at = (known.at + gap).min(now).max(known.at));
     }
 }
 
@@ -102,10 +145,10 @@ mod tests {
         activity.renew(b, SECOND * 125);
         assert_eq!(activity.silence(a, SECOND * 131), None, "never heard under this leader");
         assert_eq!(activity.silence(b, SECOND * 131), Some(SECOND * 6));
-        assert_eq!(activity.expired(SECOND * 30, SECOND * 5, SECOND * 130), vec![]);
-        assert_eq!(activity.expired(SECOND * 30, SECOND * 5, SECOND * 131), vec![(a, SECOND * 31)]);
-        activity.extend_deadlines(SECOND * 60);
-        assert_eq!(activity.expired(SECOND * 30, SECOND * 5, SECOND * 190), vec![], "the leader was away");
+        assert_eq!(activity.silent(SECOND * 30, SECOND * 130), vec![]);
+        assert_eq!(activity.silent(SECOND * 30, SECOND * 131), vec![a]);
+        activity.extend_deadlines(SECOND * 60, SECOND * 190);
+        assert_eq!(activity.silent(SECOND * 30, SECOND * 190), vec![], "the leader was away");
         activity.learn(b, SECOND * 500);
         assert_eq!(activity.silence(b, SECOND * 190), Some(SECOND * 5), "learning does not count as hearing");
     }
@@ -116,9 +159,23 @@ mod tests {
         let (old, silent) = (SessionId(1), SessionId(2));
         activity.renew(old, SECOND * 100);
         activity.renew(silent, SECOND * 100);
-        activity.supersede(old);
-        activity.supersede(silent);
+        activity.supersede(old, SECOND * 100);
+        activity.supersede(silent, SECOND * 100);
         activity.renew(old, SECOND * 104);
-        assert_eq!(activity.expired(SECOND * 30, SECOND * 5, SECOND * 106), vec![(silent, SECOND * 6)]);
+        activity.renew(silent, SECOND * 101);
+        assert_eq!(activity.silent(SECOND * 30, SECOND * 102), vec![]);
+        assert_eq!(activity.silent(SECOND * 30, SECOND * 106), vec![silent]);
+    }
+
+    #[test]
+    fn only_a_resumption_saves_a_session_whose_expiry_is_decided() {
+        let (activity, session) = (SessionActivity::default(), SessionId(1));
+        activity.renew(session, SECOND * 100);
+        activity.supersede(session, SECOND * 100);
+        activity.set_expiring(session);
+        activity.renew(session, SECOND * 101);
+        assert_eq!(activity.silent(SECOND * 30, SECOND * 101), vec![session]);
+        activity.resume(session, SECOND * 101);
+        assert_eq!(activity.silent(SECOND * 30, SECOND * 131), vec![]);
     }
 }

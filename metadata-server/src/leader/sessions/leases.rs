@@ -4,9 +4,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_proto::ids::SessionId;
+use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::metadata::SessionEvent;
 use cairn_runtime::telemetry::metric_names as names;
 use parking_lot::Mutex;
@@ -17,9 +18,11 @@ use crate::lease::{LeaseTable, MutationId, Output};
 /// The leases during one leader's term.
 pub(crate) struct Leases {
     state: Mutex<State>,
-    /// Sessions that must be ended.
-    evictions: Mutex<Vec<SessionId>>,
-    evict_notify: Notify,
+    /// The sessions whose exclusive leases have run out while a request waits for them.
+    lapsed: Mutex<Vec<SessionId>>,
+    lapsed_notify: Notify,
+    /// The number of revocations that have been applied.
+    revocations: AtomicU64,
 }
 
 struct State {
@@ -34,7 +37,12 @@ struct State {
 impl Leases {
     pub(crate) fn new(table: LeaseTable) -> Self {
         let state = State { table, sessions: HashMap::new(), mutations: HashMap::new() };
-        Self { state: Mutex::new(state), evictions: Mutex::default(), evict_notify: Notify::new() }
+        Self {
+            state: Mutex::new(state),
+            lapsed: Mutex::default(),
+            lapsed_notify: Notify::new(),
+            revocations: AtomicU64::new(0),
+        }
     }
 
     /// Runs `work` on the table, and then wakes the affected requests.
@@ -59,8 +67,8 @@ impl Leases {
                     }
                 }
                 Output::Evict(session) => {
-                    self.evictions.lock().push(session);
-                    self.evict_notify.notify_one();
+                    self.lapsed.lock().push(session);
+                    self.lapsed_notify.notify_one();
                 }
                 Output::GaveUp(session) => {
                     tracing::warn!(
@@ -138,13 +146,26 @@ impl Leases {
         });
     }
 
-    /// Waits for the next session that must be evicted.
-    pub(crate) async fn next_eviction(&self) -> SessionId {
+    /// Records that a revocation has been applied.
+    pub(crate) fn revoked(&self, session: SessionId, inodes: &[InodeId], now: Duration) {
+        self.revocations.fetch_add(1, Ordering::SeqCst);
+        self.with(|table| table.revoked(session, inodes, now));
+    }
+
+    /// Returns a number that changes after a revocation has been applied, and before the table learns of it. If the
+    /// number is the same before a read of the state and after a call of the table, the state or the table shows every
+    /// revocation.
+    pub(crate) fn revocations(&self) -> u64 {
+        self.revocations.load(Ordering::SeqCst)
+    }
+
+    /// Waits for the next session whose exclusive leases have run out while a request waits for them.
+    pub(crate) async fn next_lapsed(&self) -> SessionId {
         loop {
-            if let Some(session) = self.evictions.lock().pop() {
+            if let Some(session) = self.lapsed.lock().pop() {
                 return session;
             }
-            self.evict_notify.notified().await;
+            self.lapsed_notify.notified().await;
         }
     }
 }

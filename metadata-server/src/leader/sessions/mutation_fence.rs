@@ -3,14 +3,57 @@
 //! way. Dropping the [`MutationFence`] removes the fence.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use cairn_proto::clock::Clock;
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
+use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::protocol::ServiceError;
 use tokio::time::Instant;
 
-use crate::leader::context::Context;
+use super::parked::Key;
+use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
+use crate::namespace::cluster;
+use crate::namespace::feature_level::Feature;
+use crate::storage::ReadView;
+
+/// A request is parked when the exclusive recall that it waits for has reached this age. Most recalls are faster.
+const PARK_AFTER: Duration = Duration::from_millis(200);
+/// The time that a client has to repeat a parked request before its fence is removed. The time starts with the wake, or
+/// when the client stops waiting for one.
+const REPEAT_WITHIN: Duration = Duration::from_millis(500);
+/// The maximum number of leases that are recalled while the lock of the lease table is held once.
+pub(crate) const RECALLS_PER_LOCK: usize = 256;
+
+/// How a request waits for other clients.
+pub(crate) struct Patience {
+    /// The time at which the caller gives up.
+    pub(crate) deadline: Instant,
+    /// The key under which the request may be parked, if its client understands the response `Busy`.
+    key: Option<Key>,
+    is_parked: AtomicBool,
+}
+
+impl Patience {
+    /// The request waits until the deadline.
+    pub(crate) fn until(deadline: Instant) -> Self {
+        Self { deadline, key: None, is_parked: AtomicBool::new(false) }
+    }
+
+    /// The request is parked instead of waiting long for an exclusive lease. It replaces its earlier attempt.
+    pub(crate) fn or_parked(leader: &Leader, deadline: Instant, key: Key) -> Self {
+        leader.parked.take_over(&leader.leases, key);
+        Self { key: Some(key), ..Self::until(deadline) }
+    }
+
+    /// Returns whether the request has failed only because it was parked, so that the response must be `Busy`.
+    pub(crate) fn is_parked(&self) -> bool {
+        self.is_parked.load(Ordering::Relaxed)
+    }
+}
 
 /// The fence of one request.
 pub(crate) struct MutationFence {
@@ -27,26 +70,22 @@ impl MutationFence {
     pub(crate) fn begin(
         leader: &Arc<Leader>,
         sender: SessionId,
-        work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness,
+        work: impl FnOnce(&mut LeaseTable, MutationId) -> Result<Readiness, ServiceError>,
     ) -> Result<Self, ServiceError> {
-        match leader.leases.begin(sender, work) {
-            Some((id, readiness)) => {
-                Ok(Self { leader: leader.clone(), sender: Some(sender), id, readiness, finished: false })
-            }
-            None => Err(ServiceError::SessionFenced { session: sender }),
-        }
+        let (id, readiness) =
+            leader.leases.begin(sender, work).ok_or(ServiceError::SessionFenced { session: sender })?;
+        let mut fence = Self::waiting(leader, Some(sender), id);
+        fence.readiness = readiness?;
+        Ok(fence)
     }
 
-    /// Like `begin`, but for an administrator's query, which has no session.
-    pub(crate) fn without_session(
-        leader: &Arc<Leader>,
-        work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness,
-    ) -> Self {
-        let (id, readiness) = leader.leases.with(|table| {
-            let id = table.begin_without_session();
-            (id, work(table, id))
-        });
-        Self { leader: leader.clone(), sender: None, id, readiness, finished: false }
+    /// Like `begin`, but for an administrator's query, which has no session and needs no inodes yet.
+    pub(crate) fn without_session(leader: &Arc<Leader>) -> Self {
+        Self::waiting(leader, None, leader.leases.with(LeaseTable::begin_without_session))
+    }
+
+    fn waiting(leader: &Arc<Leader>, sender: Option<SessionId>, id: MutationId) -> Self {
+        Self { leader: leader.clone(), sender, id, readiness: Readiness::Wait { until: None }, finished: false }
     }
 
     pub(crate) fn leader(&self) -> &Leader {
@@ -64,30 +103,63 @@ impl MutationFence {
     }
 
     /// Extends the fence to further inodes that the mutation needs.
-    pub(crate) fn extend(&mut self, work: impl FnOnce(&mut LeaseTable, MutationId) -> Readiness) {
-        self.readiness = self.leader.leases.with(|table| work(table, self.id));
+    pub(crate) fn extend(
+        &mut self,
+        work: impl FnOnce(&mut LeaseTable, MutationId) -> Result<Readiness, ServiceError>,
+    ) -> Result<(), ServiceError> {
+        self.readiness = self.leader.leases.with(|table| work(table, self.id))?;
+        Ok(())
     }
 
-    /// Waits until no session holds a conflicting lease, or until the deadline. If the mutation removes the last link
-    /// to a file, returns the sessions that have the file open.
-    pub(crate) async fn ready(&mut self, context: &Context, deadline: Instant) -> Result<Vec<SessionId>, ServiceError> {
+    /// Waits until no session holds a conflicting lease. If the mutation removes the last link to a file, returns the
+    /// sessions that have the file open. Fails at the deadline, and when the request is parked.
+    pub(crate) async fn ready(
+        &mut self,
+        context: &Context,
+        patience: &Patience,
+    ) -> Result<Vec<SessionId>, ServiceError> {
         if let Readiness::Ready { keep_open } = &mut self.readiness {
             return Ok(std::mem::take(keep_open));
         }
+        // A client takes a mutation back with an empty batch, which needs the operation log.
+        let may_park = patience.key.is_some() && context.features()?.has(Feature::OperationLog);
+        match (self.wait(&*context.clock, patience.deadline, may_park).await?, patience.key) {
+            (Some(keep_open), _) => return Ok(keep_open),
+            (None, Some(key)) => self.park(context, key),
+            (None, None) => {}
+        }
+        patience.is_parked.store(true, Ordering::Relaxed);
+        Err(deadline_missed())
+    }
+
+    /// Returns None if `may_park` is set and the request is to be parked.
+    async fn wait(
+        &self,
+        clock: &dyn Clock,
+        deadline: Instant,
+        may_park: bool,
+    ) -> Result<Option<Vec<SessionId>>, ServiceError> {
         let leases = &self.leader.leases;
         let notify = leases.mutation_notify(self.id);
         let ended = self.leader.ended();
         tokio::pin!(ended);
         loop {
-            let until = match leases.with(|table| table.poll(self.id, context.clock.monotonic())) {
-                Readiness::Ready { keep_open } => return Ok(keep_open),
+            let (readiness, blocked) =
+                leases.with(|table| (table.poll(self.id, clock.monotonic()), table.blocked_since(self.id)));
+            let until = match readiness {
+                Readiness::Ready { keep_open } => return Ok(Some(keep_open)),
                 Readiness::Wait { until } => until,
             };
+            let park_at = blocked.filter(|_| may_park).map(|since| since + PARK_AFTER);
+            if park_at.is_some_and(|at| clock.monotonic() >= at) {
+                return Ok(None);
+            }
             let now = Instant::now();
             if now >= deadline {
                 return Err(deadline_missed());
             }
-            let wake_at = until.map_or(deadline, |until| now + until.saturating_sub(context.clock.monotonic()));
+            let until = [until, park_at].into_iter().flatten().min();
+            let wake_at = until.map_or(deadline, |until| now + until.saturating_sub(clock.monotonic()));
             tokio::select! {
                 () = notify.notified() => {}
                 () = tokio::time::sleep_until(wake_at.min(deadline)) => {}
@@ -96,22 +168,34 @@ impl MutationFence {
         }
     }
 
+    /// Moves the fence to a task, which wakes the client when the request can proceed.
+    fn park(&mut self, context: &Context, key: Key) {
+        self.finished = true;
+        let (fence, clock) = (Self::waiting(&self.leader, self.sender, self.id), context.clock.clone());
+        self.leader.leases.with(|table| table.keep_place(self.id));
+        let repeated = self.leader.parked.insert(key, self.id);
+        tokio::spawn(async move {
+            let Leader { parked, leases, .. } = &*fence.leader;
+            let watch = async {
+                if fence.wait(&*clock, Instant::now() + ATTEMPT_TIMEOUT + REPEAT_WITHIN, false).await.is_ok() {
+                    parked.wake(leases, key);
+                    tokio::time::sleep(REPEAT_WITHIN).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                _ = repeated => {}
+                () = watch => parked.remove(key, fence.id),
+            }
+        });
+    }
+
     /// Removes the fence after the mutation has been applied. `changed` lists the inodes that the mutation modified.
-    /// See `LeaseTable::finish`. `progress` is true for the kinds of mutation that a client sends when it flushes its
-    /// buffered changes. Such a mutation shows that the client is working on a lease recall.
-    pub(crate) fn finish(
-        &mut self,
-        context: &Context,
-        changed: &[InodeId],
-        progress: bool,
-    ) -> (Vec<InodeId>, LeaseGeneration) {
+    /// See `LeaseTable::finish`.
+    pub(crate) fn finish(&mut self, context: &Context, changed: &[InodeId]) -> (Vec<InodeId>, LeaseGeneration) {
         self.finished = true;
         self.leader.leases.end(self.id, |table| {
-            let now = context.clock.monotonic();
-            let held = table.finish(self.id, changed, now);
-            if let Some(sender) = self.sender.filter(|_| progress) {
-                table.progress(sender, now);
-            }
+            let held = table.finish(self.id, changed, context.clock.monotonic());
             (held, self.sender.and_then(|sender| table.epoch(sender)).unwrap_or_default())
         })
     }
@@ -125,27 +209,52 @@ impl Drop for MutationFence {
     }
 }
 
-/// Recalls exclusive leases on behalf of no session, and waits until their holders have released them.
+/// Returns the needs that recall those of the leases in `held` which still exist. The view must have been taken under
+/// the lock of the lease table. A release is then either in the view, or finds the recall in the table and completes
+/// it.
+pub(crate) fn still_held(view: &dyn ReadView, held: &[(InodeId, SessionId)]) -> Result<Vec<Need>, ServiceError> {
+    let mut needs = Vec::with_capacity(held.len());
+    for &(inode, holder) in held {
+        let exclusive = Some(holder);
+        if cluster::exclusive_holder(view, inode).map_err(broken)? == exclusive {
+            needs.push(Need { inode, change: false, exclusive, last_name: false, suspended: false, open: false });
+        }
+    }
+    Ok(needs)
+}
+
+/// Recalls exclusive leases on behalf of no session, and waits until their holders have released or lost them.
 pub(crate) async fn recall_all(
     context: &Context,
     leader: &Arc<Leader>,
     deadline: Instant,
     held: Vec<(InodeId, SessionId)>,
 ) -> Result<(), ServiceError> {
-    let needs = Vec::from_iter(held.into_iter().map(|(inode, holder)| Need {
-        inode,
-        change: false,
-        exclusive: Some(holder),
-        last_name: false,
-        suspended: false,
-        open: false,
-    }));
-    let mut fence = MutationFence::without_session(leader, |table, id| {
-        let now = context.clock.monotonic();
-        table.need(id, &needs, now);
-        table.poll(id, now)
-    });
-    fence.ready(context, deadline).await.map(drop)
+    let mut fence = MutationFence::without_session(leader);
+    for held in held.chunks(RECALLS_PER_LOCK) {
+        fence.extend(|table, id| {
+            table.need(id, &still_held(&*context.group.view(), held)?, context.clock.monotonic());
+            Ok(Readiness::Wait { until: None })
+        })?;
+        tokio::task::yield_now().await;
+    }
+    fence.ready(context, &Patience::until(deadline)).await.map(drop)
+}
+
+/// Recalls exclusive leases for background work. A holder that does not respond keeps its leases.
+pub(crate) async fn recall_without_waiting(
+    context: &Context,
+    leader: &Leader,
+    held: &[(InodeId, SessionId)],
+) -> Result<(), ServiceError> {
+    for held in held.chunks(RECALLS_PER_LOCK) {
+        leader.leases.with(|table| {
+            let needs = still_held(&*context.group.view(), held);
+            needs.map(|needs| table.recall_without_waiting(&needs, context.clock.monotonic()))
+        })?;
+        tokio::task::yield_now().await;
+    }
+    Ok(())
 }
 
 /// Returns the error for a missed deadline. When the deadline passes, the client has already timed out and will retry.

@@ -26,7 +26,12 @@ impl WriteReserve {
         self.ledger.lock().open(session);
     }
 
-    /// Releases the reservation of a session that has ended.
+    /// Records that a session was resumed.
+    pub(crate) fn resume(&self, session: SessionId) {
+        self.ledger.lock().resume(session);
+    }
+
+    /// Releases the reservation of a session that has ended or has been silent for long.
     pub(crate) fn end(&self, session: SessionId) {
         self.ledger.lock().end(session);
     }

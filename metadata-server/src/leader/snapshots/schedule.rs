@@ -1,5 +1,5 @@
-//! The worker that creates scheduled snapshots and deletes the expired ones. It recalls no lease, because a recall would
-//! evict a client that is briefly unreachable.
+//! The worker that creates scheduled snapshots and deletes the expired ones. It recalls no lease, because a client that
+//! is briefly unreachable would delay the snapshot or lose that lease.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,7 @@ mod changes;
 mod contention;
 mod exclusive;
 mod failover;
+mod many_recalls;
 mod sessions;
 mod size;
 mod turns;

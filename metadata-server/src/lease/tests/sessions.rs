@@ -78,3 +78,24 @@ fn nothing_is_left_of_a_session_that_ended() {
     let totals = table.totals();
     assert_eq!((totals.sessions, totals.leases, totals.mutation_fences, totals.recalls), (2, 0, 0, 0));
 }
+
+#[test]
+fn a_resumed_session_starts_an_epoch_that_it_has_never_had_and_keeps_unlinked_files() {
+    for has_ended in [false, true] {
+        let mut table = table();
+        table.return_leases(A, epoch(1), 9, &[X]);
+        grant(&mut table, A, Y, 0);
+        table.fence(A);
+        if has_ended {
+            table.end_session(A);
+        }
+        table.resume_session(A, ms(2000));
+        assert_eq!((table.epoch(A), table.holders_of(Y)), (Some(epoch(2)), Vec::new()));
+        let unlink = begin(&mut table, B, &[Need { last_name: true, ..changes(Y) }], 2000);
+        assert_eq!(table.poll(unlink, ms(2000)), Readiness::Ready { keep_open: vec![A] });
+        assert!(matches!(renew(&mut table, A, 2000), Renewal::Renewed { .. }) && grant(&mut table, A, X, 2000));
+        assert_eq!(table.poll(unlink, ms(2000)), ready());
+        table.return_leases(A, epoch(2), 1, &[X]);
+        assert_eq!(table.holders_of(X), []);
+    }
+}

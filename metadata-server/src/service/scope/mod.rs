@@ -16,11 +16,11 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult};
 use cairn_proto::protocol::{FsError, ServiceError};
-use tokio::time::Instant;
 
 use super::unsent_inodes;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
+use crate::leader::sessions::mutation_fence::Patience;
 use crate::namespace::access;
 use crate::namespace::snapshots::SnapshotView;
 use crate::storage::StorageError;
@@ -38,7 +38,7 @@ pub(super) struct Admission {
 pub(super) async fn admit(
     context: &Context,
     leader: &Arc<Leader>,
-    deadline: Instant,
+    patience: &Patience,
     (certificate, grant): (&str, Grant),
     message: &mut MetadataRequest,
 ) -> Result<Admission, ServiceError> {
@@ -51,7 +51,7 @@ pub(super) async fn admit(
         // The request has passed the check for all existing inodes, but also refers to inodes that the leader does not
         // know. Another client may have created these inodes without sending them yet. The leader makes such clients
         // send their changes. If the grant has restrictions, the leader then checks the request again.
-        unsent_inodes::flush_creators(context, leader, deadline, (admission.session, grant.folder), &absent).await?;
+        unsent_inodes::flush_creators(context, leader, patience, (admission.session, grant.folder), &absent).await?;
         if grant != Grant::ALL {
             decide(context, leader, &mut admission, message, true)?;
         }

@@ -62,6 +62,9 @@ impl Check<'_> {
             // These requests need no further check, because they concern only the client's own session.
             MetadataRequest::OpenSession { .. }
             | MetadataRequest::CloseSession { .. }
+            | MetadataRequest::ResumeSession { .. }
+            | MetadataRequest::Holdings { .. }
+            | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::ReturnLeases { .. }
             | MetadataRequest::PollEvents { .. }
             | MetadataRequest::RecallDone { .. }

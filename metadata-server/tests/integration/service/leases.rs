@@ -197,9 +197,10 @@ async fn an_exclusive_holder_covers_a_file_before_its_own_change_touches_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_exclusive_holder_that_does_nothing_is_evicted() {
-    let leases = LeaseRules { exclusive: Duration::from_millis(1500), ..LeaseRules::default() };
-    let mut cluster = Cluster::start_paused(1, ServiceTimings { leases, ..quick() }).await;
+async fn an_exclusive_holder_that_does_nothing_is_evicted_if_the_level_has_no_claims() {
+    let limit = Duration::from_millis(1500);
+    let leases = LeaseRules { exclusive: limit, release: limit, ..LeaseRules::default() };
+    let mut cluster = Cluster::start_before_claims(ServiceTimings { leases, ..quick() }).await;
     let (stopped, deaf) = (cluster.renewed_mount("stopped").await, cluster.renewed_mount("deaf").await);
     let reader = cluster.renewed_mount("reader").await;
     let _alive = (deaf.beat(), reader.beat());

@@ -3,12 +3,16 @@
 mod audit;
 mod backups;
 mod batches;
+mod busy;
 mod chunk_control;
 mod collection;
 mod defrag;
 mod leases;
+mod loss_reports;
 mod maintenance;
 mod paused;
+mod resumption;
+mod revocation;
 mod sessions;
 mod status;
 mod support;

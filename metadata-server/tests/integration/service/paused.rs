@@ -33,16 +33,21 @@ impl World {
 
     /// Returns a transport for a client, or for the server at the address `own`.
     pub(super) fn transport(self: &Arc<Self>, peer: PeerIdentity, own: Option<SocketAddr>) -> Arc<dyn Transport> {
-        Arc::new(Link { world: self.clone(), peer: Arc::new(peer), own })
+        Arc::new(Link { world: self.clone(), peer: Arc::new(peer), own, version: WireVersion::ALL[0] })
+    }
+
+    /// Returns a transport for a client of release 0.3.0.
+    pub(super) fn older_transport(self: &Arc<Self>, peer: PeerIdentity) -> Arc<dyn Transport> {
+        Arc::new(Link { world: self.clone(), peer: Arc::new(peer), own: None, version: WireVersion::V3 })
     }
 
     pub(super) fn serve(&self, address: SocketAddr, handler: Arc<dyn RequestHandler>) {
         self.servers.lock().insert(address, handler);
     }
 
-    /// After this, the server neither receives nor sends requests.
-    pub(super) fn disconnect(&self, address: SocketAddr) {
-        self.servers.lock().remove(&address);
+    /// After this, the server neither receives nor sends requests. Returns its handler.
+    pub(super) fn disconnect(&self, address: SocketAddr) -> Option<Arc<dyn RequestHandler>> {
+        self.servers.lock().remove(&address)
     }
 }
 
@@ -60,6 +65,7 @@ struct Link {
     world: Arc<World>,
     peer: Arc<PeerIdentity>,
     own: Option<SocketAddr>,
+    version: WireVersion,
 }
 
 #[async_trait]
@@ -77,7 +83,7 @@ impl Transport for Link {
             timeout,
             from: self.own,
             certificate: None,
-            version: WireVersion::V3,
+            version: self.version,
             header,
             payload: payload.concat().into(),
         };

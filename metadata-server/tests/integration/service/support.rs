@@ -29,7 +29,7 @@ use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::metadata::{
     ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode,
-    Query, QueryResult, SessionEvent, Stamp,
+    Query, QueryResult, SessionEvent, Stamp, is_wake_ticket,
 };
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::protocol::{FsError, Role, Service, ServiceError, Versioned};
@@ -78,6 +78,14 @@ impl Cluster {
     /// Starts a group for a test with paused time. A stopped node cannot be started again.
     pub(crate) async fn start_paused(members: u64, timings: ServiceTimings) -> Self {
         Self::start_in(Some(World::new()), members, timings).await
+    }
+
+    /// Starts a group in paused time at feature level 6. One member is down, so the leader does not raise the level.
+    pub(crate) async fn start_before_claims(timings: ServiceTimings) -> Self {
+        let mut cluster = Self::start_paused(3, timings).await;
+        cluster.stop_node(2).await;
+        cluster.raise_to(6).await;
+        cluster
     }
 
     async fn start_in(world: Option<Arc<World>>, members: u64, timings: ServiceTimings) -> Self {
@@ -207,6 +215,24 @@ impl Cluster {
         self.world.as_ref().expect("the cluster runs in paused time").serve(address, handler);
     }
 
+    /// Cuts the followers off for a time, in a test with paused time.
+    pub(crate) async fn lose_quorum_for(&self, outage: Duration) {
+        let (world, leader) = (self.world.as_ref().unwrap(), self.leader().await);
+        let followers = (0..self.members.len()).filter(|index| *index != leader).map(|index| self.address(index));
+        let cut: Vec<_> = followers.map(|address| (address, world.disconnect(address).unwrap())).collect();
+        tokio::time::sleep(outage).await;
+        cut.into_iter().for_each(|(address, handler)| world.serve(address, handler));
+    }
+
+    /// Returns a renewed mount of release 0.3.0, in a test with paused time.
+    pub(crate) async fn older_mount(&self, name: &str) -> Arc<Mount> {
+        let mut mount = self.mount(name).await;
+        let peer = PeerIdentity { cluster: self.id(), role: Role::Mount, name: name.into() };
+        mount.client.transport = self.world.as_ref().unwrap().older_transport(peer);
+        until("a renewal", || async { mount.keep_alive().await.unwrap().then_some(()) }).await;
+        Arc::new(mount)
+    }
+
     pub(crate) fn address(&self, index: usize) -> SocketAddr {
         self.members[index].address
     }
@@ -267,8 +293,17 @@ impl Client {
         service: Service,
         message: &Q,
     ) -> Result<R, ServiceError> {
-        match transport::request(&*self.transport, address, service, RequestId::random(), LIMIT, message, vec![]).await
-        {
+        self.ask_as(RequestId::random(), address, service, message).await
+    }
+
+    async fn ask_as<Q: Serialize + Versioned + Sync, R: DeserializeOwned>(
+        &self,
+        request: RequestId,
+        address: SocketAddr,
+        service: Service,
+        message: &Q,
+    ) -> Result<R, ServiceError> {
+        match transport::request(&*self.transport, address, service, request, LIMIT, message, vec![]).await {
             Ok((reply, _)) => Ok(reply),
             Err(TransportError::Refused { error, .. }) => Err(error),
             Err(other) => Err(ServiceError::Unavailable { reason: other.to_string() }),
@@ -278,13 +313,14 @@ impl Client {
     /// One request to whoever leads.
     async fn ask_leader<Q: Serialize + Versioned + Sync, R: DeserializeOwned>(
         &self,
+        request: RequestId,
         service: Service,
         message: &Q,
     ) -> Result<R, ServiceError> {
         let start = Instant::now();
         loop {
             for server in &self.servers {
-                match self.ask(*server, service, message).await {
+                match self.ask_as(request, *server, service, message).await {
                     Err(ServiceError::NotLeader { .. } | ServiceError::Unavailable { .. }) => {}
                     answer => return answer,
                 }
@@ -294,16 +330,32 @@ impl Client {
         }
     }
 
+    /// Repeats a request while the leader responds with `Busy`.
     pub(crate) async fn metadata(&self, message: MetadataRequest) -> Result<MetadataReply, ServiceError> {
-        self.ask_leader(Service::Metadata, &message).await
+        let (request, start) = (RequestId::random(), Instant::now());
+        loop {
+            match self.attempt(request, &message).await {
+                Ok(MetadataReply::Busy) => tokio::time::sleep(Duration::from_millis(20)).await,
+                reply => return reply,
+            }
+            assert!(start.elapsed() < LIMIT, "the leader stays busy");
+        }
+    }
+
+    pub(crate) async fn attempt(
+        &self,
+        request: RequestId,
+        message: &MetadataRequest,
+    ) -> Result<MetadataReply, ServiceError> {
+        self.ask_leader(request, Service::Metadata, message).await
     }
 
     pub(crate) async fn control(&self, message: ChunkControlRequest) -> Result<ChunkControlReply, ServiceError> {
-        self.ask_leader(Service::ChunkControl, &message).await
+        self.ask_leader(RequestId::random(), Service::ChunkControl, &message).await
     }
 
     pub(crate) async fn admin(&self, message: AdminRequest) -> Result<AdminReply, ServiceError> {
-        self.ask_leader(Service::Admin, &message).await
+        self.ask_leader(RequestId::random(), Service::Admin, &message).await
     }
 }
 
@@ -404,24 +456,43 @@ impl Mount {
 
     /// Sends a keep-alive; whether it has renewed the leases. Else the mount has the new generation now.
     pub(crate) async fn keep_alive(&self) -> Result<bool, ServiceError> {
+        Ok(self.renew(ReserveReport::default()).await?.is_some())
+    }
+
+    /// Sends a keep-alive. If it has renewed the leases, returns the milliseconds for which exclusive leases are valid.
+    pub(crate) async fn renew(&self, reserve: ReserveReport) -> Result<Option<u32>, ServiceError> {
         let leases = self.generation();
-        let message = MetadataRequest::KeepAlive {
-            session: self.session,
-            epoch: self.epoch,
-            leases,
-            reserve: ReserveReport::default(),
-        };
+        let message = MetadataRequest::KeepAlive { session: self.session, epoch: self.epoch, leases, reserve };
         match self.client.metadata(message).await? {
-            MetadataReply::KeptAlive { leases: told, .. } => {
+            MetadataReply::KeptAlive { leases: told, exclusive_lease_ms, .. } => {
                 self.generation.store(told.0, SeqCst);
-                Ok(told == leases)
+                Ok((told == leases).then_some(exclusive_lease_ms))
             }
             other => panic!("{other:?}"),
         }
     }
 
+    /// Resumes the session, and returns it in its next epoch.
+    pub(crate) async fn resume(&self) -> Result<Arc<Mount>, ServiceError> {
+        let message = MetadataRequest::ResumeSession { session: self.session, epoch: self.epoch };
+        let MetadataReply::Resumed(resumed) = self.client.metadata(message).await? else { panic!() };
+        let sequences = parking_lot::Mutex::new((0..).zip(resumed.sequences).collect());
+        let (client, session, epoch) = (self.client.clone(), self.session, resumed.epoch);
+        Ok(Arc::new(Mount { client, session, epoch, sequences, generation: AtomicU64::new(0) }))
+    }
+
     /// Waits for recalls: inode, ticket, exclusive, last name.
     pub(crate) async fn recalls(&self) -> Vec<(InodeId, u64, bool, bool)> {
+        loop {
+            let events = self.events().await;
+            if events.is_empty() || events.iter().any(|(_, ticket, ..)| !is_wake_ticket(*ticket)) {
+                return events.into_iter().filter(|(_, ticket, ..)| !is_wake_ticket(*ticket)).collect();
+            }
+        }
+    }
+
+    /// Like `recalls`, but includes the wakes.
+    pub(crate) async fn events(&self) -> Vec<(InodeId, u64, bool, bool)> {
         let message = MetadataRequest::PollEvents { session: self.session, wait_ms: 5000 };
         match self.client.metadata(message).await {
             Ok(MetadataReply::Events(events)) => {

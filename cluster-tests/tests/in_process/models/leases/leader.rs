@@ -298,8 +298,8 @@ pub(super) fn answer(model: &Leases, cluster: &mut Cluster, mount: usize, lane: 
         cluster.table.release(session(mount), &[inode(0)]);
         held.retain(|held| *held != inode(0));
     }
-    if command != Command::GiveUp {
-        cluster.table.progress(session(mount), now);
+    if command == Command::GiveUp && cluster.holder != Some(mount) {
+        cluster.table.released(session(mount), inode(0), now);
     }
     let generation = cluster.table.epoch(session(mount)).unwrap_or_default();
     let number = |held: InodeId| usize::from(held != inode(0));

@@ -29,8 +29,8 @@ pub(super) fn rules() -> LeaseRules {
     LeaseRules {
         shared: 2 * TICK,
         exclusive: 3 * TICK,
-        // Nobody says so here.
-        sending: Duration::ZERO,
+        grace: Duration::ZERO,
+        release: 3 * TICK,
         recall_timeout: TICK,
         redeliver: 100 * TICK,
         // Contention is about speed.

@@ -1,0 +1,87 @@
+//! The requests that the leader has answered with `Busy`. Each keeps its mutation fence until the client repeats it, or
+//! until a short time has passed. The client is woken through its event poll.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::metadata::SessionEvent;
+use cairn_proto::tunables::tunables;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::leases::Leases;
+use crate::lease::MutationId;
+
+/// A session and the ticket that wakes one of its requests.
+pub(crate) type Key = (SessionId, u64);
+
+/// The parked requests during one leader's term.
+#[derive(Default)]
+pub(crate) struct ParkedRequests(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The fence of each request, and a sender whose drop ends the task that watches the fence.
+    fences: BTreeMap<Key, (MutationId, oneshot::Sender<()>)>,
+    /// The requests whose wake the next poll must deliver.
+    due: BTreeSet<Key>,
+}
+
+impl ParkedRequests {
+    /// Records a request. The returned receiver completes when the request is repeated.
+    pub(crate) fn insert(&self, key: Key, fence: MutationId) -> oneshot::Receiver<()> {
+        let (sender, repeated) = oneshot::channel();
+        self.0.lock().fences.insert(key, (fence, sender));
+        repeated
+    }
+
+    /// Removes the fence of a request that is being repeated. The request would otherwise yield to its own fence.
+    pub(crate) fn take_over(&self, leases: &Leases, key: Key) {
+        let fence = self.0.lock().fences.get(&key).map(|(fence, _)| *fence);
+        if let Some(fence) = fence {
+            self.remove(key, fence);
+            leases.end(fence, |table| table.abandon(fence));
+        }
+    }
+
+    /// Forgets a request, unless a later attempt has replaced it.
+    pub(crate) fn remove(&self, key: Key, fence: MutationId) {
+        let mut state = self.0.lock();
+        if state.fences.get(&key).is_some_and(|(known, _)| *known == fence) {
+            state.fences.remove(&key);
+            state.due.remove(&key);
+        }
+    }
+
+    /// Tells the client to repeat a request.
+    pub(crate) fn wake(&self, leases: &Leases, key: Key) {
+        {
+            let mut state = self.0.lock();
+            if state.fences.contains_key(&key) {
+                state.due.insert(key);
+            }
+        }
+        leases.session_notify(key.0).notify_waiters();
+    }
+
+    /// Waits until there are wakes to deliver to a session.
+    pub(crate) async fn next(&self, leases: &Leases, session: SessionId) -> Vec<SessionEvent> {
+        let notify = leases.session_notify(session);
+        loop {
+            let notified = notify.notified();
+            let events = self.take(session);
+            if !events.is_empty() {
+                return events;
+            }
+            notified.await;
+        }
+    }
+
+    fn take(&self, session: SessionId) -> Vec<SessionEvent> {
+        let mut state = self.0.lock();
+        let due = state.due.extract_if((session, 0)..=(session, u64::MAX), |_| true);
+        let event =
+            |(_, ticket)| SessionEvent::Recall { inode: InodeId::ROOT, ticket, exclusive: false, last_name: false };
+        due.take(tunables().recalls_per_poll).map(event).collect()
+    }
+}

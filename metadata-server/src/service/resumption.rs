@@ -1,0 +1,92 @@
+//! Continues a session in its next epoch, after a crash of its client, an expiry or a conflict. The caller has checked
+//! that the session belongs to the client's certificate.
+
+use cairn_proto::ids::{InodeId, RequestId, SessionEpoch, SessionId};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::metadata::MetadataReply;
+use cairn_proto::protocol::resumption::Resumed;
+use cairn_proto::tunables::tunables;
+use cairn_runtime::telemetry::metric_names as names;
+
+use crate::leader::access::enforcement;
+use crate::leader::context::{Context, broken, read_state, unexpected};
+use crate::leader::leadership::Leader;
+use crate::leader::sessions::session_end;
+use crate::namespace::command::{Action, Outcome};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::{claims, cluster};
+
+/// Resumes a session that exists or has expired.
+pub(super) async fn resume(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    session: SessionId,
+    epoch: SessionEpoch,
+) -> Result<MetadataReply, ServiceError> {
+    leader.second_group.check()?;
+    let epoch = start_epoch(context, leader, request, session, epoch).await?;
+    if enforcement::is_outdated(context, session)? {
+        tracing::warn!(%session, "ending a session because the access rights of its certificate have changed");
+        session_end::evict(context, leader, request, session).await?;
+        return Err(ServiceError::SessionFenced { session });
+    }
+    let view = context.group.view();
+    let sequences = claims::sequences(&*view, session).map_err(broken)?;
+    let has_conflict = claims::has_conflict(&*view, session).map_err(broken)?;
+    // A session that has ended again in the meantime has no slots, which must not look as if nothing was applied.
+    if cluster::session(&*view, session).map_err(broken)?.is_none_or(|record| record.epoch != epoch) {
+        return Err(ServiceError::SessionFenced { session });
+    }
+    Ok(MetadataReply::Resumed(Resumed { epoch, sequences, has_conflict, servers: context.group.addresses() }))
+}
+
+/// Starts the next epoch in the replicated state and in the leader's memory, and returns it.
+async fn start_epoch(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    session: SessionId,
+    epoch: SessionEpoch,
+) -> Result<SessionEpoch, ServiceError> {
+    let fenced = ServiceError::SessionFenced { session };
+    let mut transitions = leader.transitions.lock().await;
+    if !context.features()?.has(Feature::Claims) || transitions.evicted.contains(&session) {
+        return Err(fenced);
+    }
+    // If this request is canceled after its proposal, the session must not expire before the client has repeated it.
+    if cluster::session(&*context.group.view(), session).map_err(broken)?.is_some_and(|record| record.epoch == epoch) {
+        leader.sessions.resume(session, context.clock.monotonic());
+    }
+    let epoch = match context.group.propose(request, Action::ResumeSession { session, epoch }).await? {
+        Outcome::Session { epoch, .. } => epoch,
+        Outcome::Fenced => return Err(fenced),
+        other => return Err(unexpected(&other)),
+    };
+    let now = context.clock.monotonic();
+    leader.sessions.resume(session, now);
+    // A late duplicate must not take away the shared leases that the client has received in the new epoch.
+    let is_new = transitions.epochs.insert(session, epoch) != Some(epoch);
+    if is_new || !leader.leases.with(|table| table.is_live(session)) {
+        tracing::info!(request = request.0, %session, %epoch, "a client has resumed its session");
+        leader.leases.with(|table| table.resume_session(session, now));
+        leader.reserve.resume(session);
+        leader.locks.end_session(context, session);
+        metrics::counter!(names::SESSIONS_RESUMED).increment(1);
+    }
+    Ok(epoch)
+}
+
+/// Returns one page of what the cluster has recorded for a session.
+pub(super) async fn holdings(
+    context: &Context,
+    session: SessionId,
+    after: Option<InodeId>,
+) -> Result<MetadataReply, ServiceError> {
+    let view = context.fresh_view().await?;
+    if cluster::session(&*view, session).map_err(broken)?.is_none() {
+        return Err(ServiceError::SessionFenced { session });
+    }
+    let limit = tunables().registrations_page as usize;
+    read_state(move || claims::holdings(&*view, session, after, limit)).await.map(MetadataReply::Holdings)
+}

@@ -1,0 +1,69 @@
+//! A request that must wait for another client's exclusive lease is answered with `Busy`, in paused time.
+
+use std::time::Duration;
+
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::metadata::{
+    MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, wake_ticket,
+};
+use tokio::time::Instant;
+
+use super::support::{Cluster, covered, quick, write};
+
+#[tokio::test(start_paused = true)]
+async fn a_query_keeps_its_place_and_is_woken_by_the_release() {
+    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("reader").await);
+    let _alive = (holder.beat(), reader.beat());
+    let inode = holder.create("file", Some(OpenMode::Write)).await;
+    let query = MetadataRequest::Query { session: reader.session, query: Query::Attributes { inode }, lease: true };
+    let (request, start) = (RequestId::random(), Instant::now());
+    for _ in 0..2 {
+        assert_eq!(reader.client.attempt(request, &query).await, Ok(MetadataReply::Busy));
+        assert!((200..220).contains(&start.elapsed().as_millis()), "only a young recall is waited for");
+    }
+    let ticket = holder.recalls().await[0].1;
+    holder.mutate(Mutation::GiveUpExclusive { inodes: vec![inode] }).await.unwrap();
+    holder.recall_done(ticket, false).await;
+    assert_eq!(Vec::from_iter(reader.events().await.iter().map(|event| event.1)), [wake_ticket(request)]);
+    let again = holder.mutate(Mutation::AcquireExclusive { inode }).await;
+    assert!(matches!(again, Ok(MutationResult::Opened { exclusive: false, .. })), "{again:?}");
+    let answer = reader.client.attempt(request, &query).await;
+    assert!(matches!(answer, Ok(MetadataReply::Answered { grant: Some(_), .. })), "{answer:?}");
+    assert!(start.elapsed() < Duration::from_millis(300), "{:?}", start.elapsed());
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_withdrawn_mutation_is_never_applied_and_its_fence_goes_away() {
+    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let (holder, writer) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("writer").await);
+    let _alive = (holder.beat(), writer.beat());
+    let inode = holder.create("file", Some(OpenMode::Write)).await;
+    let stamp = writer.stamp();
+    let stamped =
+        |mutation| MetadataRequest::Mutate { stamp, mutation, covered: covered(&[inode]), taken_for: Vec::new() };
+    let (late, nothing) = (stamped(write(inode, b"late")), stamped(Mutation::Batch { operations: Vec::new() }));
+    assert_eq!(writer.client.attempt(RequestId::random(), &late).await, Ok(MetadataReply::Busy));
+    let is_withdrawn =
+        |reply| matches!(reply, Ok(MetadataReply::Mutated { result: Ok(MutationResult::Batch { .. }), .. }));
+    assert!(is_withdrawn(writer.client.metadata(nothing).await));
+    let _obeys = holder.obey(false);
+    assert!(is_withdrawn(writer.client.metadata(late).await));
+    assert_eq!(holder.size(inode).await, 0);
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    let again = holder.mutate(Mutation::AcquireExclusive { inode }).await;
+    assert!(matches!(again, Ok(MutationResult::Opened { exclusive: true, .. })), "{again:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_request_of_an_older_client_waits() {
+    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.older_mount("reader").await);
+    let inode = holder.create("file", Some(OpenMode::Write)).await;
+    let query = MetadataRequest::Query { session: reader.session, query: Query::Attributes { inode }, lease: false };
+    let answer = reader.client.attempt(RequestId::random(), &query).await;
+    assert!(matches!(answer, Ok(MetadataReply::Answered { .. })), "{answer:?}");
+    cluster.stop().await;
+}

@@ -13,24 +13,24 @@ use super::search::Model;
 
 /// Cells of one file.
 pub(super) struct FileBytes {
-    /// Lives that are lost at some time; of the others nothing can be missing.
+    /// Lives that are lost or lose their lease at some time; of the others nothing can be missing.
     pub(super) lost: BTreeSet<Life>,
 }
 
 /// The state of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct FileState {
-    cells: Vec<Value>,
+    pub(super) cells: Vec<Value>,
     /// What `cells` were before the writes in memory, and these.
     durable: Vec<Value>,
     memory: Vec<(Life, Change)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Change {
-    cell: u32,
-    cells: u32,
-    value: Value,
+pub(super) struct Change {
+    pub(super) cell: u32,
+    pub(super) cells: u32,
+    pub(super) value: Value,
 }
 
 fn apply(row: &mut Vec<Value>, change: &Change) {
@@ -59,6 +59,22 @@ impl FileState {
     /// Whether all that is in memory is this life's.
     fn only(&self, life: Life) -> bool {
         self.memory.iter().all(|(owner, _)| *owner == life)
+    }
+
+    /// Returns the state in which these changes are stored too.
+    pub(super) fn with_stored(&self, changes: &[Change]) -> Self {
+        let mut state = self.clone();
+        changes.iter().for_each(|change| apply(&mut state.cells, change));
+        state.settle_if(!changes.is_empty())
+    }
+
+    /// Takes the writes that a life has in memory out of the file.
+    pub(super) fn withdraw(&mut self, life: Life) -> Vec<Change> {
+        if !self.only(life) {
+            return Vec::new();
+        }
+        self.cells.clone_from(&self.durable);
+        self.memory.drain(..).map(|(_, change)| change).collect()
     }
 
     /// The states after a life is lost: with the first `k` of its writes, for each `k`.
@@ -92,7 +108,7 @@ impl FileState {
 
 impl FileBytes {
     /// Bytes that a client writes.
-    fn write(&self, mut state: FileState, life: Life, change: Change) -> FileState {
+    pub(super) fn write(&self, mut state: FileState, life: Life, change: Change) -> FileState {
         apply(&mut state.cells, &change);
         if self.lost.contains(&life) || !state.memory.is_empty() {
             state.memory.push((life, change));

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bytes::{FileBytes, FileState};
+use super::bytes::FileBytes;
 use super::history::{Call, Inode, Life, Operation, Reply, Value};
 use super::names::{Names, Tree};
+use super::revoked::{RevocableBytes, RevocableState};
 use super::search::{Verdict, search};
 
 /// What the checks found, and what they cost.
@@ -26,7 +27,14 @@ pub struct Checked {
 pub fn check(operations: &[Operation]) -> Checked {
     let mut names = Vec::new();
     let mut files: BTreeMap<Inode, Vec<Operation>> = BTreeMap::new();
-    for operation in operations.iter().filter(|operation| matters(operation)) {
+    let reported = |event: &Operation| match event.call {
+        Call::Revoke { inode, is_reported: true } => Some((event.life, inode)),
+        _ => None,
+    };
+    let reported: BTreeSet<_> = operations.iter().filter_map(reported).collect();
+    // A sync that has failed may have told an application of a loss.
+    let may_report = |event: &Operation| matches!(event.call, Call::Sync { inode } if event.reply == Reply::Unknown && reported.contains(&(event.life, inode)));
+    for operation in operations.iter().filter(|operation| matters(operation) || may_report(operation)) {
         match operation.call.file() {
             Some(inode) => {
                 let events = files.entry(inode).or_default();
@@ -47,10 +55,11 @@ pub fn check(operations: &[Operation]) -> Checked {
     for (inode, mut events) in files {
         let wrote = |life: &Life| events.iter().any(|event| event.life == *life && event.call.is_write());
         let losses: Vec<_> = losses.iter().filter(|loss| wrote(&loss.life)).cloned().collect();
-        let lost: BTreeSet<Life> = losses.iter().map(|loss| loss.life).collect();
+        let revocations = events.iter().filter(|event| matches!(event.call, Call::Revoke { .. }));
+        let lost: BTreeSet<Life> = losses.iter().chain(revocations).map(|event| event.life).collect();
         events.extend(losses);
         events.sort_by_key(|event| event.begin);
-        let verdict = search(&FileBytes { lost }, FileState::default(), &events);
+        let verdict = search(&RevocableBytes(FileBytes { lost }), RevocableState::default(), &events);
         checked.take(&format!("the bytes of inode {inode}"), verdict);
     }
     checked

@@ -38,6 +38,8 @@ pub enum Call {
     Rename { from: (Inode, String), to: (Inode, String) },
     /// link.
     Link { inode: Inode, directory: Inode, name: String },
+    /// Gives an unnamed file its first name, in place of any file that has the name.
+    Publish { inode: Inode, directory: Inode, name: String },
     /// stat of a name: `Node`.
     Lookup { directory: Inode, name: String },
     /// The whole listing of a directory: `Entries`.
@@ -62,6 +64,11 @@ pub enum Call {
     Cell { inode: Inode, cell: u32 },
     /// Not a call: from now on what this life had not made durable may be gone.
     Lose,
+    /// Not a call: the cluster has revoked this life's lease on a file. Other clients see the file without the writes
+    /// that the life has buffered, until those are stored. They may be discarded only if the life has reported a loss.
+    Revoke { inode: Inode, is_reported: bool },
+    /// Not a call: the revocation is over, so the life's buffered writes are visible or discarded.
+    Restore { inode: Inode },
 }
 
 /// What came back.
@@ -103,6 +110,17 @@ pub struct Operation {
     pub end: u64,
 }
 
+impl Operation {
+    /// Its change was withheld from other clients by a revocation, and has taken effect by `moment`. With `u64::MAX`,
+    /// it may never have. A call that has changed nothing may have seen withheld changes, so it proves nothing.
+    pub fn postpone(&mut self, moment: u64) {
+        if self.call.reads() || matches!(self.reply, Reply::Refused(_)) {
+            (self.call, self.reply, self.end) = (Call::List { directory: 0 }, Reply::Unknown, u64::MAX);
+        }
+        self.end = self.end.max(moment);
+    }
+}
+
 /// All operations, and faults of the clients that are no reply of the model.
 #[derive(Default)]
 pub struct History {
@@ -130,6 +148,14 @@ impl History {
         let begin = state.order;
         state.operations.push(Operation { life, call, reply: Reply::Unknown, begin, end: u64::MAX });
         state.operations.len() - 1
+    }
+
+    /// Returns a moment that lies between the events so far and all later ones. The next number is unused too, so an
+    /// event that the caller adds to the history can end there.
+    pub fn moment(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.order += 2;
+        state.order - 1
     }
 
     /// It ends. With `Unknown` it goes on for ever.
@@ -187,6 +213,8 @@ impl Call {
             | Self::Read { inode, .. }
             | Self::Size { inode }
             | Self::Cell { inode, .. }
+            | Self::Revoke { inode, .. }
+            | Self::Restore { inode }
             | Self::Sync { inode } => Some(*inode),
             _ => None,
         }
@@ -229,7 +257,11 @@ impl Call {
             Self::Truncate { .. } => "truncate",
             Self::Read { .. } | Self::Cell { .. } => "read",
             Self::Sync { .. } => "fsync",
+            Self::Publish { .. } => "publish",
             Self::Lose => "loss",
+            Self::Revoke { is_reported: false, .. } => "revocation",
+            Self::Revoke { is_reported: true, .. } => "revocation with a loss",
+            Self::Restore { .. } => "end of a revocation",
         }
     }
 }

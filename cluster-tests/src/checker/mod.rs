@@ -13,12 +13,15 @@
 //! - A call that failed with an error that says that nothing was changed is `Refused`; one that was given
 //!   up, or failed in a way that leaves it open (EIO, ETIMEDOUT, a dead client), is `Unknown`.
 //! - When a client's machine is lost, `Lose` says so: what it had not made durable may be gone.
+//! - When the cluster revokes a client's lease on a file, `Revoke` and `Restore` enclose the time in which others may
+//!   miss its writes. A change of a name or a mode that is stored late is [postponed](Operation::postpone).
 
 mod bytes;
 pub mod cells;
 mod check;
 mod history;
 mod names;
+mod revoked;
 mod search;
 mod shorten;
 #[cfg(test)]

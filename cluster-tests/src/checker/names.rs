@@ -223,6 +223,14 @@ impl Tree {
         Some(next)
     }
 
+    fn publish(&self, inode: Inode, directory: Inode, name: &str) -> Next {
+        let free = match self.entries(directory)?.contains_key(name) {
+            true => self.remove_name(directory, name)?,
+            false => self.clone(),
+        };
+        free.create(directory, name, true, Some(inode))
+    }
+
     fn change_mode(&self, inode: Inode, new: u32) -> Next {
         let mut next = self.clone();
         let Some(Node::File(file)) = next.node_mut(inode) else { return None };
@@ -277,6 +285,7 @@ impl Tree {
             Call::RemoveDirectory { directory, name } => self.remove_directory(*directory, name),
             Call::Rename { from, to } => self.rename(from, to),
             Call::Link { inode, directory, name } => self.link(*inode, *directory, name),
+            Call::Publish { inode, directory, name } => self.publish(*inode, *directory, name),
             Call::ChangeMode { inode, mode } => self.change_mode(*inode, *mode),
             _ => None,
         }

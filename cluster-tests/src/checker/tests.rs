@@ -261,3 +261,76 @@ fn a_shortened_violation_keeps_the_look_that_gave_a_directory_its_number() {
     let [short] = &shorten(&operations)[..] else { panic!("one object is wrong") };
     assert_eq!(short.len(), operations.len(), "{short:?}");
 }
+
+/// Client 1 has synced the value 1 and buffered the values 2 and 3 when its lease is revoked. The events follow one
+/// another.
+fn after_revocation(is_reported: bool, events: &[(u32, Call, Reply)]) -> Vec<Operation> {
+    let before =
+        [write(0, 1), Call::Sync { inode: FILE }, write(0, 2), write(1, 3), Call::Revoke { inode: FILE, is_reported }];
+    let all = before.map(|call| (1, call, Reply::Done)).into_iter().chain(events.iter().cloned());
+    let timed = |((client, call, reply), begin): ((u32, Call, Reply), u64)| {
+        let end = if reply == Reply::Unknown { u64::MAX } else { begin + 1 };
+        at(client, begin, end, call, reply)
+    };
+    all.zip((0..).step_by(2)).map(timed).collect()
+}
+
+const RESTORE: (u32, Call, Reply) = (1, Call::Restore { inode: FILE }, Reply::Done);
+
+fn sees(client: u32, cells: &[u32]) -> (u32, Call, Reply) {
+    (client, read(2), seen(cells))
+}
+
+#[test]
+fn buffered_writes_are_withheld_only_during_a_revocation() {
+    let late = [sees(2, &[1]), sees(1, &[2, 3]), sees(2, &[1]), sees(2, &[2]), RESTORE, sees(2, &[2, 3])];
+    could_happen(&after_revocation(false, &late));
+    could_not_happen(&after_revocation(false, &[RESTORE, sees(2, &[1])]));
+    could_not_happen(&after_revocation(false, &[(1, Call::Sync { inode: FILE }, Reply::Done), sees(2, &[1])]));
+    // The holder sees its own writes. Others see what was synced, and see writes in their order and for good.
+    could_not_happen(&after_revocation(false, &[sees(1, &[1])]));
+    could_not_happen(&after_revocation(false, &[sees(2, &[])]));
+    could_not_happen(&after_revocation(
+        false,
+        &[(2, Call::Size { inode: FILE }, Reply::Size(2)), (2, read(1), seen(&[1]))],
+    ));
+    could_not_happen(&after_revocation(false, &[sees(2, &[2, 3]), sees(2, &[1])]));
+}
+
+#[test]
+fn withheld_writes_that_conflict_are_discarded_and_reported() {
+    let sync = |reply| (1, Call::Sync { inode: FILE }, reply);
+    let after_conflict = |is_reported, events: &[(u32, Call, Reply)]| {
+        after_revocation(
+            is_reported,
+            &[&[sees(2, &[1]), (2, write(0, 4), Reply::Done), sees(2, &[4])], events].concat(),
+        )
+    };
+    could_happen(&after_conflict(true, &[RESTORE, sync(Reply::Unknown), sync(Reply::Done), sees(1, &[4])]));
+    could_not_happen(&after_conflict(false, &[RESTORE]));
+    could_not_happen(&after_conflict(true, &[RESTORE, sync(Reply::Done)]));
+    could_not_happen(&after_conflict(true, &[RESTORE, sees(2, &[2, 3])]));
+    could_not_happen(&after_conflict(true, &[sees(1, &[2, 3])]));
+}
+
+#[test]
+fn a_postponed_name_appears_by_its_deadline() {
+    let mut created = at(1, 0, 1, create("a"), Reply::Node(FILE));
+    created.postpone(10);
+    could_happen(&[
+        created.clone(),
+        at(2, 2, 3, lookup("a"), refused()),
+        at(2, 11, 12, lookup("a"), Reply::Node(FILE)),
+    ]);
+    could_not_happen(&[created, at(2, 11, 12, lookup("a"), refused())]);
+}
+
+#[test]
+fn a_published_file_replaces_the_previous_one() {
+    let publish = at(1, 2, 3, Call::Publish { inode: FILE + 1, directory: ROOT, name: "a".into() }, Reply::Done);
+    let history = |found| {
+        [at(1, 0, 1, create("a"), Reply::Node(FILE)), publish.clone(), at(2, 4, 5, lookup("a"), Reply::Node(found))]
+    };
+    could_happen(&history(FILE + 1));
+    could_not_happen(&history(FILE));
+}

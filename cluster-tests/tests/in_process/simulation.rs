@@ -49,6 +49,41 @@ fn sessions_are_handed_over_and_nothing_is_lost() {
     assert!(said.contains("handover that succeeded") && said.contains("handover that was refused"), "see above");
 }
 
+/// Plays a story, and checks that its seeds reach these paths.
+fn is_survived(story: &str, paths: &[&str]) {
+    let seeds = size("CAIRN_STORY_SEEDS", (3, 60, 1000)).to_string();
+    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--twice", "0", "--story", story]);
+    assert!(well && said.contains("no violation"), "see above");
+    for path in paths {
+        assert!(said.contains(path), "no seed has reached this path: {path}");
+    }
+}
+
+#[test]
+fn a_silent_client_loses_only_what_conflicts() {
+    is_survived("silent-client", &["revoked lease", "expired session", "resumed session"]);
+}
+
+#[test]
+fn a_supervised_client_that_crashes_loses_only_what_conflicts() {
+    is_survived("crashed-client", &["recovery from a journal"]);
+}
+
+#[test]
+fn an_outage_of_the_servers_costs_no_client_its_leases() {
+    is_survived("server-outage", &[]);
+}
+
+#[test]
+fn a_full_quota_discards_nothing() {
+    is_survived("quotas", &["full quota", "publish"]);
+}
+
+#[test]
+fn clients_that_swap_files_release_them_promptly() {
+    is_survived("swapped-files", &["kernel with locked pages"]);
+}
+
 #[test]
 fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
     let (well, said) = simulate(&["run", "--first", "1", "--seeds", "12"]);

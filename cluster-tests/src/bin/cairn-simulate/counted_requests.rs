@@ -1,32 +1,58 @@
 //! Counts the requests that a client sends only when it reaches certain limits. The report then shows whether the
-//! workload has exercised these requests.
+//! workload has exercised these requests. Also records recalls with their acknowledgments, and reports of losses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cairn_cluster_tests::checker::Life;
 use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_proto::clock::Clock;
 use cairn_proto::codec;
 use cairn_proto::protocol::Service;
-use cairn_proto::protocol::metadata::{MetadataRequest, Query};
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Query, SessionEvent, is_wake_ticket};
 
+use crate::clock::MachineClock;
 use crate::workload::Workload;
 
 /// A transport that counts requests and passes them on.
 pub(crate) struct CountedRequests {
     pub(crate) inner: Arc<dyn Transport>,
+    pub(crate) life: Life,
     pub(crate) workload: Arc<Workload>,
 }
 
 #[async_trait]
 impl Transport for CountedRequests {
     async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+        let (workload, client) = (&self.workload, self.life.client);
+        let acknowledge = |tickets: &[u64]| workload.recalls.sent(client, tickets, MachineClock.monotonic());
         match (call.service == Service::Metadata).then(|| codec::decode(&call.header)) {
             Some(Ok(MetadataRequest::Query { query: Query::Neighbors { .. }, .. })) => {
-                self.workload.reached("query for neighbors");
+                workload.reached("query for neighbors");
             }
-            Some(Ok(MetadataRequest::RecallsDone { .. })) => self.workload.reached("shared acknowledgment"),
+            Some(Ok(MetadataRequest::RecallsDone { recalls, .. })) => {
+                workload.reached("shared acknowledgment");
+                acknowledge(&Vec::from_iter(recalls.iter().map(|(ticket, _)| *ticket)));
+            }
+            Some(Ok(MetadataRequest::RecallDone { ticket, .. })) => acknowledge(&[ticket]),
+            Some(Ok(MetadataRequest::KeepAlive { .. })) => acknowledge(&[]),
+            Some(Ok(MetadataRequest::ReportLosses { report, .. })) => {
+                workload.reached("report of losses");
+                workload.revocations.reported(self.life, report, &workload.history);
+            }
+            Some(Ok(MetadataRequest::PollEvents { .. })) => {
+                let answer = self.inner.call(address, call).await?;
+                if let Ok(MetadataReply::Events(events)) = codec::decode(&answer.header) {
+                    for SessionEvent::Recall { inode, ticket, .. } in events {
+                        if !is_wake_ticket(ticket) {
+                            workload.recalls.received(client, ticket, inode, MachineClock.monotonic());
+                        }
+                    }
+                }
+                return Ok(answer);
+            }
             _ => {}
         }
         self.inner.call(address, call).await

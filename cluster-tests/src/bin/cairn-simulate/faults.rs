@@ -22,6 +22,8 @@ pub(crate) enum Fault {
     Blackout,
     /// A mount dies with what it holds.
     LoseClient { node: Node },
+    /// A supervised client dies. Its successor starts when the fault is mended.
+    KillSupervised { node: Node },
     /// A process does not run for a while (SIGSTOP).
     Stop { node: Node },
     /// Nothing goes from one machine to the other.
@@ -54,6 +56,7 @@ impl Fault {
             Self::CrashLeader { .. } => "leader lost",
             Self::Blackout => "blackout",
             Self::LoseClient { .. } => "client lost",
+            Self::KillSupervised { .. } => "supervised client killed",
             Self::Stop { .. } => "stop",
             Self::Cut { .. } => "one-way cut",
             Self::Isolate { .. } => "isolation",

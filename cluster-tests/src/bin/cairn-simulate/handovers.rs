@@ -4,53 +4,40 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::backend::{Backend, Cluster};
-use cairn_client::cluster::{ChunkClient, ChunkClientSettings, MetadataClient, MetadataClientSettings, TableSource};
+use cairn_client::cluster::MetadataClient;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::Record;
 use cairn_client::snapshots::SnapshotTree;
-use cairn_cluster_tests::checker::Life;
-use cairn_net::transport::Transport;
 use cairn_proto::limits::SHARED_LEASE;
+use rand::Rng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::clock::MachineClock;
 use crate::programs::Mount;
-use crate::workload::{CALL_TIMEOUT, Phase, Workload};
+use crate::successor::Client;
+use crate::workload::Phase;
 
 /// The longest time that programs wait for the earlier calls, and then for the suspension.
 const PAUSE_LIMIT: Duration = Duration::from_secs(2);
 
-/// What a client needs to start its successors.
-pub(crate) struct Handovers {
-    pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) settings: MetadataClientSettings,
-    pub(crate) mount: Mount,
-    pub(crate) life: Life,
-    pub(crate) workload: Arc<Workload>,
+/// The planned handovers of one client.
+pub(crate) struct Handovers<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) mount: &'a Mount,
 }
 
-/// Returns the backend of a session.
-pub(crate) fn backend(transport: Arc<dyn Transport>, client: MetadataClient) -> Arc<dyn Backend> {
-    let settings = ChunkClientSettings { call_timeout: CALL_TIMEOUT, ..ChunkClientSettings::default() };
-    let tables: Arc<dyn TableSource> = Arc::new(client.clone());
-    Arc::new(Cluster::new(client, ChunkClient::new(transport, tables, settings)))
-}
-
-impl Handovers {
-    /// Returns when the session has ended.
-    pub(crate) async fn run(self, mut filesystem: Arc<Filesystem>, seed: u64) {
-        let mut dice = StdRng::seed_from_u64(seed ^ 0x43);
+impl Handovers<'_> {
+    /// Returns the last `Filesystem` when it has lost its session, or `None` if that has happened during a handover.
+    pub(crate) async fn run(self, mut filesystem: Arc<Filesystem>, dice: &mut StdRng) -> Option<Arc<Filesystem>> {
         loop {
             let mut fenced = filesystem.backend().metadata().fenced();
             let rest = Duration::from_millis(dice.random_range(0..1500));
             if timeout(rest, fenced.wait_for(|fenced| *fenced)).await.is_ok() {
-                return;
+                return Some(filesystem);
             }
-            if self.workload.phase() != Phase::Work {
+            if self.client.workload.phase() != Phase::Work {
                 continue;
             }
             let Some(record) = self.suspend(&filesystem).await else {
@@ -64,10 +51,7 @@ impl Handovers {
                 self.cancel(&filesystem, "handover that was refused");
                 continue;
             }
-            match self.resume(&filesystem, &record).await {
-                Some(successor) => filesystem = successor,
-                None => return,
-            }
+            filesystem = self.resume(&filesystem, &record).await?;
         }
     }
 
@@ -89,16 +73,21 @@ impl Handovers {
     async fn resume(&self, old: &Filesystem, bytes: &[u8]) -> Option<Arc<Filesystem>> {
         let record = Record::decode(bytes).expect("a client reads its own record");
         let (events, received) = mpsc::unbounded_channel();
-        let (transport, clock) = (self.transport.clone(), Arc::new(MachineClock));
-        let client = MetadataClient::resume(transport, self.settings.clone(), clock, events, &record).await.ok()?;
-        let (backend, snapshots) = (backend(self.transport.clone(), client), SnapshotTree::default());
+        let (transport, clock) = (self.client.transport.clone(), Arc::new(MachineClock));
+        let client =
+            MetadataClient::resume(transport, self.client.metadata.clone(), clock, events, &record).await.ok()?;
+        let (backend, snapshots) = (self.client.backend(client), SnapshotTree::default());
         let (new, leftovers) = Filesystem::resume(backend, old.settings().clone(), received, record, &snapshots).await;
         if let Some(kernel) = &self.mount.kernel {
             new.set_kernel(kernel.clone());
         }
-        self.workload.unsent.mounted(self.life, &new);
+        let journal = self.client.journal().expect("a client that hands over keeps a journal");
+        new.inherit_losses(&journal);
+        new.keep_journal(&journal, &snapshots);
+        self.client.workload.unsent.mounted(self.client.life, &new);
         self.serve(&new, "handover that succeeded");
-        new.drop_leftovers(leftovers).await;
+        let serving = new.clone();
+        tokio::spawn(async move { serving.drop_leftovers(leftovers).await });
         Some(new)
     }
 
@@ -107,6 +96,6 @@ impl Handovers {
             kernel.allow_ttls(true);
         }
         self.mount.gate.open(filesystem.clone());
-        self.workload.reached(path);
+        self.client.workload.reached(path);
     }
 }

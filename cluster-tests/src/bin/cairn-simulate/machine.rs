@@ -3,6 +3,7 @@
 //! ahead afterwards; a machine may run faster or slower than the others.
 
 use std::future::poll_fn;
+use std::mem::ManuallyDrop;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -64,6 +65,13 @@ impl Machine {
     pub(crate) fn kill(&mut self, world: u64) {
         process::set_time(self.local(world), self.wall_offset);
         self.process = None;
+        self.stopped = false;
+    }
+
+    /// Ends the process without running a destructor, which could change memory that it shares with its successor. The
+    /// memory of the process stays allocated until the run ends.
+    pub(crate) fn abandon(&mut self) {
+        let _ = ManuallyDrop::new(self.process.take());
         self.stopped = false;
     }
 

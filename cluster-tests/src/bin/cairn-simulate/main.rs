@@ -30,6 +30,7 @@ mod programs;
 mod reader;
 mod report;
 mod request_gate;
+mod revocations;
 mod run;
 mod sim_index;
 mod sim_kernel;
@@ -40,6 +41,7 @@ mod snapshot_reader;
 mod snapshot_record;
 mod state_disk;
 mod story;
+mod successor;
 mod tell;
 mod thin_links;
 mod trace;
@@ -100,9 +102,7 @@ fn main() -> ExitCode {
 }
 
 fn replay(options: Options, json: bool) -> ExitCode {
-    if let Ok(wanted) = std::env::var("CAIRN_LOG") {
-        tell::tell(&wanted);
-    }
+    tell::listen(std::env::var("CAIRN_LOG").ok().as_deref());
     let report = simulation::run(options);
     let failed = !report.violations.is_empty();
     if json {

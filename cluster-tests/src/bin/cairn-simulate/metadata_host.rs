@@ -254,7 +254,7 @@ fn group_timings(planted: Option<Planted>) -> GroupTimings {
 }
 
 /// As in production, but sessions that are silent, or hold something exclusively and do nothing, end
-/// sooner, and so does the patience with chunk servers.
+/// sooner, and so does the patience with chunk servers. With `is_patient`, sessions and leases last as in production.
 pub(crate) fn service_timings(shared: Duration, is_patient: bool, defrag_delay: Duration) -> ServiceTimings {
     let (session_timeout, exclusive) = match is_patient {
         true => (SESSION_TIMEOUT, EXCLUSIVE_LEASE),

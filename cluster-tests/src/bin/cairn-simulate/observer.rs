@@ -2,17 +2,20 @@
 //! that are about commands. It stands between Raft and the namespace and changes nothing, unless a bug
 //! is planted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cairn_meta::namespace;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
+use cairn_meta::namespace::feature_level::Feature;
+use cairn_meta::namespace::{self, claims, cluster};
 use cairn_meta::raft::StateMachineLogic;
 use cairn_meta::storage::engine::Changes;
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
 use parking_lot::Mutex;
 
+use crate::commits::singles;
 use crate::invariants::durable_blocks::DurableBlocks;
 use crate::invariants::durable_log::DurableLog;
 use crate::invariants::equal_states::{Applied, EqualStates};
@@ -73,7 +76,15 @@ impl Observer {
         self.violations.lock().extend(violation);
     }
 
-    fn watch(&self, node: usize, command: &Command, renamed: Option<InodeId>, outcome: &Outcome, changes: &Changes) {
+    /// Returns whether no server has applied the command before.
+    fn watch(
+        &self,
+        node: usize,
+        command: &Command,
+        renamed: Option<InodeId>,
+        outcome: &Outcome,
+        changes: &Changes,
+    ) -> bool {
         let Applied { is_new, position, violation } = self.states.lock().applied(node, command, outcome, changes);
         self.note(violation);
         let violation = self.fenced.lock().applied(position, command, outcome, changes);
@@ -83,17 +94,57 @@ impl Observer {
             self.note(self.log.applied(command));
             let violation = self.blocks.applied(command, outcome);
             self.note(violation);
-            match &command.action {
-                Action::EndSession { session } => self.workload.session_ended(*session),
-                Action::Mutate { mutation: Mutation::Rename { .. }, .. } => {
-                    if let (Some(inode), Outcome::Mutated { result: Ok(_), .. }) = (renamed, outcome) {
-                        self.workload.renames(command.request, inode.0);
-                    }
-                }
-                _ => {}
+            if let (Some(inode), Outcome::Mutated { result: Ok(_), .. }) = (renamed, outcome) {
+                self.workload.renames(command.request, inode.0);
             }
         }
+        is_new
     }
+
+    /// Tells the workload what a command has done to a session. `view` is the state after the command.
+    fn follow_session(&self, view: &dyn ReadView, command: &Command, outcome: &Outcome) -> Result<(), StorageError> {
+        let has_claims = || {
+            Ok::<_, StorageError>(
+                cluster::cluster(view)?.is_some_and(|cluster| cluster.feature_level >= Feature::Claims.level()),
+            )
+        };
+        let mut given_up = Vec::new();
+        let session = match &command.action {
+            Action::ExpireSession { session } if has_claims()? => {
+                self.workload.revoked(*session, true);
+                *session
+            }
+            Action::EndSession { session } | Action::ExpireSession { session } => {
+                self.workload.session_ended(*session);
+                return Ok(());
+            }
+            Action::RevokeLeases { session, .. } => {
+                self.workload.revoked(*session, false);
+                *session
+            }
+            Action::ResumeSession { session, .. } => *session,
+            Action::Mutate { stamp, mutation, .. } => {
+                for single in singles(mutation) {
+                    if let (Mutation::GiveUpExclusive { inodes }, Outcome::Mutated { remembered: false, .. }) =
+                        (single, outcome)
+                    {
+                        given_up.extend(inodes.iter().map(|inode| inode.0));
+                    }
+                }
+                stamp.session
+            }
+            _ => return Ok(()),
+        };
+        if let Some(life) = self.workload.life_of(session) {
+            self.workload.revocations.applied(life, &given_up, claimed(view, session)?, &self.workload.history);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the inodes on which a session has claims.
+fn claimed(view: &dyn ReadView, session: SessionId) -> Result<BTreeSet<u64>, StorageError> {
+    Ok(claims::of_session(view, session)?.into_iter().map(|inode| inode.0).collect())
 }
 
 impl StateMachineLogic for Observed {
@@ -111,12 +162,15 @@ impl StateMachineLogic for Observed {
             };
             (outcome, own.into_changes())
         };
-        self.observer.watch(self.node, command, renamed, &outcome, &changes);
+        let is_new = self.observer.watch(self.node, command, renamed, &outcome, &changes);
         for (key, change) in changes {
             match change {
                 Some(value) => tx.put(key, value),
                 None => tx.delete(key),
             }
+        }
+        if is_new {
+            self.observer.follow_session(&*tx, command, &outcome)?;
         }
         Ok(outcome)
     }

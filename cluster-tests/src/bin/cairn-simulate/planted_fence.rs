@@ -20,7 +20,7 @@ pub(crate) struct Reopened(BTreeMap<SessionId, BTreeMap<Bytes, Bytes>>);
 
 impl Reopened {
     pub(crate) fn apply(&mut self, tx: &mut Transaction<'_>, command: &Command) -> Result<Outcome, StorageError> {
-        if let Action::EndSession { session } = &command.action {
+        if let Action::EndSession { session } | Action::ExpireSession { session } = &command.action {
             let removed = {
                 let mut own = Transaction::new(&*tx);
                 namespace::apply(&mut own, command)?;
@@ -43,9 +43,15 @@ impl Reopened {
             namespace::apply(&mut own, command)? == Outcome::Fenced
         };
         let Some(kept) = self.0.get(&stamp.session).filter(|_| fenced) else { return namespace::apply(tx, command) };
+        let current = kept.keys().map(|key| tx.get(key)).collect::<Result<Vec<_>, _>>()?;
         kept.iter().for_each(|(key, value)| tx.put(key.clone(), value.clone()));
         let outcome = namespace::apply(tx, command)?;
-        kept.keys().for_each(|key| tx.delete(key.clone()));
+        for (key, value) in kept.keys().cloned().zip(current) {
+            match value {
+                Some(value) => tx.put(key, value),
+                None => tx.delete(key),
+            }
+        }
         Ok(outcome)
     }
 }

@@ -16,6 +16,7 @@ use cairn_proto::name::Name;
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode};
+use cairn_proto::protocol::publication::{Condition, Content, Publication};
 use futures::{FutureExt, TryFutureExt};
 
 use crate::inode_locks::InodeLocks;
@@ -239,6 +240,35 @@ impl Mounted {
         Ok(())
     }
 
+    /// Creates a file without a name, and opens it for writing.
+    pub(crate) async fn create_unnamed(&self, request: RequestId, parent: InodeId) -> Answer<(InodeId, u64)> {
+        let (fs, closing) = (self.filesystem.clone(), self.filesystem.clone());
+        let options = OpenOptions { write: true, ..OpenOptions::default() };
+        let create = async move { fs.create_unnamed(caller(request), parent, 0o644, options).await };
+        let close = |(_, handle)| async move { closing.release(handle) };
+        let made = run_detached(CALL_TIMEOUT, "create", self.counted(create), close).await;
+        made.map(|(attributes, handle)| (attributes.inode, handle))
+    }
+
+    /// Publishes an unnamed file, as an S3 gateway does.
+    pub(crate) async fn publish(&self, request: RequestId, inode: InodeId, parent: InodeId, name: Name) -> Answer<()> {
+        let _lock = self.locks.exclusive([parent, inode]).await;
+        let (content, condition, xattrs, label) = (Content::Unnamed(inode), Condition::Any, Vec::new(), "label".into());
+        let new =
+            Publication { parent, name, content, condition, mode: 0o644, umask: 0, uid: 0, gid: 0, xattrs, label };
+        self.call("publish", async move |fs| fs.publish(caller(request), new).await).await.map(drop)
+    }
+
+    /// Returns whether programs use this mount through a kernel. Only the others may publish files.
+    pub(crate) fn has_kernel(&self) -> bool {
+        self.kernel.is_some()
+    }
+
+    /// fsync(2) of a directory.
+    pub(crate) async fn sync_directory(&self, request: RequestId) -> Answer<()> {
+        self.call("fsyncdir", async move |fs| fs.sync_directory(caller(request)).await).await
+    }
+
     pub(crate) async fn set_attributes(
         &self,
         request: RequestId,
@@ -343,11 +373,11 @@ impl Mounted {
             Ok(handle) => fs.read(request, &handle, offset, length).await,
             Err(error) => Err(error),
         };
-        fs.release(number);
+        self.release(number);
         bytes
     }
 
     pub(crate) fn release(&self, handle: u64) {
-        self.filesystem.release(handle);
+        self.pass.release(handle);
     }
 }

@@ -1,5 +1,5 @@
 //! A program that keeps files open for reading while other programs remove and replace them. An open file must stay
-//! readable as long as its session lives. The history cannot show this: the workers close a file after each read, and the
+//! readable unless its session expires. The history cannot show this: the workers close a file after each read, and the
 //! checker accepts that an open by inode number is refused.
 
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
 use cairn_client::open_files::OpenOptions;
+use cairn_cluster_tests::checker::Life;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use rand::rngs::StdRng;
@@ -22,14 +23,15 @@ const MAX_OPEN: usize = 14;
 /// The reader of one client.
 pub(crate) struct Reader {
     mount: Mount,
+    life: Life,
     workload: Arc<Workload>,
     dice: StdRng,
     open: Vec<(InodeId, u64)>,
 }
 
 impl Reader {
-    pub(crate) fn new(mount: Mount, workload: Arc<Workload>, seed: u64) -> Self {
-        Self { mount, workload, dice: StdRng::seed_from_u64(seed), open: Vec::new() }
+    pub(crate) fn new(mount: Mount, life: Life, workload: Arc<Workload>, seed: u64) -> Self {
+        Self { mount, life, workload, dice: StdRng::seed_from_u64(seed), open: Vec::new() }
     }
 
     /// Opens and closes files until the workers begin their inspection.
@@ -72,7 +74,9 @@ impl Reader {
         let mounted = self.mount.enter().await;
         let filesystem = &mounted.filesystem;
         let read = async { filesystem.read(RequestId::random(), &*filesystem.handle(handle)?, 0, 1).await };
-        if let Ok(Err(ClientError::Fs(error))) = tokio::time::timeout(CALL_TIMEOUT, read).await {
+        if let Ok(Err(ClientError::Fs(error))) = tokio::time::timeout(CALL_TIMEOUT, read).await
+            && !self.workload.revocations.may_have_lost_open_files(self.life)
+        {
             self.workload.history.broken(format!("open files: inode {inode} is open and cannot be read: {error}"));
         }
         tracing::debug!(%inode, "the reader closes a file");

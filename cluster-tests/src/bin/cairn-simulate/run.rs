@@ -15,7 +15,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::faults::Planned;
+use crate::faults::{Fault, Planned};
 use crate::invariants::copies;
 use crate::layout::{CLUSTER, replicas};
 use crate::network::{Node, address_of};
@@ -120,6 +120,22 @@ impl Run {
             self.step()?;
         }
         Ok(())
+    }
+
+    /// Lets faults strike, and mends them after so many nanoseconds.
+    pub(crate) fn suffer(&mut self, faults: &[Fault], nanos: u64) -> Result<(), Over> {
+        faults.iter().for_each(|fault| self.world.strike(fault));
+        let passed = self.pass(nanos);
+        faults.iter().for_each(|fault| self.world.mend(fault));
+        passed
+    }
+
+    /// An administrator raises the feature level to the newest one.
+    pub(crate) fn raise_feature_level(&mut self) -> Result<(), Over> {
+        self.wait("the newest feature level", 60 * SECOND, |run| {
+            let reply = run.ask(&AdminRequest::FeatureLevel { raise: true })?;
+            Ok(matches!(reply, Some(AdminReply::FeatureLevel(status)) if status.level == status.newest))
+        })
     }
 
     /// Waits until something is true; if it is not within so many nanoseconds, that is a violation.

@@ -1,6 +1,7 @@
 //! What the kernel of a simulated mount believes: names and attributes that it was told with a
 //! lifetime it answers without asking the mount, until it is told to forget them or the time is over.
-//! Pages are not modelled: programs here read with O_DIRECT.
+//! Pages are not modelled: programs here read with O_DIRECT. In some runs, no invalidation of pages ever returns, as
+//! when a page stays locked.
 //!
 //! An answer to a question from before the kernel was told to forget is not believed, as with the real
 //! one's attribute versions.
@@ -29,6 +30,8 @@ pub(crate) struct SimKernel {
     state: Mutex<State>,
     /// Planted: it believes so much longer than it was told.
     longer: Duration,
+    /// Whether invalidations of pages never return.
+    has_locked_pages: bool,
     /// Whether the adapter gives no TTLs, because a handover is near.
     gets_no_ttls: AtomicBool,
 }
@@ -53,8 +56,14 @@ struct Belief<T> {
 pub(crate) struct Asked(u64);
 
 impl SimKernel {
-    pub(crate) fn new(longer: Duration) -> Arc<Self> {
-        Arc::new(Self { longer, ..Self::default() })
+    pub(crate) fn new(longer: Duration, has_locked_pages: bool) -> Arc<Self> {
+        Arc::new(Self { longer, has_locked_pages, ..Self::default() })
+    }
+
+    async fn wait_for_pages(&self) {
+        if self.has_locked_pages {
+            std::future::pending::<()>().await;
+        }
     }
 
     pub(crate) fn allow_ttls(&self, are_allowed: bool) {
@@ -167,15 +176,19 @@ impl KernelCaches for SimKernel {
 
     async fn invalidate_pages(&self, inode: InodeId) {
         self.invalidate_attributes(inode).await;
+        self.wait_for_pages().await;
     }
 
     async fn invalidate_range(&self, _inode: InodeId, _offset: u64, _length: u64) -> bool {
+        self.wait_for_pages().await;
         true
     }
 
     async fn begin_to_invalidate_pages(&self, inode: InodeId, gone: Box<dyn FnOnce() + Send>) {
-        self.invalidate_pages(inode).await;
-        gone();
+        self.invalidate_attributes(inode).await;
+        if !self.has_locked_pages {
+            gone();
+        }
     }
 
     async fn knows(&self, _inode: InodeId) -> bool {

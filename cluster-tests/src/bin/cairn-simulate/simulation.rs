@@ -10,20 +10,24 @@ use cairn_meta::service::ServiceTimings;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::client_host::Flaws;
 use crate::faults::plan;
 use crate::invariants::bounded_waiting;
 use crate::invariants::copies;
 use crate::invariants::dependency_closure;
 use crate::invariants::equal_states::state_hash;
+use crate::invariants::healthy_clients;
 use crate::layout::{WORKERS, quorum};
+use crate::metadata_host::service_timings;
 use crate::planted::Planted;
 use crate::process;
 use crate::report::Report;
 use crate::run::{OPERATIONS, Run, SECOND};
 use crate::snapshot_admin::SnapshotAdmin;
 use crate::story::{self, kind::Story};
+use crate::tell::forbidden_waits;
 use crate::workload::Phase;
-use crate::world::{TICK, World};
+use crate::world::{TICK, World, calm};
 
 /// Faults strike between these times.
 const FAULTS: (u64, u64) = (2 * SECOND, 12 * SECOND);
@@ -64,12 +68,24 @@ pub(crate) fn run(options: Options) -> Report {
         Story::Defragmentation => Duration::from_millis(dice.random_range(0..200)),
         _ => ServiceTimings::default().defrag_delay,
     };
-    let mut world =
-        World::new(layout, dice.random(), options.planted, options.tell, folder.path(), is_alone, defrag_delay);
-    if story == Story::FewContents {
-        // Only a late commit can refer to a block that was deleted after its upload.
-        world.late_clients = 2;
+    let is_patient = is_alone && (!story.has_long_waits() || dice.random_bool(0.5));
+    // A lost message or a late commit can delay a recall by seconds, so recalls are timed only in runs without them.
+    let is_flawless = is_alone && (story.has_long_waits() || (story.spares_servers() && options.seed % 4 != 3));
+    let world_seed: u64 = dice.random();
+    // As in production, or longer, so that failovers meet leases more often. A commit may wait this long for a silent
+    // client, and so may a recall.
+    let shared = Duration::from_secs(if world_seed.is_multiple_of(2) && !is_flawless { 3 } else { 1 });
+    let timings = service_timings(shared, is_patient, defrag_delay);
+    let mut world = World::new(layout, world_seed, options.planted, options.tell, folder.path(), &timings);
+    if is_flawless {
+        world.network.set_weather(calm());
     }
+    world.flaws = Flaws {
+        // Only a late commit can refer to a block that was deleted after its upload.
+        late_clients: if story == Story::FewContents { 2 } else { 0 },
+        has_late_commits: !is_flawless,
+        has_locked_pages: options.planted.is_none() && options.seed.is_multiple_of(3),
+    };
     let mut run = Run::new(world, dice, faults);
     // The other runs cover clusters without snapshots. A snapshot would keep the single replicas of `FolderReplicas`,
     // which that story destroys, and would pin the blocks whose deletion `FewContents` is about.
@@ -78,11 +94,16 @@ pub(crate) fn run(options: Options) -> Report {
         run.snapshot_admin = Some(SnapshotAdmin::new(&run.world, options.seed));
     }
     run.work((story != Story::Plain).then_some(|run: &mut Run| story::play(story, run)));
-    let longest_wait = is_alone.then(|| bounded_waiting::longest(&run.world));
-    if is_alone {
-        run.violations.extend(bounded_waiting::violations(&run.world));
-    }
+    let longest_wait = (is_alone && !story.has_long_waits()).then(|| bounded_waiting::longest(&run.world));
+    run.violations.extend(longest_wait.and_then(bounded_waiting::violation));
     run.heal();
+    if is_alone {
+        run.violations.extend(healthy_clients::violations(&run.world));
+    }
+    if is_flawless && story.spares_servers() {
+        let failed = healthy_clients::failed_clients(&run.world);
+        run.violations.extend(run.world.workload.recalls.violations(&failed));
+    }
     Report { longest_wait_ms: longest_wait.map(|wait| wait.as_millis() as u64), ..run.finish(options) }
 }
 
@@ -164,6 +185,7 @@ impl Run {
 
     fn finish(mut self, options: Options) -> Report {
         self.violations.extend(self.world.observer.violations());
+        self.violations.extend(forbidden_waits());
         self.violations.extend(self.world.chunks.iter().filter_map(|host| host.violation.lock().take()));
         if self.violations.is_empty() {
             let views: Vec<_> = self.world.metadata.iter().filter_map(|host| Some(host.group()?.view())).collect();
@@ -191,6 +213,8 @@ impl Run {
         let renamed = self.world.workload.renamed();
         let (mut operations, broken) = self.world.workload.history.take();
         self.violations.extend(broken.into_iter().map(|broken| format!("a client saw: {broken}")));
+        self.world.workload.unsent.amend(&mut operations, &self.world.workload.revocations);
+        self.world.workload.revocations.amend(&mut operations);
         operations.extend(dependency_closure::settled(&operations, &renamed));
         let checked = check(&operations);
         self.violations.extend(checked.violations);

@@ -1,28 +1,46 @@
 //! The log of the simulated servers on standard error, with the time of the machine that speaks. It is
 //! of our own because a usual one makes hash maps, and with them uses up random numbers: with the log
-//! switched on, a seed would run differently.
+//! switched on, a seed would run differently. The log is also watched for waits that the rules of leases forbid.
 
 use std::fmt::{Debug, Write};
 
+use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::process;
 
+/// The leader and the client log an error with these words when they notice a wait that could become a deadlock.
+const FORBIDDEN_WAIT: &str = "forbidden wait";
+
+static FORBIDDEN_WAITS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
 /// Tells what is at least this important, of modules whose path begins so.
 struct Teller {
-    level: Level,
+    level: Option<Level>,
     prefixes: Vec<String>,
 }
 
-/// Tells from now on: `LEVEL` or `LEVEL,MODULE,MODULE…`.
-pub(crate) fn tell(wanted: &str) {
-    let mut parts = wanted.split(',');
-    let level = parts.next().and_then(|level| level.parse().ok()).unwrap_or(Level::INFO);
+impl Teller {
+    fn tells(&self, metadata: &Metadata<'_>) -> bool {
+        let named = || self.prefixes.iter().any(|prefix| metadata.target().starts_with(prefix));
+        self.level.is_some_and(|level| *metadata.level() <= level) && (self.prefixes.is_empty() || named())
+    }
+}
+
+/// Watches the log from now on, and tells what is wanted: `LEVEL` or `LEVEL,MODULE,MODULE…`.
+pub(crate) fn listen(wanted: Option<&str>) {
+    let mut parts = wanted.into_iter().flat_map(|wanted| wanted.split(','));
+    let level = parts.next().map(|level| level.parse().unwrap_or(Level::INFO));
     let teller = Teller { level, prefixes: parts.map(str::to_owned).collect() };
     // Only this program sets one, once.
     let _ = tracing::subscriber::set_global_default(teller);
+}
+
+/// Returns the errors about forbidden waits that were logged so far.
+pub(crate) fn forbidden_waits() -> Vec<String> {
+    FORBIDDEN_WAITS.lock().clone()
 }
 
 struct Line(String);
@@ -39,8 +57,7 @@ impl Visit for Line {
 
 impl Subscriber for Teller {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        let named = || self.prefixes.iter().any(|prefix| metadata.target().starts_with(prefix));
-        metadata.is_event() && *metadata.level() <= self.level && (self.prefixes.is_empty() || named())
+        metadata.is_event() && (*metadata.level() == Level::ERROR || self.tells(metadata))
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -56,7 +73,13 @@ impl Subscriber for Teller {
         event.record(&mut line);
         let (local, _) = process::now().unwrap_or_default();
         let (level, target) = (event.metadata().level(), event.metadata().target());
-        eprintln!("{} ms, machine {}: {level} {target}:{}", local / 1_000_000, process::machine(), line.0);
+        let line = format!("{} ms, machine {}: {level} {target}:{}", local / 1_000_000, process::machine(), line.0);
+        if self.tells(event.metadata()) {
+            eprintln!("{line}");
+        }
+        if line.contains(FORBIDDEN_WAIT) {
+            FORBIDDEN_WAITS.lock().push(line);
+        }
     }
 
     fn enter(&self, _: &Id) {}

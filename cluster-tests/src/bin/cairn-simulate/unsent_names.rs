@@ -1,20 +1,28 @@
-//! What a client takes along that is lost: changes of names that it had made by itself and not told of yet. Nobody else has
-//! seen them, so for the history they have never been; of those on their way nobody knows.
+//! Changes of names that a client has made by itself and not told of yet. If the client is lost, nobody else has seen
+//! them, so for the history they have never been; of those on their way nobody knows. If the cluster revokes the
+//! client's leases, they take effect later, or are reported as lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use cairn_client::filesystem::Filesystem;
-use cairn_cluster_tests::checker::{Call, History, Life};
+use cairn_cluster_tests::checker::{Call, History, Life, Operation};
 use parking_lot::Mutex;
+
+use crate::revocations::Revocations;
 
 /// The calls of each life, as far as they may be lost.
 #[derive(Default)]
 pub(crate) struct UnsentNames(Mutex<BTreeMap<Life, Mount>>);
 
+#[derive(Default)]
 struct Mount {
     filesystem: Weak<Filesystem>,
     calls: Vec<FinishedCall>,
+    /// The moment of a revocation after which the operation log has not been empty yet.
+    revoked_at: Option<u64>,
+    /// The calls that were stored after a revocation.
+    postponed: Vec<Postponed>,
 }
 
 /// A call about names that has returned.
@@ -25,11 +33,36 @@ struct FinishedCall {
     made: (u64, u64),
 }
 
+struct Postponed {
+    place: usize,
+    revoked_at: u64,
+    stored_at: u64,
+}
+
+impl Mount {
+    /// Forgets the calls whose changes are stored. A `Filesystem` that has lost its session leaves them to its successor.
+    fn forget_stored(&mut self, history: &History) {
+        let Some(filesystem) = self.filesystem.upgrade().filter(|current| !current.has_lost_its_session()) else {
+            return;
+        };
+        let position = filesystem.log_position();
+        for FinishedCall { place, .. } in self.calls.extract_if(.., |call| call.made.1 <= position.stored) {
+            let postponed = self.revoked_at.map(|at| Postponed { place, revoked_at: at, stored_at: history.moment() });
+            self.postponed.extend(postponed);
+        }
+        if position.stored == position.made {
+            self.revoked_at = None;
+        }
+    }
+}
+
 impl UnsentNames {
-    /// A life begins.
+    /// A life begins, or continues with a successor that has taken over the operation log.
     pub(crate) fn mounted(&self, life: Life, filesystem: &Arc<Filesystem>) {
-        let mount = Mount { filesystem: Arc::downgrade(filesystem), calls: Vec::new() };
-        self.0.lock().insert(life, mount);
+        let mut mounts = self.0.lock();
+        let mount = mounts.entry(life).or_default();
+        mount.filesystem = Arc::downgrade(filesystem);
+        mount.calls.iter_mut().for_each(|call| call.made = (0, filesystem.log_position().made));
     }
 
     /// How many changes a mount has made by itself.
@@ -39,28 +72,51 @@ impl UnsentNames {
     }
 
     /// A call has returned that began when the mount had made so many changes.
-    pub(crate) fn finished(&self, life: Life, call: &Call, place: usize, made_before: u64) {
+    pub(crate) fn finished(&self, life: Life, call: &Call, place: usize, made_before: u64, history: &History) {
+        let made = self.made(life);
+        let mut mounts = self.0.lock();
+        let Some(mount) = mounts.get_mut(&life) else { return };
+        mount.forget_stored(history);
+        let stored = mount.filesystem.upgrade().map_or(0, |filesystem| filesystem.log_position().stored);
         // New modes have a rule of their own: see the model of names.
-        if call.file().is_some() || matches!(call, Call::ChangeMode { .. }) {
-            return;
+        if made > stored && call.file().is_none() && !matches!(call, Call::ChangeMode { .. }) {
+            mount.calls.push(FinishedCall { place, made: (made_before.min(made), made) });
         }
-        let made = (made_before, self.made(life));
-        if let Some(mount) = self.0.lock().get_mut(&life) {
-            let stored = mount.filesystem.upgrade().map_or(0, |filesystem| filesystem.log_position().stored);
-            mount.calls.retain(|call| call.made.1 > stored);
-            mount.calls.push(FinishedCall { place, made });
-        }
+    }
+
+    /// A life has synced a directory.
+    pub(crate) fn synced(&self, life: Life, history: &History) {
+        self.0.lock().entry(life).or_default().forget_stored(history);
+    }
+
+    /// The cluster has revoked leases of a life.
+    pub(crate) fn revoked(&self, life: Life, history: &History) {
+        let mut mounts = self.0.lock();
+        let mount = mounts.entry(life).or_default();
+        mount.forget_stored(history);
+        mount.revoked_at.get_or_insert_with(|| history.moment());
     }
 
     /// A life is over.
     pub(crate) fn lost(&self, life: Life, history: &History) {
-        let Some(Mount { filesystem, calls }) = self.0.lock().remove(&life) else { return };
-        let Some(position) = filesystem.upgrade().map(|filesystem| filesystem.log_position()) else { return };
-        for FinishedCall { place, made: (before, after) } in calls {
-            if before > position.sent {
+        let mut mounts = self.0.lock();
+        let Some(mount) = mounts.get_mut(&life) else { return };
+        let position = std::mem::take(&mut mount.filesystem).upgrade().map(|filesystem| filesystem.log_position());
+        for FinishedCall { place, made: (before, after) } in mount.calls.drain(..) {
+            if position.is_some_and(|position| before > position.sent) {
                 history.retract(place);
-            } else if after > position.stored {
+            } else if mount.revoked_at.is_some() || position.is_none_or(|position| after > position.stored) {
                 history.may_be_lost(place);
+            }
+        }
+    }
+
+    /// Postpones the calls that revocations have withheld. They may be missing for good only after a report.
+    pub(crate) fn amend(&self, operations: &mut [Operation], revocations: &Revocations) {
+        for (life, mount) in &*self.0.lock() {
+            for Postponed { place, revoked_at, stored_at } in &mount.postponed {
+                let is_lost = revocations.has_lost_names(*life, *revoked_at);
+                operations[*place].postpone(if is_lost { u64::MAX } else { *stored_at });
             }
         }
     }

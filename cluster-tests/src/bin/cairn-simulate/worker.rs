@@ -13,6 +13,7 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::AttributeChanges;
 use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::process;
@@ -21,6 +22,8 @@ use crate::workload::{Activity, CALL_TIMEOUT, MAX_CELLS, Phase, Workload};
 
 /// Files that a worker keeps open, at most.
 const MAX_OPEN: usize = 6;
+/// Directories of its own that a worker uses, at most.
+const MAX_OWN_DIRECTORIES: usize = 4;
 /// Names that files have in a directory.
 pub(crate) const FILE_NAMES: i32 = 4;
 
@@ -38,6 +41,10 @@ pub(crate) struct Worker {
     dice: StdRng,
     /// Files that it has open for writing.
     open: BTreeMap<Inode, u64>,
+    /// The only directories that it changes, if it keeps to those of its client.
+    own_directories: Vec<Inode>,
+    /// A file on which a call has failed because of a loss. The worker syncs it next, so that it can use it again.
+    damaged: Option<Inode>,
 }
 
 /// Waits until the next round begins, and returns its number.
@@ -51,7 +58,15 @@ type Answer = Result<Reply, ClientError>;
 
 impl Worker {
     pub(crate) fn new(mount: Mount, life: Life, workload: Arc<Workload>, seed: u64) -> Self {
-        Self { mount, life, workload, dice: StdRng::seed_from_u64(seed), open: BTreeMap::new() }
+        Self {
+            mount,
+            life,
+            workload,
+            dice: StdRng::seed_from_u64(seed),
+            open: BTreeMap::new(),
+            own_directories: Vec::new(),
+            damaged: None,
+        }
     }
 
     /// Works until everything is inspected, or for ever.
@@ -59,6 +74,7 @@ impl Worker {
         while self.workload.phase() == Phase::Work {
             match self.workload.activity() {
                 Activity::Anything => self.do_anything().await,
+                Activity::OwnDirectories => self.use_own_directories().await,
                 Activity::WatchNames | Activity::RemoveOpenFiles => self.watch(false).await,
                 Activity::WatchDirectories => self.watch(true).await,
                 Activity::Stream => self.stream().await,
@@ -73,7 +89,11 @@ impl Worker {
 
     /// Makes one random call, and rests.
     async fn do_anything(&mut self) {
-        if let Some(call) = self.choose().await {
+        if let Some(inode) = self.damaged.take() {
+            self.record(Call::Sync { inode }).await;
+        } else if self.dice.random_bool(0.06) && !self.mount.enter().await.has_kernel() {
+            self.publish().await;
+        } else if let Some(call) = self.choose().await {
             let is_mkdir = matches!(call, Call::MakeDirectory { .. });
             match self.record(call).await {
                 Reply::Node(directory) if is_mkdir && self.dice.random_bool(0.5) => {
@@ -85,6 +105,38 @@ impl Worker {
         let pause = if self.dice.random_bool(0.1) { 200 } else { 8 };
         let pause = Duration::from_micros(self.dice.random_range(0..pause * 1000)) * self.workload.leisure();
         tokio::time::sleep(pause).await;
+    }
+
+    /// Does anything in the directories of its client, and sometimes reads a directory of any client.
+    async fn use_own_directories(&mut self) {
+        if self.own_directories.is_empty() {
+            let name = format!("home{}", self.life.client);
+            self.record(Call::MakeDirectory { directory: ROOT, name: name.clone() }).await;
+            if let Reply::Node(home) = self.record(Call::Lookup { directory: ROOT, name }).await {
+                self.own_directories.push(home);
+            }
+        } else if self.dice.random_bool(0.05) {
+            let directory = self.workload.directory(&mut self.dice);
+            self.inspect_directory(directory).await;
+        } else {
+            self.do_anything().await;
+        }
+    }
+
+    /// Writes an unnamed file, and then gives it a name.
+    async fn publish(&mut self) {
+        let (directory, name) = (self.directory(), self.file_name());
+        let mounted = self.mount.enter().await;
+        let Ok((InodeId(inode), handle)) = mounted.create_unnamed(RequestId::random(), InodeId(directory)).await else {
+            return;
+        };
+        drop(mounted);
+        self.open.insert(inode, handle);
+        let (value, cells) = self.workload.content(2, &mut self.dice);
+        self.record(Call::Write { inode, cell: 0, cells, value }).await;
+        self.record(Call::Publish { inode, directory, name }).await;
+        self.open.remove(&inode);
+        self.mount.enter().await.release(handle);
     }
 
     /// Creates files in a new directory while its default ACL comes and goes. The directory is probably still delegated
@@ -189,14 +241,43 @@ impl Worker {
         for inode in self.open.keys().copied().collect::<Vec<_>>() {
             self.record(Call::Sync { inode }).await;
         }
+        self.store_everything().await;
         for directory in self.workload.directories() {
-            let Reply::Entries(entries) = self.record(Call::List { directory }).await else { continue };
-            for (_, inode) in entries.into_iter().filter(|(name, _)| name.starts_with('f')) {
-                self.record(Call::Stat { inode }).await;
-                self.record(Call::Size { inode }).await;
-                self.record(Call::Read { inode, cell: 0, cells: MAX_CELLS * 2 }).await;
-            }
+            self.inspect_directory(directory).await;
         }
+    }
+
+    /// Syncs a directory until that succeeds. No revocation excuses a missing change of this client afterwards.
+    async fn store_everything(&mut self) {
+        let workload = &self.workload;
+        loop {
+            let (mounted, begun) = (self.mount.enter().await, workload.history.moment());
+            match mounted.sync_directory(RequestId::random()).await {
+                Ok(()) => {
+                    workload.unsent.synced(self.life, &workload.history);
+                    return workload.revocations.synced(self.life, begun, &workload.history);
+                }
+                Err(ClientError::TimedOut { .. } | ClientError::SessionFenced { .. }) => {}
+                Err(error) if workload.is_loss(self.life, &error) => {}
+                Err(error) => return workload.history.broken(format!("fsync of a directory failed: {error}")),
+            }
+            drop(mounted);
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    async fn inspect_directory(&mut self, directory: Inode) {
+        let Reply::Entries(entries) = self.record(Call::List { directory }).await else { return };
+        for (_, inode) in entries.into_iter().filter(|(name, _)| name.starts_with('f')) {
+            self.record(Call::Stat { inode }).await;
+            self.record(Call::Size { inode }).await;
+            self.record(Call::Read { inode, cell: 0, cells: MAX_CELLS * 2 }).await;
+        }
+    }
+
+    /// Returns a directory that the worker may change.
+    fn directory(&mut self) -> Inode {
+        self.own_directories.choose(&mut self.dice).copied().unwrap_or_else(|| self.workload.directory(&mut self.dice))
     }
 
     fn file_name(&mut self) -> String {
@@ -213,7 +294,7 @@ impl Worker {
         if open.is_some() && self.dice.random_bool(0.5) {
             return open;
         }
-        let (directory, name) = (self.workload.directory(&mut self.dice), self.file_name());
+        let (directory, name) = (self.directory(), self.file_name());
         match self.record(Call::Lookup { directory, name }).await {
             Reply::Node(inode) => Some(inode),
             _ => open,
@@ -221,7 +302,7 @@ impl Worker {
     }
 
     async fn choose(&mut self) -> Option<Call> {
-        let directory = self.workload.directory(&mut self.dice);
+        let directory = self.directory();
         let (name, directory_name) = (self.file_name(), self.directory_name());
         let weight = self.dice.random_range(0..100);
         let cells = self.dice.random_range(1..=4);
@@ -245,11 +326,11 @@ impl Worker {
             79..83 => Call::Unlink { directory, name },
             83..86 => Call::RemoveDirectory { directory, name: directory_name },
             86..89 => {
-                let to = (self.workload.directory(&mut self.dice), self.directory_name());
+                let to = (self.directory(), self.directory_name());
                 Call::Rename { from: (directory, directory_name), to }
             }
             89..95 => {
-                let to = (self.workload.directory(&mut self.dice), self.file_name());
+                let to = (self.directory(), self.file_name());
                 Call::Rename { from: (directory, name), to }
             }
             _ => Call::Link { inode: self.file().await?, directory, name },
@@ -274,18 +355,29 @@ impl Worker {
         let place = history.begin(self.life, call.clone());
         let made_before = self.workload.unsent.made(self.life);
         self.workload.asked(request, place);
+        self.workload.revocations.note_call(self.life, &call, place);
         let begun = process::true_time();
         let done = tokio::time::timeout(CALL_TIMEOUT, self.perform(&mounted, request, &call)).await;
         let took = Duration::from_nanos(u64::try_from(process::true_time() - begun).unwrap_or(0));
         self.workload.waited(self.life, took);
-        let reply = match done {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(error)) => self.workload.failure(&call, &error),
-            Err(_) => Reply::Unknown,
+        let known = match done {
+            Ok(Ok(reply)) => Some(reply),
+            Ok(Err(error)) => {
+                if !call.reads() && self.workload.is_loss(self.life, &error) {
+                    self.damaged = call.file();
+                }
+                self.workload.failure(self.life, &call, &error)
+            }
+            Err(_) => Some(Reply::Unknown),
         };
+        let reply = known.clone().unwrap_or(Reply::Unknown);
         self.learn(&call, &reply);
         history.end(place, reply.clone());
-        self.workload.unsent.finished(self.life, &call, place, made_before);
+        if known.is_none() {
+            history.retract(place);
+        }
+        self.workload.unsent.finished(self.life, &call, place, made_before, &history);
+        self.workload.revocations.note_call(self.life, &call, place);
         if self.workload.is_fenced(self.life) {
             std::future::pending::<()>().await;
         }
@@ -294,7 +386,13 @@ impl Worker {
 
     fn learn(&mut self, call: &Call, reply: &Reply) {
         match (call, reply) {
-            (Call::MakeDirectory { .. }, Reply::Node(inode)) => self.workload.remember_directory(*inode),
+            (Call::MakeDirectory { .. }, Reply::Node(inode)) => {
+                self.workload.remember_directory(*inode);
+                if !self.own_directories.is_empty() {
+                    self.own_directories.truncate(MAX_OWN_DIRECTORIES - 1);
+                    self.own_directories.insert(1, *inode);
+                }
+            }
             (Call::List { directory }, Reply::Refused(_)) => self.workload.forget_directory(*directory),
             _ => {}
         }
@@ -337,6 +435,10 @@ impl Worker {
                 let (inode, directory) = (InodeId(*inode), InodeId(*directory));
                 mounted.link(request, inode, directory, name_of(name)).await.map(|()| Reply::Done)
             }
+            Call::Publish { inode, directory, name } => {
+                let (inode, directory) = (InodeId(*inode), InodeId(*directory));
+                mounted.publish(request, inode, directory, name_of(name)).await.map(|()| Reply::Done)
+            }
             Call::Lookup { directory, name } => {
                 let inode = mounted.lookup(request, InodeId(*directory), name_of(name)).await?;
                 Ok(Reply::Node(inode.0))
@@ -374,12 +476,15 @@ impl Worker {
             }
             Call::Read { inode, cell, cells } => self.read(mounted, request, InodeId(*inode), *cell, *cells).await,
             Call::Sync { inode } => {
-                let Some(handle) = self.open.get(inode).copied() else {
-                    return Ok(Reply::Refused("not open".into()));
-                };
-                mounted.flush(request, handle, true).await.map(|()| Reply::Done)
+                if let Some(handle) = self.open.get(inode) {
+                    return mounted.flush(request, *handle, true).await.map(|()| Reply::Done);
+                }
+                let handle = mounted.open(request, InodeId(*inode), OpenOptions::default()).await?;
+                let synced = mounted.flush(request, handle, true).await;
+                mounted.release(handle);
+                synced.map(|()| Reply::Done)
             }
-            Call::Lose | Call::Cell { .. } => Ok(Reply::Unknown),
+            Call::Lose | Call::Cell { .. } | Call::Revoke { .. } | Call::Restore { .. } => Ok(Reply::Unknown),
         }
     }
 

@@ -2,6 +2,7 @@
 //! history.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -16,8 +17,10 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use crate::invariants::prompt_recalls::Recalls;
 use crate::layout::WORKERS;
 use crate::process;
+use crate::revocations::Revocations;
 use crate::snapshot_record::SnapshotRecord;
 use crate::unsent_names::UnsentNames;
 
@@ -55,6 +58,8 @@ pub(crate) enum Phase {
 pub(crate) enum Activity {
     /// Random operations.
     Anything,
+    /// Random operations, but they change only the directories of their own client.
+    OwnDirectories,
     /// They watch a few names and change them, and the readers rest.
     WatchNames,
     /// The same while the readers keep those files open.
@@ -74,7 +79,13 @@ pub(crate) struct Workload {
     pub(crate) history: Arc<History>,
     pub(crate) cell_bytes: usize,
     pub(crate) unsent: UnsentNames,
+    pub(crate) revocations: Revocations,
+    pub(crate) recalls: Recalls,
     pub(crate) snapshots: Mutex<SnapshotRecord>,
+    /// Whether clients keep journals. It must be set before the first session is opened.
+    pub(crate) is_supervised: AtomicBool,
+    /// The journals that the supervisors hold.
+    pub(crate) journals: Mutex<BTreeMap<Life, File>>,
     /// Whether clients hand over their sessions. It must be set before the first session is opened.
     pub(crate) hands_over: AtomicBool,
     state: Mutex<State>,
@@ -132,7 +143,11 @@ impl Workload {
             history,
             cell_bytes,
             unsent: UnsentNames::default(),
+            revocations: Revocations::default(),
+            recalls: Recalls::default(),
             snapshots: Mutex::default(),
+            is_supervised: AtomicBool::new(false),
+            journals: Mutex::default(),
             hands_over: AtomicBool::new(false),
             state: Mutex::new(state),
         })
@@ -277,6 +292,20 @@ impl Workload {
         self.state.lock().sessions.insert(session, life);
     }
 
+    /// Returns the life that uses a session, unless the session or the life has ended.
+    pub(crate) fn life_of(&self, session: SessionId) -> Option<Life> {
+        self.state.lock().sessions.get(&session).copied()
+    }
+
+    /// The cluster has revoked some leases of a session, or all of them if the session has expired.
+    pub(crate) fn revoked(&self, session: SessionId, has_expired: bool) {
+        if let Some(life) = self.life_of(session) {
+            self.reached(if has_expired { "expired session" } else { "revoked lease" });
+            self.unsent.revoked(life, &self.history);
+            self.revocations.revoked(life, has_expired, &self.history);
+        }
+    }
+
     /// The cluster has ended a session: what its client had not made durable may be gone.
     pub(crate) fn session_ended(&self, session: SessionId) {
         let life = {
@@ -293,11 +322,12 @@ impl Workload {
 
     /// The same for a client that was killed.
     pub(crate) fn life_ended(&self, life: Life) {
+        self.state.lock().sessions.retain(|_, user| *user != life);
         self.unsent.lost(life, &self.history);
         self.history.begin(life, Call::Lose);
     }
 
-    /// A client has noticed that its session is over.
+    /// A client has noticed that its session is over, and cannot be resumed.
     pub(crate) fn fenced(&self, life: Life) {
         self.state.lock().fenced.insert(life);
     }
@@ -337,17 +367,48 @@ impl Workload {
         self.state.lock().paths.clone()
     }
 
-    /// What a failed call says about the model.
-    pub(crate) fn failure(&self, call: &Call, error: &ClientError) -> Reply {
+    /// Returns whether a call has failed because the client has lost changes, and records that.
+    pub(crate) fn is_loss(&self, life: Life, error: &ClientError) -> bool {
+        let is_loss =
+            matches!(error, ClientError::Fs(FsError::Io | FsError::Conflict)) && self.revocations.was_revoked(life);
+        if is_loss {
+            self.revocations.failed(life, error.to_string());
+        }
+        is_loss
+    }
+
+    /// What a failed call says about the model. `None` means that the call has changed nothing, for a reason that the
+    /// model does not know.
+    pub(crate) fn failure(&self, life: Life, call: &Call, error: &ClientError) -> Option<Reply> {
         match error {
-            ClientError::Fs(FsError::Io | FsError::NoSpace | FsError::NotSupported) => {}
+            // A write may be visible although the close after it has failed, and a sync reports a loss.
+            _ if self.is_loss(life, error) => return call.file().map(|_| Reply::Unknown),
+            ClientError::Fs(FsError::QuotaExceeded) if !call.reads() => {
+                self.reached("full quota");
+                return None;
+            }
+            // The cluster may not have the newest feature level yet.
+            ClientError::Protocol { reason }
+                if matches!(call, Call::Publish { .. }) && reason.contains("requires feature level") =>
+            {
+                return None;
+            }
+            // The unnamed file has gone with the session.
+            ClientError::Fs(_)
+                if matches!(call, Call::Publish { .. }) && self.revocations.may_have_lost_open_files(life) =>
+            {
+                return None;
+            }
+            ClientError::Fs(
+                FsError::Io | FsError::Conflict | FsError::NoSpace | FsError::QuotaExceeded | FsError::NotSupported,
+            ) => {}
             // No write or fsync of the simulation is invalid, and the checker ignores refused ones.
             ClientError::Fs(FsError::Invalid) if call.file().is_some() => {}
-            ClientError::Fs(refused) => return Reply::Refused(format!("{refused:?}")),
-            ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => return Reply::Unknown,
+            ClientError::Fs(refused) => return Some(Reply::Refused(format!("{refused:?}"))),
+            ClientError::TimedOut { .. } | ClientError::SessionFenced { .. } => return Some(Reply::Unknown),
             _ => {}
         }
         self.history.broken(format!("{call:?} failed: {error}"));
-        Reply::Unknown
+        Some(Reply::Unknown)
     }
 }

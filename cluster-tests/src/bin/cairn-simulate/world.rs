@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use cairn_chunk::block_store::DiskStore;
 use cairn_cluster_tests::checker::{History, Life};
+use cairn_meta::service::ServiceTimings;
 use cairn_net::transport::PeerIdentity;
 use cairn_proto::protocol::Role;
 use cairn_proto::tunables::tunables;
@@ -16,14 +16,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::chunk_host::{self, ChunkHost};
-use crate::client_host;
+use crate::client_host::{self, Flaws};
 use crate::disk::SimDisk;
 use crate::faults::Fault;
 use crate::invariants::durable_blocks::DurableBlocks;
 use crate::invariants::durable_log::DurableLog;
 use crate::layout::{CLUSTER, Layout, WORKERS, small_limits};
 use crate::machine::Machine;
-use crate::metadata_host::{MetadataHost, service_timings};
+use crate::metadata_host::MetadataHost;
 use crate::network::{Network, Node, Weather};
 use crate::observer::{Observed, Observer};
 use crate::planted::Planted;
@@ -52,8 +52,9 @@ pub(crate) struct World {
     pub(crate) workload: Arc<Workload>,
     /// What has gone wrong so far.
     pub(crate) struck: Vec<Fault>,
-    /// How many clients always commit late. Of the others, one in four does.
-    pub(crate) late_clients: u32,
+    pub(crate) flaws: Flaws,
+    /// The supervised clients that were killed, and whose life continues at their next start.
+    awaiting_successor: BTreeSet<Node>,
     logics: Vec<Arc<Observed>>,
     lives: Vec<u32>,
     /// Machines that stay off.
@@ -80,15 +81,13 @@ pub(crate) fn calm() -> Weather {
 }
 
 impl World {
-    /// Who `is_patient` takes nobody for dead earlier than in production.
     pub(crate) fn new(
         layout: Layout,
         seed: u64,
         planted: Option<Planted>,
         tell: bool,
         folder: &Path,
-        is_patient: bool,
-        defrag_delay: Duration,
+        timings: &ServiceTimings,
     ) -> Self {
         let mut dice = StdRng::seed_from_u64(seed);
         let cell_bytes = [512, 2048, 24 * 1024][dice.random_range(0..3)];
@@ -109,9 +108,6 @@ impl World {
             })
             .collect();
         let network = Network::new(peers, fair_weather(), fork(), Trace::new(tell));
-        // As in production, or longer, so that failovers meet leases more often.
-        let shared = Duration::from_secs([1, 3][usize::from(seed.is_multiple_of(2))]);
-        let timings = service_timings(shared, is_patient, defrag_delay);
         let metadata = (0..layout.metadata)
             .map(|node| MetadataHost::new(node, layout.metadata, folder, fork(), timings.clone(), planted));
         let metadata: Vec<_> = metadata.collect();
@@ -143,7 +139,8 @@ impl World {
             observer,
             workload,
             struck: Vec::new(),
-            late_clients: 0,
+            flaws: Flaws::default(),
+            awaiting_successor: BTreeSet::new(),
             logics,
             lives,
             off: layout.twin().into_iter().collect(),
@@ -168,7 +165,7 @@ impl World {
         if self.machines[node].is_up() || self.off.contains(&node) {
             return;
         }
-        self.lives[node] += 1;
+        self.lives[node] += u32::from(!self.awaiting_successor.remove(&node));
         self.network.note("boot", &[node as u64], &[]);
         let handle = self.machines[node].boot(self.now);
         let (transport, life) = self.network.boot(node, handle.clone());
@@ -181,8 +178,7 @@ impl World {
         } else {
             let seeds = (0..WORKERS).map(|_| self.dice.random()).collect();
             let (life, workload, planted) = (self.life(node), self.workload.clone(), self.planted);
-            let is_late = life.client < self.late_clients;
-            handle.spawn(client_host::run(transport, life, metadata, workload, seeds, planted, is_late));
+            handle.spawn(client_host::run(transport, life, metadata, workload, seeds, planted, self.flaws));
         }
     }
 
@@ -210,6 +206,16 @@ impl World {
         } else {
             self.workload.life_ended(self.life(node));
             self.machines[node].kill(self.now);
+        }
+    }
+
+    /// Kills a client whose supervisor holds its journal, if there is such a client on the machine.
+    fn kill_supervised(&mut self, node: Node) {
+        let has_journal = self.workload.journals.lock().contains_key(&self.life(node));
+        if self.machines[node].is_up() && has_journal && !self.is_fenced(node) {
+            self.network.kill(node);
+            self.machines[node].abandon();
+            self.awaiting_successor.insert(node);
         }
     }
 
@@ -272,6 +278,7 @@ impl World {
             }
             Fault::Blackout => (0..self.layout.servers()).for_each(|node| self.kill(node, true)),
             Fault::LoseClient { node } => self.kill(*node, false),
+            Fault::KillSupervised { node } => self.kill_supervised(*node),
             Fault::Stop { node } => {
                 if self.machines[*node].is_up() {
                     self.machines[*node].stop();
@@ -290,7 +297,7 @@ impl World {
     pub(crate) fn mend(&mut self, fault: &Fault) {
         self.network.note("mended", &[], format!("{fault:?}").as_bytes());
         match fault {
-            Fault::Crash { node, .. } | Fault::LoseClient { node } => self.boot(*node),
+            Fault::Crash { node, .. } | Fault::LoseClient { node } | Fault::KillSupervised { node } => self.boot(*node),
             Fault::CrashLeader { .. } => (0..self.layout.metadata).for_each(|node| self.boot(node)),
             Fault::Blackout => (0..self.layout.servers()).for_each(|node| self.boot(node)),
             Fault::Stop { node } => self.resume(*node),

@@ -1,5 +1,5 @@
-//! Slow is not dead, and not contagious: while a machine is slow or has a thin link, and nothing else is wrong, no session
-//! ends, and programs of the other mounts wait for a bounded time only.
+//! Slow is not dead, and not contagious: while a machine is slow or has a thin link, and nothing else is wrong, programs
+//! of the other mounts wait for a bounded time only.
 
 use std::time::Duration;
 
@@ -22,10 +22,6 @@ pub(crate) fn longest(world: &World) -> Duration {
 }
 
 /// What must not be.
-pub(crate) fn violations(world: &World) -> Vec<String> {
-    let longest = longest(world);
-    let ended = world.workload.ended_sessions();
-    let waited = (longest > LONGEST).then(|| format!("bounded waiting: a mount that was well waited {longest:?}"));
-    let taken_for_dead = (ended > 0).then(|| format!("bounded waiting: {ended} sessions of slow mounts were ended"));
-    waited.into_iter().chain(taken_for_dead).collect()
+pub(crate) fn violation(longest: Duration) -> Option<String> {
+    (longest > LONGEST).then(|| format!("bounded waiting: a mount that was well waited {longest:?}"))
 }

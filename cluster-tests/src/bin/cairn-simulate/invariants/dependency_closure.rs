@@ -12,8 +12,14 @@ pub(crate) fn settled(operations: &[Operation], renamed: &BTreeMap<usize, Inode>
     let sync = |operation: &Operation, inode| Operation { call: Call::Sync { inode }, ..operation.clone() };
     let mut found = Vec::new();
     for (place, operation) in operations.iter().enumerate() {
+        // The call may have been lost, and then has stored nothing.
+        if operation.end == u64::MAX {
+            continue;
+        }
         match (&operation.call, &operation.reply) {
-            (Call::Link { inode, .. }, Reply::Done) => found.push(sync(operation, *inode)),
+            (Call::Link { inode, .. } | Call::Publish { inode, .. }, Reply::Done) => {
+                found.push(sync(operation, *inode))
+            }
             (Call::Rename { .. }, Reply::Done) => {
                 found.extend(renamed.get(&place).map(|inode| sync(operation, *inode)));
             }

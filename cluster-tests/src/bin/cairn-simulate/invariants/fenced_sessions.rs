@@ -1,15 +1,16 @@
-//! A session that was ended changes nothing any more.
+//! A session that was ended changes nothing any more. Neither does a session that has expired, until it is resumed, nor
+//! an epoch of a session after the next one has begun.
 
 use std::collections::BTreeMap;
 
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::storage::engine::Changes;
-use cairn_proto::ids::SessionId;
+use cairn_proto::ids::{SessionEpoch, SessionId};
 
-/// Where in the log each session was ended.
+/// For each session, the epoch that is valid from a position in the log on, if any is.
 #[derive(Default)]
 pub(crate) struct FencedSessions {
-    ended: BTreeMap<SessionId, usize>,
+    epochs: BTreeMap<SessionId, BTreeMap<usize, Option<SessionEpoch>>>,
 }
 
 impl FencedSessions {
@@ -21,21 +22,22 @@ impl FencedSessions {
         outcome: &Outcome,
         changes: &Changes,
     ) -> Option<String> {
-        match &command.action {
-            Action::EndSession { session } => {
-                self.ended.entry(*session).or_insert(position);
-                None
-            }
-            Action::Mutate { stamp, mutation, .. } => {
-                let ended = self.ended.get(&stamp.session).is_some_and(|ended| *ended < position);
-                (ended && (*outcome != Outcome::Fenced || !changes.is_empty())).then(|| {
+        let (session, valid) = match (&command.action, outcome) {
+            (Action::EndSession { session } | Action::ExpireSession { session }, _) => (session, None),
+            (Action::ResumeSession { session, .. }, Outcome::Session { epoch, .. }) => (session, Some(*epoch)),
+            (Action::Mutate { stamp, mutation, .. }, _) => {
+                let (_, valid) = self.epochs.get(&stamp.session)?.range(..position).next_back()?;
+                let is_fenced = *valid != Some(stamp.epoch);
+                return (is_fenced && (*outcome != Outcome::Fenced || !changes.is_empty())).then(|| {
                     format!(
-                        "fenced sessions: session {} was ended, and then did {mutation:?}: {outcome:?}",
+                        "fenced sessions: session {} was fenced, and then did {mutation:?}: {outcome:?}",
                         stamp.session
                     )
-                })
+                });
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        self.epochs.entry(*session).or_default().insert(position, valid);
+        None
     }
 }

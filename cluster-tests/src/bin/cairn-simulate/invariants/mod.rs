@@ -8,4 +8,6 @@ pub(crate) mod durable_blocks;
 pub(crate) mod durable_log;
 pub(crate) mod equal_states;
 pub(crate) mod fenced_sessions;
+pub(crate) mod healthy_clients;
 pub(crate) mod old_copies;
+pub(crate) mod prompt_recalls;

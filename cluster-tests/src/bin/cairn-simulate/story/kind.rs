@@ -46,6 +46,14 @@ pub(crate) enum Story {
     RemovalsAtFailover,
     /// All programs write to one file in quick succession.
     StreamingWriters,
+    /// A client is frozen or cut off for longer than its leases or its session last.
+    SilentClient,
+    /// A supervised client is killed again and again.
+    CrashedClient,
+    /// A majority of the metadata servers or of the chunk servers stops for long, and nothing else goes wrong.
+    ServerOutage,
+    /// A quota is set, lowered and removed again and again.
+    Quotas,
     /// Every client hands its session over to a successor again and again. No seed draws this story.
     Handovers,
 }
@@ -69,6 +77,10 @@ const DRAWN: &[Story] = &[
     Story::SwappedFiles,
     Story::RemovalsAtFailover,
     Story::StreamingWriters,
+    Story::SilentClient,
+    Story::CrashedClient,
+    Story::ServerOutage,
+    Story::Quotas,
 ];
 
 impl Story {
@@ -87,8 +99,26 @@ impl Story {
 
     /// Whether nothing else goes wrong in a run: then it is known how long programs may wait.
     pub(crate) fn is_alone(self, dice: &mut StdRng) -> bool {
-        matches!(self, Self::Calm | Self::SwappedFiles)
-            || (matches!(self, Self::SlowServers | Self::ThinLinks | Self::StreamingWriters) && dice.random_bool(0.5))
+        match self {
+            Self::Calm | Self::SwappedFiles | Self::ServerOutage => true,
+            Self::SlowServers
+            | Self::ThinLinks
+            | Self::StreamingWriters
+            | Self::SilentClient
+            | Self::CrashedClient
+            | Self::Quotas => dice.random_bool(0.5),
+            _ => false,
+        }
+    }
+
+    /// Whether the story makes programs wait until a timeout has passed.
+    pub(crate) fn has_long_waits(self) -> bool {
+        matches!(self, Self::SilentClient | Self::CrashedClient | Self::ServerOutage)
+    }
+
+    /// Whether the story leaves the servers and their links alone.
+    pub(crate) fn spares_servers(self) -> bool {
+        !matches!(self, Self::SlowServers | Self::ThinLinks | Self::ServerOutage)
     }
 
     /// The machines that it needs.

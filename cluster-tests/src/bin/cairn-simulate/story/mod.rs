@@ -4,6 +4,7 @@
 
 mod cloned_server;
 mod defragmentation;
+mod failed_clients;
 mod failed_writeback;
 mod few_contents;
 mod folder_replicas;
@@ -11,8 +12,10 @@ mod handovers;
 pub(crate) mod kind;
 mod lost_server;
 mod missing_disk;
+mod quotas;
 mod removals_at_failover;
 mod replaced_disks;
+mod server_outage;
 mod slow_servers;
 mod streaming_writers;
 mod swapped_files;
@@ -44,6 +47,10 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::StreamingWriters => streaming_writers::play(run),
         Story::SwappedFiles => swapped_files::play(run),
         Story::RemovalsAtFailover => removals_at_failover::play(run),
+        Story::SilentClient => failed_clients::silence(run),
+        Story::CrashedClient => failed_clients::kill(run),
+        Story::ServerOutage => server_outage::play(run),
+        Story::Quotas => quotas::play(run),
         Story::WatchedNames => watched_names::play(run),
     }
 }

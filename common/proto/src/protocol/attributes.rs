@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::xattr_presence::XattrPresence;
 use crate::clock::Timestamp;
 use crate::ids::{DataVersion, InodeId};
+use crate::name::Name;
 
 /// The file type of an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -85,4 +86,20 @@ impl Attributes {
     pub fn accessed(self, at: Option<Timestamp>) -> Self {
         Self { atime: self.atime.max(at.unwrap_or(self.atime)), ..self }
     }
+}
+
+/// An entry of a directory.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DirectoryEntry {
+    /// The file name.
+    pub name: Name,
+    /// The inode that the entry refers to.
+    pub inode: InodeId,
+    /// The inode's kind.
+    pub kind: NodeKind,
+    /// The position of the entry in the directory, which is at least 3 and below 2^63. The position never changes while
+    /// the entry exists. The cookies 1 and 2 are reserved for `.` and `..`, which the server does not return.
+    pub cookie: u64,
+    /// The attributes, if they were requested.
+    pub attributes: Option<Attributes>,
 }

@@ -98,6 +98,11 @@ pub enum FsError {
     /// EDQUOT. An older client receives `NoSpace` instead.
     #[error("quota exceeded")]
     QuotaExceeded,
+    // The following variants were added in cairn/4.
+    /// EIO: the change was buffered under a lease that the cluster has revoked, and another client has made a
+    /// conflicting change since. The session of an older client ends instead.
+    #[error("another client has made a conflicting change")]
+    Conflict,
 }
 
 /// The reason why a server did not execute a request. Nothing was changed unless the variant says otherwise.

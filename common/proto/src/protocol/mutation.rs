@@ -387,6 +387,18 @@ pub struct LoggedOperation {
     pub mutation: Mutation,
 }
 
+impl LoggedOperation {
+    /// Returns whether an application has already seen the result of the operation. The other operations in a log store
+    /// or release a file, and the file's buffers keep their changes until the cluster has responded.
+    pub fn is_acknowledged(&self) -> bool {
+        match &self.mutation {
+            Mutation::Commit { .. } | Mutation::CommitStored { .. } | Mutation::Release { .. } => false,
+            Mutation::SetAttributes { changes, .. } => !changes.was_kept_in_memory(),
+            _ => true,
+        }
+    }
+}
+
 impl Mutation {
     /// Returns whether the audit log records this mutation. The audit log records mutations that remove a directory
     /// entry or change permissions.

@@ -15,13 +15,15 @@ pub enum WireVersion {
     V1,
     /// `cairn/2`, which must not change because it was released with version 0.2.0.
     V2,
-    /// `cairn/3`: not released yet. New messages belong here.
+    /// `cairn/3`, which must not change because it was released with version 0.3.0.
     V3,
+    /// `cairn/4`: not released yet. New messages belong here.
+    V4,
 }
 
 impl WireVersion {
     /// All versions, newest first, which is the order in which they are offered.
-    pub const ALL: [Self; 3] = [Self::V3, Self::V2, Self::V1];
+    pub const ALL: [Self; 4] = [Self::V4, Self::V3, Self::V2, Self::V1];
 
     /// Returns the protocol name used in the TLS handshake.
     pub fn alpn(self) -> &'static [u8] {
@@ -29,6 +31,7 @@ impl WireVersion {
             Self::V1 => b"cairn/1",
             Self::V2 => b"cairn/2",
             Self::V3 => b"cairn/3",
+            Self::V4 => b"cairn/4",
         }
     }
 
@@ -64,7 +67,7 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_the_newest_is_offered_first() {
-        assert_eq!(WireVersion::offered(), [b"cairn/3".to_vec(), b"cairn/2".to_vec(), b"cairn/1".to_vec()]);
+        assert_eq!(WireVersion::offered(), [b"cairn/4", b"cairn/3", b"cairn/2", b"cairn/1"]);
         for version in WireVersion::ALL {
             assert_eq!(WireVersion::from_alpn(version.alpn()), Some(version));
         }

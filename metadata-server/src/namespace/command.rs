@@ -334,6 +334,30 @@ pub enum Action {
         /// The terms of the token.
         terms: TokenTerms,
     },
+    // The following actions require feature level 7. Below that level they change nothing, except that `ExpireSession`
+    // works like `EndSession`.
+    /// Replaces exclusive leases of a session with claims. Inodes whose lease the session does not hold are ignored.
+    /// The client must no longer be using its exclusive leases. Outcome: `Done`.
+    RevokeLeases {
+        /// The session.
+        session: SessionId,
+        /// The inodes.
+        inodes: Vec<InodeId>,
+    },
+    /// Ends a session like `EndSession`, but keeps what `ResumeSession` needs. The session's exclusive leases and locks
+    /// become claims. Outcome: `Done`.
+    ExpireSession {
+        /// The session.
+        session: SessionId,
+    },
+    /// Starts the next epoch of a session that exists or has expired, unless that epoch has already started. Outcome:
+    /// `Session`, or `Fenced`.
+    ResumeSession {
+        /// The session.
+        session: SessionId,
+        /// The session's epoch so far.
+        epoch: SessionEpoch,
+    },
 }
 
 /// The right that a client receives in addition to its grant when it joins with a token.

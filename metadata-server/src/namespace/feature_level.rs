@@ -2,8 +2,8 @@
 //! features of a level only once the whole cluster has reached that level.
 //!
 //! Level 1 is the level of the first version of Cairn. From level 2 on, the state may contain data from the protocol
-//! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 5 are released and must not change. A
-//! new command or record, or a change to a command's behaviour, belongs to level 6.
+//! version `cairn/2`. [`Feature`] lists what else each level adds. Levels 1 to 6 are released and must not change. A
+//! new command or record, or a change to a command's behaviour, belongs to level 7.
 
 use super::keys;
 use super::read;
@@ -15,9 +15,9 @@ use crate::storage::{ReadView, StorageError};
 /// support a higher level.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The newest feature level that this software version supports.
-pub const NEWEST_FEATURE_LEVEL: u32 = 6;
+pub const NEWEST_FEATURE_LEVEL: u32 = 7;
 /// The newest level that a leader raises a cluster to.
-pub const OFFERED_FEATURE_LEVEL: u32 = 6;
+pub const OFFERED_FEATURE_LEVEL: u32 = 7;
 
 /// A behaviour of the state machine that is enabled from a certain level on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +58,9 @@ pub enum Feature {
     /// The log may contain conditional changes of directory entries, and inodes may have labels. The state records the
     /// access keys and buckets of S3 gateways.
     Objects,
+    /// Single leases may be revoked, and a session may be resumed. The state records the claims that decide whether
+    /// the changes that a client has buffered may still be stored.
+    Claims,
 }
 
 impl Feature {
@@ -75,6 +78,7 @@ impl Feature {
             | Self::Snapshots
             | Self::Quotas
             | Self::Objects => 6,
+            Self::Claims => 7,
         }
     }
 }

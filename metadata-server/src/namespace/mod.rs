@@ -11,6 +11,7 @@ pub mod ancestry;
 pub mod backups;
 pub mod batch_paths;
 pub mod catalog;
+pub mod claims;
 pub mod cluster;
 pub mod command;
 pub mod condemned;
@@ -78,6 +79,9 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::Grant { certificate, grant } => ops::grant(state, certificate, *grant).map(|()| Outcome::Done),
         Action::IndexNames { limit } => ops::index_names(state, *limit as usize).map(|()| Outcome::Done),
         Action::EndSession { session } => ops::end_session(state, *session).map(|()| Outcome::Done),
+        Action::RevokeLeases { session, inodes } => ops::revoke_leases(state, *session, inodes).map(|()| Outcome::Done),
+        Action::ExpireSession { session } => ops::expire_session(state, *session).map(|()| Outcome::Done),
+        Action::ResumeSession { session, epoch } => ops::resume_session(state, *session, *epoch),
         Action::Mutate { stamp, mutation, pinned, keep_open, taken_for } => ops::mutate(
             state,
             stamp,

@@ -32,6 +32,10 @@ pub fn start_new_group(
     for session in cluster::sessions(state.view())? {
         ops::end_session(state, session.session)?;
     }
+    // What their clients have buffered is based on a later state than the backup.
+    for (session, _) in ops::expired_sessions(state.view(), usize::MAX)? {
+        ops::end_session(state, session)?;
+    }
     for backup in backups::all(state.view())?.into_iter().filter(|backup| !backup.is_complete) {
         ops::end_backup(state, backup.backup)?;
     }

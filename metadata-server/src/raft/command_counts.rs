@@ -47,7 +47,9 @@ pub(super) fn operation(action: &Action) -> &'static str {
     match action {
         Action::Initialize { .. } => "initialize",
         Action::OpenSession { .. } | Action::OpenSessionOf { .. } => "open_session",
-        Action::EndSession { .. } => "end_session",
+        Action::EndSession { .. } | Action::ExpireSession { .. } => "end_session",
+        Action::ResumeSession { .. } => "resume_session",
+        Action::RevokeLeases { .. } => "revoke_leases",
         Action::Mutate { mutation, .. } => mutation_word(mutation),
         Action::RegisterChunkServer(_) => "register_chunk_server",
         Action::InstallRows { .. } => "install_rows",

@@ -4,6 +4,7 @@
 mod backups;
 mod block_gc;
 mod catalog;
+mod claims;
 mod cluster_state;
 mod files;
 mod locks;
@@ -32,6 +33,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     names::check(view, &mut findings)?;
     files::check(view, &mut findings)?;
     sessions::check(view, &mut findings)?;
+    claims::check(view, &mut findings)?;
     locks::check(view, &mut findings)?;
     cluster_state::check(view, &mut findings)?;
     block_gc::check(view, &mut findings)?;

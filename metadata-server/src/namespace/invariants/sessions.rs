@@ -6,6 +6,7 @@ use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::MutationResult;
 
+use super::claims::resumable;
 use super::{Findings, each};
 use crate::namespace::keys::{self, Counter, Table};
 use crate::namespace::read;
@@ -23,14 +24,14 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     each::<Opaque>(view, Table::SessionOwner, &mut |mut key, _| {
         let session = SessionId(key.u64()?);
         key.end()?;
-        let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
+        let there = resumable(view, session)?.is_some();
         findings.expect(there, || format!("session {session} has ended but is still assigned to a certificate"));
         Ok(())
     })?;
     each::<ReservedInodes>(view, Table::ReservedInodes, &mut |mut key, reserved| {
         let session = SessionId(key.u64()?);
         key.end()?;
-        let there = read::plain::<Session>(view, &keys::session(session))?.is_some();
+        let there = resumable(view, session)?.is_some();
         findings.expect(there, || format!("session {session} has ended but still has reserved inode numbers"));
         for (next, end) in &reserved.0 {
             for id in (*next..*end).map(InodeId) {
@@ -78,7 +79,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     each::<Slot>(view, Table::Slot, &mut |mut key, slot| {
         let (session, number) = (SessionId(key.u64()?), key.u16()?);
         key.end()?;
-        let slots = read::plain::<Session>(view, &keys::session(session))?.map_or(0, |session| session.slots);
+        let slots = resumable(view, session)?.map_or(0, |session| session.slots);
         findings.expect(number < slots, || {
             format!("slot {number} of session {session} is out of range; the session has {slots} slots")
         });

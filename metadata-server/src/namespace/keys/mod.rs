@@ -4,8 +4,10 @@
 //!
 //! Cluster-wide tables use volume 0. Table 0x00 belongs to the storage engine.
 
+mod claims;
 mod snapshots;
 
+pub(crate) use claims::*;
 pub(crate) use snapshots::*;
 
 use cairn_proto::block::{BlockHash, BlockId};
@@ -123,6 +125,8 @@ pub(crate) enum Table {
     SessionOwner = 0x33,
     /// Cluster-wide: `{session}` → the inode numbers that the session has reserved.
     ReservedInodes = 0x34,
+    /// Cluster-wide: `{kind u8}…` → claims and expired sessions. [`ClaimKind`] lists the records.
+    Claim = 0x35,
     /// Cluster-wide: `{node u32}` → chunk server.
     ChunkNode = 0x40,
     /// Cluster-wide: `{incarnation u128}` → the ID of the chunk server.
@@ -161,7 +165,7 @@ pub(crate) enum Table {
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 56] = [
+    pub(crate) const ALL: [Self; 57] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -201,6 +205,7 @@ impl Table {
         Self::LockCount,
         Self::SessionOwner,
         Self::ReservedInodes,
+        Self::Claim,
         Self::ChunkNode,
         Self::ChunkNodeByIncarnation,
         Self::Disk,

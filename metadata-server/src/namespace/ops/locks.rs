@@ -11,6 +11,7 @@ use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, Loc
 use cairn_proto::protocol::metadata::MutationResult;
 use cairn_proto::tunables::tunables;
 
+use super::claims;
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, KeyFields};
@@ -58,6 +59,7 @@ pub(super) fn set(
         }
     }
     write_spans(state, session, lock.inode, lock.owner, &own, &wanted)?;
+    claims::note_lock(state, session, lock.inode)?;
     Ok(MutationResult::Done)
 }
 

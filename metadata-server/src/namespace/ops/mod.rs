@@ -8,6 +8,7 @@ mod backups;
 mod block_gc;
 mod catalog;
 mod chunk_servers;
+mod claims;
 mod commit;
 mod conversion;
 mod create;
@@ -49,9 +50,10 @@ pub(crate) use initialize::{allocate_metadata_node, initialize, raise_feature_le
 pub(crate) use key_records::{put_key, record_keys, require_records};
 pub(crate) use mutate::{Conditions, mutate, needs_mutation_fence, perform};
 pub(crate) use names::index as index_names;
+pub(crate) use opens::revoke as revoke_leases;
 pub(crate) use partition_rows::{chunk as partition_chunk, install_rows};
 pub(crate) use repair::{record_damage, record_repair, record_repaired};
-pub(crate) use sessions::{end_session, open_session};
+pub(crate) use sessions::{end_session, expire_session, expired_sessions, open_session, resume_session};
 pub(crate) use snapshots::{
     create as create_snapshot, delete as delete_snapshot, release as release_history, rename as rename_snapshot,
     set_schedule as set_snapshot_schedule,

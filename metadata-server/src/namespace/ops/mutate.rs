@@ -15,14 +15,15 @@ use super::commit::{self, Commit};
 use super::create::{self, Create, CreateUnnamed};
 use super::ranges::{self, Range};
 use super::rename::{self, Place};
-use super::{accessed, acl, inode_numbers, link, locks, opens, publish, set_attributes, unlink, xattr};
+use super::{accessed, acl, claims, inode_numbers, link, locks, opens, publish, set_attributes, unlink, xattr};
+use crate::namespace::claims as claimed;
 use crate::namespace::command::Outcome;
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys;
 use crate::namespace::plan;
 use crate::namespace::read;
-use crate::namespace::records::{Session, Slot};
+use crate::namespace::records::{Lapse, Session, Slot};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
@@ -83,7 +84,15 @@ pub(crate) fn mutate(
         for taken in conditions.taken_for {
             check_expected_dentry(own, mutation, taken)?;
         }
-        let result = perform(own, stamp.session, mutation, None, conditions.keep_open)?;
+        let result = match claimed::has_any(own.view(), stamp.session)? {
+            false => perform(own, stamp.session, mutation, None, conditions.keep_open)?,
+            true => {
+                let work = |own: &mut State<'_, '_>| perform(own, stamp.session, mutation, None, conditions.keep_open);
+                let result = claims::perform_under_claims(own, stamp.session, mutation, work)?;
+                claims::finish_command(own, stamp.session, mutation)?;
+                result
+            }
+        };
         if needs_mutation_fence(mutation) {
             own.affected.check(own.view(), stamp.session, conditions.keep_open.is_some())?;
         }
@@ -138,7 +147,9 @@ pub(crate) fn needs_mutation_fence(mutation: &Mutation) -> bool {
 /// acknowledged to an application before it sent the mutation.
 fn is_exempt_from_quotas(state: &State<'_, '_>, session: SessionId, mutation: &Mutation) -> Result<bool, Fault> {
     match mutation {
-        Mutation::Commit { inode, .. } | Mutation::CommitStored { inode, .. } => opens::holds(state, session, *inode),
+        Mutation::Commit { inode, .. } | Mutation::CommitStored { inode, .. } => {
+            Ok(opens::holds(state, session, *inode)? || claimed::is_held(state.view(), session, *inode)?)
+        }
         Mutation::Batch { .. }
         | Mutation::Unlink { .. }
         | Mutation::RemoveDirectory { .. }
@@ -244,6 +255,9 @@ pub(crate) fn perform(
 /// Applies a batch of mutations that a client has already performed locally. The mutations keep their original order,
 /// and the timestamps that applications have seen. The whole batch is one transaction. Every mutation is expected to
 /// succeed. A mutation that fails changes nothing and is listed in the result.
+///
+/// If the session has claims, a namespace operation can conflict with the changes of other sessions. That operation and
+/// all later namespace operations are refused, so that the stored operations remain a prefix of the log.
 fn batch(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -257,7 +271,9 @@ fn batch(
         return Err(FsError::Invalid.into());
     }
     let (mut stored, mut refused) = (Vec::new(), Vec::new());
+    let mut lapse = claimed::lapse(state.view(), session)?;
     for (number, operation) in (0..).zip(operations) {
+        let checked = lapse.filter(|_| operation.is_acknowledged());
         // Several operations of the batch may affect the same inodes, so all operations share one set of affected
         // inodes.
         let mut affected = std::mem::take(&mut state.affected);
@@ -266,7 +282,7 @@ fn batch(
             std::mem::swap(&mut own.affected, &mut affected);
             own.is_in_batch = true;
             own.time = operation.time.min(own.time);
-            let result = perform(own, session, &operation.mutation, operation.inode, keep_open);
+            let result = perform_logged(own, session, operation, lapse, keep_open);
             std::mem::swap(&mut own.affected, &mut affected);
             removals_left = own.removals_left;
             result
@@ -277,9 +293,31 @@ fn batch(
                 stored.push((number, attributes));
             }
             Ok(_) => {}
-            Err(Fault::Fs(error)) => refused.push((number, error)),
+            Err(Fault::Fs(error)) => match checked {
+                Some(before) => {
+                    state.put(keys::lapse(session), lapse.insert(Lapse { has_conflict: true, ..before }));
+                    refused.push((number, FsError::Conflict));
+                }
+                None => refused.push((number, error)),
+            },
             Err(fault) => return Err(fault),
         }
     }
     Ok(MutationResult::Batch { stored, refused })
+}
+
+fn perform_logged(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    operation: &LoggedOperation,
+    lapse: Option<Lapse>,
+    keep_open: Option<&[SessionId]>,
+) -> Result<MutationResult, Fault> {
+    let LoggedOperation { mutation, inode, .. } = operation;
+    let work = |state: &mut State<'_, '_>| perform(state, session, mutation, *inode, keep_open);
+    let Some(lapse) = lapse else { return work(state) };
+    if operation.is_acknowledged() && (lapse.has_conflict || claims::conflicts(state, session, lapse, mutation)?) {
+        return Err(FsError::Conflict.into());
+    }
+    claims::perform_under_claims(state, session, mutation, work)
 }

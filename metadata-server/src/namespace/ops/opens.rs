@@ -9,7 +9,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, OpenMode};
 use cairn_proto::tunables::tunables;
 
-use super::usage;
+use super::{claims, usage};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::file_map;
@@ -108,26 +108,44 @@ pub(super) fn release_exclusive(
 
 /// Takes the exclusive lease if no other session can hold a lease on the inode. This is the case if the inode is new,
 /// or has a mutation fence (the leader has then recalled all other leases). If a file's lease keeps moving between
-/// clients, the leader deliberately omits the fence, so that this function does not take the lease. A full quota also prevents the lease.
+/// clients, the leader deliberately omits the fence, so that this function does not take the lease. A full quota
+/// and the claim of another session also prevent the lease.
 fn take_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), Fault> {
     match read::exclusive_holder(state.view(), id)? {
         Some(holder) if holder == session => {}
         Some(_) => return Err(Fault::OutsideFence(vec![id])),
         None if state.affected.may_take(id) && !usage::forbids_lease(state, id)? => {
-            state.put(keys::exclusive(id), &Number(session.0))
+            let is_admitted = state.affected.created.contains(&id) || claims::admit_lease(state, session, id)?;
+            if is_admitted {
+                state.put(keys::exclusive(id), &Number(session.0));
+            }
         }
         None => {}
     }
     Ok(())
 }
 
-fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
+pub(super) fn drop_exclusive(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
     if read::exclusive_holder(state.view(), id)? == Some(session) {
         state.delete(keys::exclusive(id));
         // The session's index lists the inodes that the session has open or holds exclusively. The lease is now
         // released, so the inode stays in the index only if the session has the inode open.
         if read::plain::<Open>(state.view(), &keys::open(id, session))?.is_none() {
             state.delete(keys::session_open(session, id));
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the session's exclusive leases on these inodes with claims.
+pub(crate) fn revoke(state: &mut State<'_, '_>, session: SessionId, inodes: &[InodeId]) -> Result<(), StorageError> {
+    if !state.features()?.has(Feature::Claims) {
+        return Ok(());
+    }
+    for id in inodes {
+        if read::exclusive_holder(state.view(), *id)? == Some(session) {
+            claims::add(state, session, *id)?;
+            drop_exclusive(state, session, *id)?;
         }
     }
     Ok(())

@@ -70,6 +70,11 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::indexed(), "1e 00000001");
     assert_golden(&keys::session_owner(session), "33 00000000 1112131415161718");
     assert_golden(&keys::reserved_inodes(session), "34 00000000 1112131415161718");
+    assert_golden(&keys::lapse(session), "35 00000000 01 1112131415161718");
+    assert_golden(&keys::claim(session, inode), "35 00000000 02 1112131415161718 0102030405060708");
+    assert_golden(&keys::claimants(inode), "35 00000000 03 0102030405060708");
+    assert_golden(&keys::own_command(session, CommitSequence(3)), "35 00000000 04 1112131415161718 0000000000000003");
+    assert_golden(&keys::expired_session(session), "35 00000000 05 1112131415161718");
     assert_golden(&keys::revoked(Role::Metadata, "a"), "50 00000000 01 61");
     assert_golden(&keys::revoked(Role::Admin, "a"), "50 00000000 04 61");
     assert_golden(&keys::granted("a"), "51 00000000 61");
@@ -125,7 +130,7 @@ fn keys_are_what_they_were() {
 
 #[test]
 fn a_released_level_gets_no_new_table() {
-    let (released_level, released_tables) = (5, 41);
+    let (released_level, released_tables) = (6, 56);
     assert!(Table::ALL.len() == released_tables || NEWEST_FEATURE_LEVEL > released_level, "{FROZEN}");
 }
 

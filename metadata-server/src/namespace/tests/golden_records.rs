@@ -9,7 +9,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{BlockReference, ExtentContent};
 use cairn_proto::ids::{
     ChunkNodeId, ClusterId, CommitSequence, DataVersion, DiskId, DiskUuid, Generation, Incarnation, InodeId, PoolId,
-    SessionEpoch, SnapshotUuid, TableEpoch,
+    SessionEpoch, SessionId, SnapshotUuid, TableEpoch,
 };
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::Role;
@@ -23,13 +23,13 @@ use proptest::prelude::*;
 
 use crate::namespace::command::Appointment;
 use crate::namespace::records::{
-    self, Amount, Backup, ChunkNode, Cluster, Disk, Entry, Garbage, Granted, Indexed, Inode, KeptBlock, Lock, Marker,
-    Number, OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow, PartitionRows, Record, RecordedKey, Release,
-    Repair, ReservedInodes, RevokedCertificates, Session, Slot, Snapshot, SnapshotTotals, StoredBucket, StoredExtent,
-    StoredKey, Token, Trim, UsageRow, Versioned, VersionedName, Weight,
+    self, Amount, Backup, ChunkNode, Claim, Claimants, Cluster, Disk, Entry, ExpiredSession, Garbage, Granted, Indexed,
+    Inode, KeptBlock, Lapse, Lock, Marker, Number, OldVersion, Opaque, Open, OrderedEntry, Orphan, OwnedRow,
+    PartitionRows, Record, RecordedKey, Release, Repair, ReservedInodes, RevokedCertificates, Session, Slot, Snapshot,
+    SnapshotTotals, StoredBucket, StoredExtent, StoredKey, Token, Trim, UsageRow, Versioned, VersionedName, Weight,
 };
 
-pub(super) const FROZEN: &str = "feature levels up to 5 are frozen: new keys and records belong in level 6";
+pub(super) const FROZEN: &str = "feature levels up to 6 are frozen: new keys and records belong in level 7";
 
 /// Compares with hexadecimal digits, whose spaces only help the reader.
 pub(super) fn assert_golden(bytes: &[u8], golden: &str) {
@@ -159,6 +159,12 @@ fn names_and_bytes_are_what_they_were() {
 fn sessions_are_what_they_were() {
     let session = Session { epoch: SessionEpoch(1), slots: 128, opened: time(5, 6), client: "host".into() };
     plain(&session, "01 00000001 0080 0000000000000005 00000006 00000004 686f7374");
+    let expired = ExpiredSession { expired: time(7, 8), session };
+    plain(&expired, "01 0000000000000007 00000008 00000001 0080 0000000000000005 00000006 00000004 686f7374");
+    plain(&Lapse { since: CommitSequence(9), has_conflict: true }, "01 0000000000000009 01");
+    let claim = Claim { data_version: DataVersion(3), permissions: [0o644, 4, 5], was_locked: true, was_leased: false };
+    plain(&claim, "01 0000000000000003 000001a4 00000004 00000005 01 00");
+    plain(&Claimants(vec![SessionId(6)]), "01 00000001 0000000000000006");
     let reserved = ReservedInodes(vec![(5, 9), (16, 32)]);
     let bytes = records::encode(&reserved);
     assert_golden(&bytes, "01 0000000000000005 0000000000000009 0000000000000010 0000000000000020");

@@ -7,6 +7,7 @@ mod ancestry;
 mod backups;
 mod block_gc;
 mod catalog;
+mod claims;
 mod cluster_state;
 mod defrag;
 mod exactly_once;

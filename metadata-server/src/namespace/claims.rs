@@ -1,0 +1,133 @@
+//! Read-only queries about claims. A claim replaces an exclusive lease that the leader has revoked, or the locks of a
+//! session that has expired. It decides whether the changes that the client has buffered may still be stored
+//! (`docs/design/acknowledged-changes.md`).
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use cairn_proto::ids::{InodeId, SessionId, SlotId};
+use cairn_proto::protocol::metadata::Mutation;
+use cairn_proto::protocol::resumption::Holding;
+
+use super::fault::corrupt;
+use super::keys;
+use super::locks;
+use super::read::{self, Direction};
+use super::records::{Claim, Inode, Lapse, Open, Session, Slot};
+use crate::storage::{ReadView, StorageError};
+
+/// Returns whether a session has claims. This costs one read.
+pub fn has_any(view: &dyn ReadView, session: SessionId) -> Result<bool, StorageError> {
+    Ok(lapse(view, session)?.is_some())
+}
+
+/// Returns the inodes on which a session has claims, in ascending order.
+pub fn of_session(view: &dyn ReadView, session: SessionId) -> Result<Vec<InodeId>, StorageError> {
+    inodes(view, keys::claims(session), None, usize::MAX)
+}
+
+/// Returns whether a session has a claim on an inode.
+pub fn is_held(view: &dyn ReadView, session: SessionId, inode: InodeId) -> Result<bool, StorageError> {
+    Ok(view.get(&keys::claim(session, inode))?.is_some())
+}
+
+/// Returns whether the state machine refuses all further logged namespace operations of a session.
+pub fn has_conflict(view: &dyn ReadView, session: SessionId) -> Result<bool, StorageError> {
+    Ok(lapse(view, session)?.is_some_and(|lapse| lapse.has_conflict))
+}
+
+pub(super) fn lapse(view: &dyn ReadView, session: SessionId) -> Result<Option<Lapse>, StorageError> {
+    read::plain(view, &keys::lapse(session))
+}
+
+/// Returns a session's claim together with the inode, if both exist.
+pub(super) fn claimed(
+    view: &dyn ReadView,
+    session: SessionId,
+    id: InodeId,
+) -> Result<Option<(Claim, Inode)>, StorageError> {
+    let Some(claim) = read::plain::<Claim>(view, &keys::claim(session, id))? else { return Ok(None) };
+    Ok(read::inode(view, id)?.map(|inode| (claim, inode)))
+}
+
+/// Returns whether a session has a claim on an inode, and another session has changed or locked the inode since, or may
+/// be buffering changes to it now.
+pub(super) fn is_broken(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
+    let Some((claim, inode)) = claimed(view, session, id)? else { return Ok(false) };
+    Ok(!claim.is_intact(&inode) || read::exclusive_holder(view, id)?.is_some_and(|holder| holder != session))
+}
+
+/// Returns whether a mutation stores buffered data, attributes or locks that conflict with another session's changes.
+/// The state machine refuses such a mutation before it affects anything, so the mutation need not wait for a recall.
+pub fn refuses(view: &dyn ReadView, session: SessionId, mutation: &Mutation) -> Result<bool, StorageError> {
+    match mutation {
+        // A client never buffers a mutation that appends.
+        Mutation::Commit { inode, append: false, .. } | Mutation::CommitStored { inode, append: false, .. } => {
+            is_broken(view, session, *inode)
+        }
+        Mutation::SetAttributes { inode, changes } if changes.was_kept_in_memory() => {
+            let sets_permissions = changes.mode.or(changes.uid).or(changes.gid).is_some();
+            let has_others =
+                claimed(view, session, *inode)?.is_some_and(|(claim, now)| !claim.has_permissions_of(&now));
+            Ok((sets_permissions && has_others) || is_broken(view, session, *inode)?)
+        }
+        Mutation::SetLock { lock, .. } => {
+            let claim = claimed(view, session, lock.inode)?;
+            Ok(claim.is_some_and(|(claim, _)| claim.was_locked || claim.was_leased))
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Returns, for each request slot of a session, the sequence number of its last mutation, or 0.
+pub fn sequences(view: &dyn ReadView, session: SessionId) -> Result<Vec<u64>, StorageError> {
+    let slots = read::plain::<Session>(view, &keys::session(session))?.map_or(0, |session| session.slots);
+    let last =
+        |slot| Ok(read::plain::<Slot>(view, &keys::slot(session, SlotId(slot)))?.map_or(0, |slot| slot.sequence));
+    (0..slots).map(last).collect()
+}
+
+/// Lists what the state records for a session on the inodes that follow `after`. The list ends when it has `limit`
+/// inodes and locks in total, but it never splits the locks of a file.
+pub fn holdings(
+    view: &dyn ReadView,
+    session: SessionId,
+    after: Option<InodeId>,
+    limit: usize,
+) -> Result<Vec<Holding>, StorageError> {
+    let mut candidates = BTreeSet::new();
+    for index in [keys::session_opens(session), keys::session_locks(session), keys::claims(session)] {
+        candidates.extend(inodes(view, index, after, limit)?);
+    }
+    let (mut page, mut size) = (Vec::new(), 0);
+    for inode in candidates {
+        let Open { readers, writers } = read::plain(view, &keys::open(inode, session))?.unwrap_or_default();
+        let is_exclusive = read::exclusive_holder(view, inode)? == Some(session) || is_held(view, session, inode)?;
+        let is_broken = is_broken(view, session, inode)?;
+        let has_locks = view.get(&keys::session_lock(session, inode))?.is_some();
+        let locks = if has_locks { locks::held_by(view, inode, session)? } else { Vec::new() };
+        size += 1 + locks.len();
+        page.push(Holding { inode, readers, writers, is_exclusive, is_broken, locks });
+        if size >= limit {
+            break;
+        }
+    }
+    Ok(page)
+}
+
+/// Returns up to `limit` inodes after `after` from an index whose keys consist of a prefix and an inode number.
+pub(super) fn inodes(
+    view: &dyn ReadView,
+    (prefix, end): (Vec<u8>, Vec<u8>),
+    after: Option<InodeId>,
+    limit: usize,
+) -> Result<Vec<InodeId>, StorageError> {
+    let from = after.map_or(prefix.clone(), |after| [&prefix[..], &after.0.to_be_bytes(), &[0]].concat());
+    let mut found = Vec::new();
+    read::scan(view, (from, end), Direction::Forward, &mut |key, _| {
+        let number = key[prefix.len()..].try_into().map_err(|_| corrupt(format!("unreadable key {key:02x?}")))?;
+        found.push(InodeId(u64::from_be_bytes(number)));
+        Ok(if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,62 @@
+//! The keys of the table `Claim`, whose first field tells the kinds of record apart.
+
+use cairn_proto::ids::{CommitSequence, InodeId, SessionId};
+
+use super::{CLUSTER_WIDE, Table, key, prefix_range};
+
+/// The kinds of record in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum ClaimKind {
+    /// `{session}` → the lapse of a session that has claims.
+    Lapse = 1,
+    /// `{session}{inode}` → claim.
+    Claim = 2,
+    /// `{inode}` → the sessions that have a claim on the inode.
+    Claimants = 3,
+    /// `{session}{commit sequence u64}`: the commands of the session since its lapse began.
+    OwnCommand = 4,
+    /// `{session}` → a session that has expired and can be resumed.
+    Expired = 5,
+}
+
+fn claim_key(kind: ClaimKind, fields: &[u64]) -> Vec<u8> {
+    let mut bytes = key(Table::Claim, CLUSTER_WIDE, &[&[kind as u8]]);
+    bytes.extend(fields.iter().flat_map(|field| field.to_be_bytes()));
+    bytes
+}
+
+/// Returns the key range of all records of one kind.
+pub(crate) fn claim_records(kind: ClaimKind) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(claim_key(kind, &[]))
+}
+
+pub(crate) fn lapse(session: SessionId) -> Vec<u8> {
+    claim_key(ClaimKind::Lapse, &[session.0])
+}
+
+pub(crate) fn claim(session: SessionId, inode: InodeId) -> Vec<u8> {
+    claim_key(ClaimKind::Claim, &[session.0, inode.0])
+}
+
+/// Returns the key range of a session's claims.
+pub(crate) fn claims(session: SessionId) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(claim_key(ClaimKind::Claim, &[session.0]))
+}
+
+pub(crate) fn claimants(inode: InodeId) -> Vec<u8> {
+    claim_key(ClaimKind::Claimants, &[inode.0])
+}
+
+pub(crate) fn own_command(session: SessionId, sequence: CommitSequence) -> Vec<u8> {
+    claim_key(ClaimKind::OwnCommand, &[session.0, sequence.0])
+}
+
+/// Returns the key range of a session's commands since its lapse began.
+pub(crate) fn own_commands(session: SessionId) -> (Vec<u8>, Vec<u8>) {
+    prefix_range(claim_key(ClaimKind::OwnCommand, &[session.0]))
+}
+
+pub(crate) fn expired_session(session: SessionId) -> Vec<u8> {
+    claim_key(ClaimKind::Expired, &[session.0])
+}

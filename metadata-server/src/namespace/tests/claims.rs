@@ -1,0 +1,230 @@
+//! Revoked leases, expired sessions and the conflicts of buffered changes.
+
+use bytes::Bytes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId, TableEpoch};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::protocol::metadata::{
+    AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, Stamp,
+};
+
+use super::machine::{Machine, named};
+use crate::namespace::command::{Action, Outcome};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::{claims, read, restored};
+use crate::storage::Transaction;
+
+const WEEK: i64 = 7 * 24 * 3600;
+
+/// Two sessions, of which the first holds the exclusive leases on the root directory and on the file `file`.
+struct Scene {
+    machine: Machine,
+    holder: SessionId,
+    other: SessionId,
+    file: InodeId,
+}
+
+impl Scene {
+    fn at_level(level: u32) -> Self {
+        let mut machine = Machine::new();
+        machine.act(Action::RaiseFeatureLevel { level });
+        let (holder, other) = (machine.open_session(), machine.open_session());
+        let file = machine.create(holder, InodeId::ROOT, "file", NewNode::File, Some(OpenMode::Write)).inode;
+        for inode in [file, InodeId::ROOT] {
+            machine.mutate(holder, Mutation::AcquireExclusive { inode }).unwrap();
+        }
+        Self { machine, holder, other, file }
+    }
+
+    fn revoked() -> Self {
+        let mut scene = Self::at_level(Feature::Claims.level());
+        scene.machine.act(Action::RevokeLeases { session: scene.holder, inodes: vec![InodeId::ROOT, scene.file] });
+        scene.machine.check();
+        scene
+    }
+
+    fn write(&mut self, session: SessionId) -> Result<(), FsError> {
+        let extent = Extent { offset: 0, length: 1, content: ExtentContent::Inline(Bytes::from_static(b"x")) };
+        let extents = vec![NewExtent { extent, table: TableEpoch(0), missed: Vec::new() }];
+        let (inode, mtime) = (self.file, None);
+        let commit = Mutation::Commit { inode, extents, append: false, minimum_size: 1, mtime, clear_suid_sgid: false };
+        self.machine.mutate(session, commit).map(drop)
+    }
+
+    fn lock(&mut self, session: SessionId) -> Result<MutationResult, FsError> {
+        let owner = LockOwner { kind: LockKind::Posix, id: 1 };
+        let lock = LockRequest { inode: self.file, owner, range: LockRange::WHOLE, write: false, pid: 1 };
+        self.machine.mutate(session, Mutation::SetLock { lock, ticket: 0, behind: false })
+    }
+
+    fn chmod(&mut self, session: SessionId, mode: u32, is_buffered: bool) -> Result<(), FsError> {
+        let changes =
+            AttributeChanges { mode: Some(mode), ctime: is_buffered.then(Timestamp::default), ..Default::default() };
+        self.machine.mutate(session, Mutation::SetAttributes { inode: self.file, changes }).map(drop)
+    }
+
+    /// Opens the file in the other session, and returns whether that session gets the exclusive lease.
+    fn other_gets_lease(&mut self) -> bool {
+        let open = Mutation::Open { inode: self.file, mode: OpenMode::Write, exclusive_lease: true };
+        self.machine.mutate(self.other, open).unwrap();
+        read::exclusive_holder(&self.machine.base, self.file).unwrap() == Some(self.other)
+    }
+
+    /// Sends a batch of the holder, and returns the refused operations.
+    fn replay(&mut self, mutations: Vec<Mutation>) -> Vec<(u32, FsError)> {
+        let logged = |mutation| LoggedOperation { time: Timestamp::default(), inode: None, user: None, mutation };
+        match self
+            .machine
+            .mutate(self.holder, Mutation::Batch { operations: mutations.into_iter().map(logged).collect() })
+        {
+            Ok(MutationResult::Batch { refused, .. }) => refused,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn resume(&mut self, epoch: u32) -> Option<u32> {
+        match self.machine.act(Action::ResumeSession { session: self.holder, epoch: SessionEpoch(epoch) }) {
+            Outcome::Session { epoch, .. } => Some(epoch.0),
+            _ => None,
+        }
+    }
+}
+
+fn rename(from: &str, to: &str) -> Mutation {
+    let (parent, mode) = (InodeId::ROOT, RenameMode::Replace);
+    Mutation::Rename { parent, name: named(from), new_parent: parent, new_name: named(to), mode }
+}
+
+#[test]
+fn a_claim_admits_the_holders_changes_until_another_session_changes_the_data() {
+    let mut scene = Scene::revoked();
+    assert!(!scene.other_gets_lease(), "an intact claim prevents a lease");
+    assert_eq!([scene.write(scene.holder), scene.write(scene.holder)], [Ok(()), Ok(())]);
+    assert_eq!([scene.write(scene.other), scene.write(scene.holder)], [Ok(()), Err(FsError::Conflict)]);
+    assert!(scene.other_gets_lease(), "a broken claim prevents nothing");
+    assert_eq!(scene.write(scene.holder), Err(FsError::Conflict), "the refusal needs no recall");
+    scene.machine.mutate(scene.other, Mutation::GiveUpExclusive { inodes: vec![scene.file] }).unwrap();
+    scene.machine.mutate(scene.holder, Mutation::Release { opens: vec![(scene.file, OpenMode::Write)] }).unwrap();
+    assert_eq!(claims::of_session(&scene.machine.base, scene.holder).unwrap(), [InodeId::ROOT]);
+    scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![InodeId::ROOT] }).unwrap();
+    assert!(!claims::has_any(&scene.machine.base, scene.holder).unwrap());
+    assert_eq!(scene.write(scene.holder), Ok(()));
+    scene.machine.check();
+}
+
+#[test]
+fn a_lock_of_another_session_breaks_the_claim() {
+    let mut scene = Scene::revoked();
+    assert_eq!(scene.lock(scene.other), Ok(MutationResult::Done));
+    assert_eq!((scene.lock(scene.holder), scene.write(scene.holder)), (Err(FsError::Conflict), Err(FsError::Conflict)));
+}
+
+#[test]
+fn a_buffered_mode_does_not_replace_the_mode_of_another_session() {
+    let mut scene = Scene::revoked();
+    assert_eq!([scene.chmod(scene.holder, 0o664, true), scene.chmod(scene.holder, 0o666, true)], [Ok(()), Ok(())]);
+    scene.chmod(scene.other, 0o600, false).unwrap();
+    assert_eq!(scene.write(scene.holder), Ok(()));
+    assert_eq!(scene.chmod(scene.holder, 0o777, true), Err(FsError::Conflict));
+}
+
+#[test]
+fn logged_operations_stop_at_the_first_conflict_and_tolerate_other_entries() {
+    let mut scene = Scene::revoked();
+    scene.machine.create(scene.other, InodeId::ROOT, "theirs", NewNode::File, None);
+    assert_eq!(scene.replay(vec![rename("file", "a"), rename("a", "b")]), []);
+    let refused = scene.replay(vec![rename("b", "c"), rename("c", "theirs"), rename("c", "d")]);
+    assert_eq!(refused, [(1, FsError::Conflict), (2, FsError::Conflict)]);
+    assert_eq!(scene.replay(vec![rename("c", "d")]), [(0, FsError::Conflict)]);
+    assert_eq!(scene.write(scene.holder), Ok(()), "data is judged by its own claim");
+    scene.machine.check();
+    scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![InodeId::ROOT, scene.file] }).unwrap();
+    assert_eq!(scene.replay(vec![rename("c", "d")]), []);
+    scene.machine.check();
+}
+
+#[test]
+fn an_expired_session_resumes_in_the_next_epoch_with_its_slots_and_claims() {
+    let mut scene = Scene::at_level(Feature::Claims.level());
+    scene.lock(scene.holder).unwrap();
+    scene.machine.act(Action::ExpireSession { session: scene.holder });
+    scene.machine.check();
+    assert!(scene.other_gets_lease(), "the claim of an expired session prevents nothing");
+    scene.machine.mutate(scene.other, Mutation::GiveUpExclusive { inodes: vec![scene.file] }).unwrap();
+    assert_eq!([scene.resume(2), scene.resume(1), scene.resume(1), scene.resume(2)], [None, Some(2), Some(2), Some(3)]);
+    assert_eq!(scene.resume(1), None);
+    assert_eq!(claims::sequences(&scene.machine.base, scene.holder).unwrap(), [4, 0, 0, 0]);
+    let stamp = Stamp { session: scene.holder, epoch: SessionEpoch(1), slot: SlotId(0), sequence: 5 };
+    assert_eq!(scene.machine.change(stamp, rename("file", "late")), Outcome::Fenced);
+    let lock = LockRequest {
+        inode: scene.file,
+        owner: LockOwner { kind: LockKind::Flock, id: 1 },
+        range: LockRange::WHOLE,
+        write: true,
+        pid: 1,
+    };
+    let restore = Mutation::SetLock { lock, ticket: 0, behind: false };
+    assert!(claims::refuses(&scene.machine.base, scene.holder, &restore).unwrap(), "another session had the lease");
+    let page = |after, limit| claims::holdings(&scene.machine.base, scene.holder, after, limit).unwrap();
+    assert_eq!([page(None, 1), page(Some(InodeId::ROOT), 1)].concat(), page(None, 3));
+    assert!(page(None, 3).iter().all(|holding| holding.is_exclusive && !holding.is_broken && holding.writers == 0));
+    assert_eq!((page(None, 3).len(), page(Some(scene.file), 3).len()), (2, 0));
+    scene.machine.check();
+}
+
+#[test]
+fn an_expired_session_is_removed_after_a_week() {
+    for (age, stays) in [(WEEK, true), (WEEK + 1, false)] {
+        let mut scene = Scene::revoked();
+        scene.machine.act(Action::ExpireSession { session: scene.holder });
+        scene.machine.clock += age - 1;
+        scene.machine.act(Action::ExpireSession { session: scene.other });
+        assert_eq!(scene.resume(1).is_some(), stays);
+        scene.machine.check();
+    }
+}
+
+#[test]
+fn an_expiry_removes_at_most_eight_old_sessions() {
+    let mut scene = Scene::revoked();
+    let old: Vec<SessionId> = (0..9).map(|_| scene.machine.open_session()).collect();
+    old.iter().for_each(|session| drop(scene.machine.act(Action::ExpireSession { session: *session })));
+    scene.machine.clock += WEEK;
+    scene.machine.act(Action::ExpireSession { session: scene.holder });
+    let mut stays =
+        |session| scene.machine.act(Action::ResumeSession { session, epoch: SessionEpoch(1) }) != Outcome::Fenced;
+    assert_eq!([stays(old[7]), stays(old[8])], [false, true]);
+}
+
+#[test]
+fn an_eviction_and_a_restore_leave_nothing_to_resume() {
+    for is_restore in [false, true] {
+        let mut scene = Scene::revoked();
+        scene.machine.act(Action::ExpireSession { session: scene.holder });
+        if is_restore {
+            let mut tx = Transaction::new(&scene.machine.base);
+            restored::start_new_group(&mut tx, Timestamp::default(), 1).unwrap();
+            let changes = tx.into_changes();
+            scene.machine.base.take_in(changes);
+        } else {
+            scene.machine.act(Action::EndSession { session: scene.holder });
+        }
+        assert_eq!(scene.resume(1), None);
+        assert!(!claims::has_any(&scene.machine.base, scene.holder).unwrap());
+        scene.machine.check();
+    }
+}
+
+#[test]
+fn level_6_has_no_claims() {
+    let mut scene = Scene::at_level(6);
+    let before = scene.machine.base.clone();
+    scene.machine.act(Action::RevokeLeases { session: scene.holder, inodes: vec![scene.file] });
+    assert!(scene.resume(1).is_none() && scene.machine.base == before);
+    scene.machine.act(Action::ExpireSession { session: scene.holder });
+    scene.machine.act(Action::RaiseFeatureLevel { level: Feature::Claims.level() });
+    assert_eq!(scene.resume(1), None);
+    scene.machine.check();
+}

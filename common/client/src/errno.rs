@@ -48,7 +48,8 @@ pub fn fs_errno(error: FsError) -> i32 {
         FsError::QuotaExceeded => libc::EDQUOT,
         // Applications never see the errors that require a new upload, because the client handles those errors by
         // uploading the blocks again.
-        FsError::PutAgain | FsError::PutNewer(_) | FsError::TooFewReplicas | FsError::Io => libc::EIO,
+        FsError::PutAgain | FsError::PutNewer(_) | FsError::TooFewReplicas => libc::EIO,
+        FsError::Io | FsError::Conflict => libc::EIO,
     }
 }
 

@@ -27,7 +27,7 @@ use crate::backend::{Backend, Cluster};
 use crate::chosen_root::{self, RootError};
 use crate::filesystem::Filesystem;
 use crate::filesystem::session_recovery::KernelLeftovers;
-use crate::handover::{HandoverError, Journal, Record};
+use crate::handover::{HandoverError, Journal, Record, Remains};
 use crate::kernel_caches::KernelCaches;
 use crate::serving::Serving;
 use crate::settings::MountSettings;
@@ -37,6 +37,9 @@ use crate::snapshots::SnapshotTree;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for closing a session that turned out to be unusable.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The client tries to open a session for at least this long, even if the call timeout is shorter. A start needs new
+/// connections and several requests, so it takes longer than a call.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// The initial and the maximum delay between attempts to open a new session.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
@@ -69,6 +72,15 @@ pub enum StartError {
 }
 
 impl StartError {
+    fn is_timeout(&self) -> bool {
+        match self {
+            Self::Session { error, .. } | Self::Lost(error) | Self::Folder(RootError::Cluster(error)) => {
+                matches!(error, ClientError::TimedOut { .. })
+            }
+            _ => false,
+        }
+    }
+
     /// Returns whether this is a configuration error, which makes every start fail until an administrator corrects it.
     pub fn is_configuration_error(&self) -> bool {
         match self {
@@ -147,9 +159,30 @@ impl Connector {
 
     /// Opens a session and starts a `Filesystem` that uses the session.
     pub async fn connect(&self) -> Result<Arc<Filesystem>, StartError> {
+        let deadline = tokio::time::Instant::now() + START_TIMEOUT;
+        loop {
+            match self.connect_once().await {
+                Err(error) if error.is_timeout() && tokio::time::Instant::now() < deadline => {
+                    tracing::warn!(%error, "no session yet; retrying");
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn connect_once(&self) -> Result<Arc<Filesystem>, StartError> {
+        self.connect_after(None).await
+    }
+
+    /// Works like [`Self::connect`], but resumes the session of a predecessor if that is possible.
+    async fn connect_after(&self, former: Option<&Remains>) -> Result<Arc<Filesystem>, StartError> {
         let (events, received) = mpsc::unbounded_channel();
-        let opened = MetadataClient::open(self.transport.clone(), self.metadata.clone(), Arc::new(SystemClock), events);
-        let metadata = opened.await.map_err(|error| self.no_session(error))?;
+        let (transport, settings, clock) = (self.transport.clone(), self.metadata.clone(), Arc::new(SystemClock));
+        let opened = match former {
+            Some(former) => MetadataClient::reconnect(transport, settings, clock, events, former).await,
+            None => MetadataClient::open(transport, settings, clock, events).await,
+        };
+        let metadata = opened.map_err(|error| self.no_session(error))?;
         tracing::info!(session = %metadata.session(), "session opened");
         let root = match self.root() {
             Some(root) => root,
@@ -228,12 +261,13 @@ impl Connector {
         let settings = self.settings.clone().under(record.grant());
         let (filesystem, leftovers) = Filesystem::resume(backend, settings, received, record, snapshots).await;
         filesystem.set_kernel(kernel);
+        filesystem.inherit_losses(journal);
         filesystem.keep_journal(journal, snapshots);
         tokio::spawn(publish_metrics(Arc::downgrade(&filesystem)));
         Ok((filesystem, leftovers))
     }
 
-    /// Opens a new session, and takes over the open files of a client that has died. See [`Filesystem::recover`].
+    /// Takes over the open files and the buffered changes of a client that has died. See [`Filesystem::recover`].
     pub async fn recover(
         &self,
         journal: &Arc<Journal>,
@@ -243,14 +277,14 @@ impl Connector {
         journal.check_cluster(self.cluster)?;
         let remains = journal.remains()?;
         *self.root.lock() = Some(remains.session.root);
-        let filesystem = self.connect().await?;
+        let filesystem = self.connect_after(Some(&remains)).await?;
         filesystem.set_kernel(kernel);
         let leftovers = filesystem.recover(&remains, snapshots).await?;
         filesystem.keep_journal(journal, snapshots);
         Ok((filesystem, leftovers))
     }
 
-    /// Opens a new session whenever the cluster has ended the current session, and retries until that succeeds. A
+    /// Resumes or replaces the session whenever the cluster has ended it, and retries until that succeeds. A
     /// machine that was suspended or disconnected therefore recovers automatically.
     pub async fn keep_serving(self, serving: Arc<Serving>) {
         loop {
@@ -279,7 +313,7 @@ impl Connector {
     }
 
     async fn succeed(&self, lost: &Filesystem) -> Result<(Arc<Filesystem>, KernelLeftovers), StartError> {
-        let successor = self.connect().await?;
+        let successor = self.connect_after(Some(&lost.remains())).await?;
         successor.set_kernel(lost.kernel());
         let leftovers = successor.inherit(lost).await?;
         Ok((successor, leftovers))

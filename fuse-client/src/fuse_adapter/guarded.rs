@@ -23,7 +23,7 @@ use fuser::{
 };
 
 use super::FuseAdapter;
-use super::adoption::may_be_done_already;
+use super::adoption::{may_be_done_already, may_be_written_already};
 use super::readers::Readers;
 use super::snapshot_reads::lock_in_snapshot;
 use super::virtual_xattrs::is_virtual;
@@ -139,7 +139,12 @@ impl fuser::Filesystem for Guarded {
         write(
             ino: INodeNo, fh: FileHandle, offset: u64, data: &[u8], write_flags: WriteFlags, flags: OpenFlags,
             lock_owner: Option<LockOwner>, reply: ReplyWrite
-        ) if in_snapshot(ino) => reply.error(Errno::EROFS);
+        )
+            if in_snapshot(ino) => reply.error(Errno::EROFS),
+            if may_be_written_already(request, write_flags) => {
+                tracing::warn!(operation = "write", "the previous client died during this change; responding with EIO");
+                reply.error(Errno::EIO)
+            };
         flush(ino: INodeNo, fh: FileHandle, lock_owner: LockOwner, reply: ReplyEmpty) if in_snapshot(ino) => reply.ok();
         release(
             ino: INodeNo, fh: FileHandle, flags: OpenFlags, lock_owner: Option<LockOwner>, flush: bool,

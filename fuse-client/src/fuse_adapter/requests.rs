@@ -554,9 +554,14 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
-        let work = async move { serving.ready().await.sync_directory(caller).await };
-        self.run_on_runtime("fsyncdir", caller.request, work, |result| reply_empty(reply, result));
+        let (syncing, serving, caller) = (self.serving.clone(), self.serving.clone(), caller(req));
+        let work = async move { syncing.ready().await.sync_mount(caller).await };
+        self.run_on_runtime("fsyncdir", caller.request, work, move |result| {
+            reply_empty(reply, result);
+            if result.is_err() {
+                serving.core().note_reported_losses();
+            }
+        });
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {

@@ -2,8 +2,8 @@
 //! `submit` has a timeout. A mutation takes effect exactly once, even if the client has to send it to several servers.
 //! The client caches only the partition table, and does not order concurrent calls.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -21,15 +21,15 @@ use super::metadata_settings::MetadataClientSettings;
 use super::sender_memory::SenderMemory;
 use super::session::{Changed, ClientEvent, Session, unexpected};
 use super::session_tasks;
-use super::slot_pool::{SlotClass, SlotPool};
+use super::slot_pool::SlotPool;
 use super::space_reservation::SpaceReservation;
 use super::succession;
-use crate::handover::{Record, SavedSession, SessionKey};
+use crate::handover::{Record, Remains, SavedSession, SessionKey};
 use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
 use cairn_proto::clock::Clock;
 use cairn_proto::ids::{
-    CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SnapshotId, TableEpoch,
+    CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SlotId, SnapshotId, TableEpoch,
 };
 use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionTable;
@@ -84,6 +84,9 @@ pub struct MetadataClient {
     session: Arc<Session>,
     acknowledgments: Arc<Acknowledgments>,
     _tasks: Arc<session_tasks::SessionTasks>,
+    is_resumed: bool,
+    /// The time at which the shared leases run out, if the client has abandoned the session.
+    abandoned_leases_end: Arc<OnceLock<Instant>>,
 }
 
 impl MetadataClient {
@@ -103,6 +106,25 @@ impl MetadataClient {
         };
         channel.route.learn(&servers);
         Self::start(Session::new(channel, (session, epoch), SlotPool::new(slots.max(1)), clock), events).await
+    }
+
+    /// Resumes the session of a predecessor that has died or has lost it. If the cluster does not allow that, this
+    /// works like [`Self::open`]. Either way, the caller still has to choose the root.
+    pub async fn reconnect(
+        transport: Arc<dyn Transport>,
+        settings: MetadataClientSettings,
+        clock: Arc<dyn Clock>,
+        events: mpsc::UnboundedSender<ClientEvent>,
+        former: &Remains,
+    ) -> Result<Self, ClientError> {
+        let channel = Channel::to_known_servers(transport.clone(), settings.clone())?;
+        let Some(resumed) = succession::resume_session(&channel, former).await? else {
+            return Self::open(transport, settings, clock, events).await;
+        };
+        channel.route.learn(&resumed.servers);
+        let slots = (0..).map(SlotId).zip(&resumed.sequences).map(|(slot, last)| (slot, last + 1));
+        let session = Session::new(channel, (former.session.id, resumed.epoch), SlotPool::of(slots.collect()), clock);
+        Ok(Self { is_resumed: true, ..Self::start(session, events).await? })
     }
 
     /// Continues the session of a record. The process that wrote the record must never use the session again.
@@ -135,7 +157,28 @@ impl MetadataClient {
         let session = Arc::new(session);
         tokio::try_join!(session.fetch_table(TableEpoch(0)), learn_time(&session))?;
         let tasks = Arc::new(session_tasks::SessionTasks::start(&session, events));
-        Ok(Self { session, acknowledgments: Arc::new(Acknowledgments::new()), _tasks: tasks })
+        let acknowledgments = Arc::new(Acknowledgments::new());
+        Ok(Self { session, acknowledgments, _tasks: tasks, is_resumed: false, abandoned_leases_end: Arc::default() })
+    }
+
+    /// Returns whether [`Self::reconnect`] has resumed the session of a predecessor.
+    pub(crate) fn is_resumed(&self) -> bool {
+        self.is_resumed
+    }
+
+    /// Stops using the session as if the cluster had ended it, so that a new `Filesystem` resumes it. This is the
+    /// remedy when the cluster has refused something that applications have already seen.
+    pub(crate) fn abandon(&self) {
+        self.abandoned_leases_end.get_or_init(|| Instant::now() + self.session.leases.read().shared_left());
+        self.session.fenced.send_replace(true);
+        self._tasks.stop();
+        self.session.leases.end();
+        self.session.wakes.wake_all();
+    }
+
+    /// Returns the time at which the shared leases of an [abandoned](Self::abandon) session run out.
+    pub(crate) fn abandoned_leases_end(&self) -> Option<Instant> {
+        self.abandoned_leases_end.get().copied()
     }
 
     /// Returns the ID of the session.
@@ -233,7 +276,7 @@ impl MetadataClient {
         let message = MetadataRequest::Query { session: self.session.id, query, lease };
         self.session.asked.fetch_add(1, Ordering::Relaxed);
         let deadline = self.session.channel.deadline();
-        let send = |message| async move { self.session.call("read", request, &message, deadline).await };
+        let send = |message| async move { self.session.read(request, &message, deadline).await };
         match compat::call(message, send).await? {
             MetadataReply::Answered { answer, sequence, grant } => Ok(Answer { result: answer, sequence, grant }),
             other => Err(unexpected("read", &other)),
@@ -273,8 +316,8 @@ impl MetadataClient {
         }
     }
 
-    /// Sends a request that involves no lease and no request slot, and that can safely be repeated. `what` describes the
-    /// request in error messages, as a phrase that starts with a verb.
+    /// Sends a request that involves no lease and no request slot, and that can safely be repeated. `what` describes
+    /// the request in error messages, as a phrase that starts with a verb.
     pub async fn ask(
         &self,
         request: RequestId,
@@ -336,32 +379,7 @@ impl MetadataClient {
         let session = self.session.clone();
         let (answer_to, answer) = oneshot::channel();
         tokio::spawn(async move {
-            let slot = session.slots.take(SlotClass::of(&mutation, &*memory)).await;
-            let result = session.settle(request, &slot, &mutation, &*memory).await;
-            match &result {
-                Ok(_) | Err(ClientError::Fs(_)) => session.slots.settled(slot),
-                // If the mutation was rejected before it was proposed to Raft, the next mutation in this request slot
-                // can reuse the sequence number. The slot is also released if the session has ended. An occupied slot
-                // would block the waiting tasks forever, and they would never learn that the session has ended.
-                Err(
-                    ClientError::SessionFenced { .. }
-                    | ClientError::Refused { .. }
-                    | ClientError::NoSpace { .. }
-                    | ClientError::ReadOnly
-                    | ClientError::Protocol { .. }
-                    | ClientError::TooOld { .. },
-                ) => session.slots.unused(slot),
-                Err(
-                    error @ (ClientError::TimedOut { .. }
-                    | ClientError::NoReplica { .. }
-                    | ClientError::OutOfSequence { .. }),
-                ) => {
-                    tracing::error!(%request, slot = %slot.id, %error, "the outcome of a mutation is unknown; its \
-                         slot will not be reused");
-                    session.slots.abandon();
-                }
-            }
-            let _ = answer_to.send(result);
+            let _ = answer_to.send(session.perform(request, &mutation, &*memory).await);
         });
         Box::pin(async move {
             answer.await.unwrap_or_else(|_| {
@@ -420,7 +438,11 @@ impl MetadataClient {
         self._tasks.stop();
         self.session.leases.end();
         let message = MetadataRequest::CloseSession { session: self.session.id, epoch: self.session.epoch };
-        self.session.done("close the session", RequestId::random(), &message, Instant::now() + bound).await
+        let (what, request, deadline) = ("close the session", RequestId::random(), Instant::now() + bound);
+        match self.abandoned_leases_end() {
+            Some(_) => self.session.channel.call(what, request, &message, deadline).await.map(drop),
+            None => self.session.done(what, request, &message, deadline).await,
+        }
     }
 }
 

@@ -25,6 +25,7 @@ mod session_tasks;
 pub mod slot_pool;
 pub mod space_reservation;
 pub(crate) mod succession;
+mod wakes;
 
 pub use block_write::{Placed, PutTerms, SpaceAllowance};
 pub use chunk_client::{ChunkClient, ChunkClientSettings, TableSource, VerifiedRange};

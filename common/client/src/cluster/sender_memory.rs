@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{Covered, TakenFor};
+use cairn_proto::protocol::metadata::{Covered, Stamp, TakenFor};
 
 /// The cache of the client that sends a mutation. The client does not use a suspended entry until the response to the
 /// mutation has arrived.
@@ -37,6 +37,9 @@ pub trait SenderMemory: Send + Sync + 'static {
     fn waits_for_turn(&self) -> bool {
         false
     }
+
+    /// Tells the sender the stamp of the mutation, before the mutation is first sent with it.
+    fn is_stamped(&self, _stamp: Stamp) {}
 }
 
 /// The implementation for a sender that has no cache.

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use cairn_net::transport::Transport;
 use cairn_proto::ids::{LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::MetadataRequest;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_proto::protocol::resumption::Resumed;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 
 use super::channel::Channel;
 use super::error::ClientError;
 use super::metadata_settings::MetadataClientSettings;
-use crate::handover::SessionKey;
+use super::session::unexpected;
+use crate::handover::{Remains, SessionKey};
 
 /// Checks that a session exists and that this process may use it. The keep-alive carries no lease epoch, so it renews
 /// no lease and changes no reservation.
@@ -27,6 +29,33 @@ pub(crate) async fn check_session(
         .call("check the previous client's session", RequestId::random(), &message, channel.deadline())
         .await
         .map(drop)
+}
+
+/// Continues a predecessor's session in the next epoch. Returns `None` if the cluster does not allow that.
+pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Result<Option<Resumed>, ClientError> {
+    if former.lacks_buffers {
+        return Ok(None);
+    }
+    if let Some(until) = former.cached_until {
+        tokio::time::sleep_until(until).await;
+    }
+    let (session, epoch) = (former.session.id, former.progress.resumed_in().unwrap_or(former.session.epoch));
+    let message = MetadataRequest::ResumeSession { session, epoch };
+    match channel.call("resume the session", RequestId::random(), &message, channel.deadline()).await {
+        Ok(MetadataReply::Resumed(resumed)) => {
+            former.progress.resume(&resumed);
+            Ok(Some(resumed))
+        }
+        Ok(other) => Err(unexpected("resume the session", &other)),
+        Err(error @ (ClientError::SessionFenced { .. } | ClientError::TooOld { .. })) => {
+            tracing::warn!(%session, %error, "cannot resume the previous session; opening a new one");
+            Ok(None)
+        }
+        // The refusal may concern the certificate, in which case no other session can be opened either. The buffered
+        // changes are therefore given up only once a new session exists.
+        Err(ClientError::Refused { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Closes the session of a client that has died, so that its leases and locks delay no one.

@@ -85,6 +85,7 @@ pub struct Filesystem {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,
     delegations: Arc<Delegations>,
+    router: Arc<Router>,
     access_times: Arc<AccessTimes>,
     lookups: Arc<Lookups>,
     directories: Arc<Directories>,
@@ -112,7 +113,9 @@ impl Filesystem {
         settings: MountSettings,
         events: UnboundedReceiver<ClientEvent>,
     ) -> Arc<Self> {
-        Self::assemble(backend, settings, events, false)
+        // A resumed session must keep its exclusive leases until the predecessor's changes are stored.
+        let is_paused = backend.metadata().is_resumed();
+        Self::assemble(backend, settings, events, is_paused)
     }
 
     fn assemble(
@@ -158,6 +161,7 @@ impl Filesystem {
             shared,
             cache,
             delegations,
+            router,
             access_times,
             lookups,
             directories,
@@ -188,8 +192,8 @@ impl Filesystem {
         self.shared.kernel()
     }
 
-    /// Keeps the open files in the journal from now on, so that a successor can take them over after a crash. Must be
-    /// called before requests are served.
+    /// Keeps the open files and the buffered changes in the journal from now on, so that a successor can take them over
+    /// after a crash. Must be called before requests are served.
     pub fn keep_journal(&self, journal: &Arc<Journal>, snapshots: &SnapshotTree) {
         snapshots.keep_journal(journal);
         handover::inventory::keep_journal(self, journal);
@@ -276,6 +280,7 @@ impl Filesystem {
     pub fn try_write(&self, caller: Caller, handle: u64, offset: u64, data: &[u8]) -> Option<Result<u32, ClientError>> {
         match self.handles.table().get(handle) {
             Ok(handle) => {
+                handle.check_intact().ok()?;
                 self.writer.try_write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data)
             }
             Err(error) => Some(Err(error)),
@@ -365,7 +370,9 @@ forward! { directories: Directories {
 }}
 
 forward! { writeback: Writeback {
+    fn note_reported_losses();
     async fn sync_directory(caller: Caller) -> Result<()>;
+    async fn sync_mount(caller: Caller) -> Result<()>;
     async fn flush(request: RequestId, handle: &FileHandle) -> Result<()>;
     async fn sync(request: RequestId, handle: &FileHandle) -> Result<()>;
     async fn sync_with_scope(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<()>;

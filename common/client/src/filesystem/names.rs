@@ -94,9 +94,7 @@ impl Names {
         parent: InodeId,
         name: Name,
     ) -> Result<Attributes, ClientError> {
-        if let Some(file) = self.shared.files.get(inode) {
-            self.writeback.flush_ahead(caller.request, &file).await?;
-        }
+        self.flush_before_naming(caller, inode).await?;
         match self.router.submit(caller.request, Mutation::Link { inode, parent, name }).await? {
             MutationResult::Node { attributes, .. } => Ok(self.cache.observe(attributes)),
             _ => Err(unexpected("a link request")),
@@ -171,7 +169,7 @@ impl Names {
         mode: RenameMode,
     ) -> Result<(), ClientError> {
         let expected_dentries = self.expected_dentries([(parent, &name), (new_parent, &new_name)]);
-        if self.shared.files.any_dirty() {
+        if self.shared.files.any_dirty() || self.shared.files.losses.has_any() {
             self.flush_named(caller, parent, &name).await?;
             if mode == RenameMode::Exchange {
                 self.flush_named(caller, new_parent, &new_name).await?;
@@ -190,12 +188,18 @@ impl Names {
         Ok(())
     }
 
+    /// Flushes a file that is about to get a name. Fails if changes to the file are lost and no fsync has reported
+    /// that, because the new name would present the file as complete.
+    async fn flush_before_naming(&self, caller: Caller, inode: InodeId) -> Result<(), ClientError> {
+        if let Some(file) = self.shared.files.get(inode) {
+            self.writeback.flush_ahead(caller.request, &file).await?;
+        }
+        if self.shared.files.losses.has(inode) { Err(FsError::Io.into()) } else { Ok(()) }
+    }
+
     async fn flush_named(&self, caller: Caller, parent: InodeId, name: &Name) -> Result<(), ClientError> {
         match self.lookups.lookup(caller, parent, name.clone()).await {
-            Ok(attributes) => match self.shared.files.get(attributes.inode) {
-                Some(file) => self.writeback.flush_ahead(caller.request, &file).await,
-                None => Ok(()),
-            },
+            Ok(attributes) => self.flush_before_naming(caller, attributes.inode).await,
             Err(ClientError::Fs(FsError::NotFound)) => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,34 +1,36 @@
-//! Recovers from the loss of a session. The client starts a new `Filesystem` on a new session, and transfers the
-//! applications' open handles where that is safe:
+//! Recovers from the loss of a session or a crash of the client (`docs/design/acknowledged-changes.md`). A new
+//! `Filesystem` takes over the applications' handles. It normally runs on the same session in a new epoch, and then
+//! stores the buffered changes and restores the locks. If the cluster does not allow that, it runs on a new session,
+//! and the buffered changes and the locks are lost.
 //!
 //! - An open file stays usable. If written data was lost, each handle reports the loss once.
-//! - The handles of a file that had locks, or that no longer exists, fail with ESTALE. The locks ended with the
-//!   session, so another client may have locked the file without the application's knowledge.
+//! - The handles of a file that has lost its locks, or that no longer exists, fail with ESTALE. Another client may have
+//!   locked the file without the application's knowledge.
 //! - A directory listing continues from its previous position.
 //!
-//! The kernel's cached pages of the transferred files may be stale, so they are dropped. Until the pages are dropped,
-//! the client rejects the writeback of pages that were modified through memory mappings. Such a writeback contains
-//! whole pages, so its stale bytes would overwrite newer writes by other clients.
+//! The kernel's cached pages of the transferred files may be stale, so they are dropped. If another client may have
+//! changed a file without a recall, the client rejects the writeback of pages that were modified through memory
+//! mappings. Such a writeback contains whole pages, so its stale bytes would overwrite the newer writes.
 //!
-//! The same rules apply after a crash of the client, where a journal describes the handles. After a planned handover,
-//! the successor continues the same session and nothing is lost.
+//! After a planned handover, the successor continues the same session in the same epoch, and nothing is buffered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId, SessionId};
+use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::limits::SHARED_LEASE;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::Filesystem;
-use super::handover::{inventory, resumption};
-use super::writeback::lost::Lost;
+use super::handover::holdings::Holdings;
+use super::handover::{inventory, replay, resumption};
 use crate::backend::Backend;
 use crate::cluster::{ClientError, ClientEvent};
-use crate::handover::{Changes, Record, Remains, SavedHandle};
+use crate::handover::{Journal, Record, Remains, SavedHandle, SavedLocks};
 use crate::lease::KernelCached;
+use crate::loss_reports::{self, Loss};
 use crate::open_files::{FileHandle, OpenReference};
 use crate::settings::MountSettings;
 use crate::snapshots::SnapshotTree;
@@ -47,12 +49,20 @@ pub struct KernelLeftovers {
     is_resumed: bool,
 }
 
-/// A file that was open in a session that has ended.
+/// A file that was open or locked when the previous `Filesystem` ended.
 #[derive(Default)]
 struct FormerFile {
-    handles: Vec<SavedHandle>,
-    changes: Changes,
+    handles: Vec<(u64, FileHandle)>,
+    locks: Vec<SavedLocks>,
+    /// Whether an application held or was requesting a lock.
     was_locked: bool,
+}
+
+/// What has become of a [`FormerFile`].
+enum Fate {
+    Usable,
+    Gone,
+    LostLocks,
 }
 
 impl Filesystem {
@@ -67,43 +77,41 @@ impl Filesystem {
         self.has_lost_its_session() || self.shared.leases.clock().is_session_uncertain()
     }
 
-    /// Takes over the open handles of `lost`, which is the previous `Filesystem` whose session has ended. The handles
-    /// keep the numbers that the kernel knows. Afterwards this `Filesystem` may serve requests, and the caller must
-    /// [invalidate the kernel's remaining cache entries](Self::drop_leftovers).
-    ///
-    /// # Errors
-    /// Fails if the new session has also ended. `lost` is then unchanged.
-    pub async fn inherit(&self, lost: &Self) -> Result<KernelLeftovers, ClientError> {
-        self.first_leases().await;
-        self.take_over(&inventory::remains(lost)).await?;
-        for file in lost.shared.files.dirty_files() {
-            let was_lost = Lost::of(&file.lock());
-            was_lost.report(file.inode, &"the cluster has ended the session");
-        }
-        if let Some(journal) = lost.shared.journal.detach() {
-            inventory::keep_journal(self, &journal);
-        }
-        lost.shared.locks.forget_all();
-        let cached = lost.shared.leases.lock().adopt(LeaseGeneration(0), lost.shared.leases.time().now);
-        Ok(KernelLeftovers { cached, ..KernelLeftovers::default() })
+    /// Returns what a successor needs in order to resume the session of this `Filesystem`.
+    pub fn remains(&self) -> Remains {
+        inventory::remains(self)
     }
 
-    /// Works like [`Self::inherit`], for a client that has died. This ends the dead client's session, so all TTLs that
+    /// Takes over the open handles and the buffered changes of `lost`, which is the previous `Filesystem` whose session
+    /// has ended. The handles keep the numbers that the kernel knows. Afterwards this `Filesystem` may serve requests,
+    /// and the caller must [invalidate the kernel's remaining cache entries](Self::drop_leftovers).
+    ///
+    /// # Errors
+    /// Fails if the session has ended again. Another successor can then inherit from `lost`.
+    pub async fn inherit(&self, lost: &Self) -> Result<KernelLeftovers, ClientError> {
+        let buffered = inventory::buffered(lost).await;
+        let leftovers = self.take_over(&Remains { buffered, ..lost.remains() }).await?;
+        let cached = lost.shared.leases.lock().adopt(LeaseGeneration(0), lost.shared.leases.time().now);
+        Ok(KernelLeftovers { cached, ..leftovers })
+    }
+
+    /// Works like [`Self::inherit`], for a client that has died. This ends the dead client's leases, so all TTLs that
     /// the kernel has received from that client must have expired.
     pub async fn recover(&self, remains: &Remains, snapshots: &SnapshotTree) -> Result<KernelLeftovers, ClientError> {
-        self.shared.backend.metadata().close_predecessor(remains.session).await?;
-        self.first_leases().await;
-        self.take_over(remains).await?;
+        let leftovers = self.take_over(remains).await?;
         snapshots.restore(&remains.snapshots);
-        for (inode, _) in remains.changes.iter().filter(|(_, changes)| changes.is_unstored) {
-            tracing::error!(%inode, "the previous client died before it had stored the last changes to a file");
-        }
         // The kernel also has pages of the files that were not transferred, and no other process knows which.
-        remains.tables.handles.iter().for_each(|handle| self.cache.pages().inherits(handle.inode));
+        let gone = remains.tables.handles.iter().filter(|handle| self.handles.handle(handle.number).is_err());
+        gone.for_each(|handle| self.cache.pages().inherits(handle.inode));
         // Access control lists have no TTL, and the kernel enforces them for open directories without a request.
         let acls = KernelCached { acls: true, ..KernelCached::default() };
         let cached = remains.tables.directories.iter().map(|directory| (directory.inode, acls)).collect();
-        Ok(KernelLeftovers { cached, ..KernelLeftovers::default() })
+        Ok(KernelLeftovers { cached, ..leftovers })
+    }
+
+    /// Takes over the losses that the predecessor of a planned handover has not reported.
+    pub fn inherit_losses(&self, journal: &Journal) {
+        self.shared.files.losses.restore(journal.losses());
     }
 
     /// Continues the session of a client that was [suspended](Self::suspend). The backend must have resumed the same
@@ -123,27 +131,92 @@ impl Filesystem {
         (core, KernelLeftovers { cached: Vec::new(), pages, is_resumed: true })
     }
 
-    /// Opens the files and directories of a session that has ended again.
-    async fn take_over(&self, remains: &Remains) -> Result<(), ClientError> {
-        let mut files: BTreeMap<InodeId, FormerFile> = BTreeMap::new();
-        for handle in &remains.tables.handles {
-            files.entry(handle.inode).or_default().handles.push(*handle);
+    /// Stores or gives up the buffered changes of a predecessor, and then opens its files and directories again.
+    async fn take_over(&self, remains: &Remains) -> Result<KernelLeftovers, ClientError> {
+        let is_resumed = self.shared.backend.metadata().is_resumed();
+        if !is_resumed {
+            self.shared.backend.metadata().close_predecessor(remains.session).await?;
+            self.first_leases().await;
         }
-        for (inode, changes) in &remains.changes {
-            files.entry(*inode).and_modify(|file| file.changes = *changes);
+        let mut files = self.former_files(remains);
+        let holdings = if is_resumed {
+            replay::store(self, remains).await?;
+            Some(Holdings::fetch(self).await?)
+        } else {
+            replay::give_up(self, remains).await;
+            None
+        };
+        let _registrations = holdings.as_ref().map(|holdings| holdings.adopt_registrations(self));
+        for inode in holdings.iter().flat_map(Holdings::locked) {
+            files.entry(inode).or_default();
+        }
+        let inherited: Vec<_> =
+            files.into_iter().map(|(inode, file)| self.inherit_file(holdings.as_ref(), inode, file)).collect();
+        let fates: Vec<(InodeId, Fate)> = stream::iter(inherited).buffer_unordered(FILES_AT_ONCE).try_collect().await?;
+        let with = |is_wanted: fn(&Fate) -> bool| {
+            fates.iter().filter(move |(_, fate)| is_wanted(fate)).map(|(inode, _)| *inode)
+        };
+        let usable: BTreeSet<InodeId> = with(|fate| matches!(fate, Fate::Usable)).collect();
+        let lost_locks: Vec<Loss> =
+            with(|fate| matches!(fate, Fate::LostLocks)).map(|inode| Loss::Locks { inode }).collect();
+        if !lost_locks.is_empty() {
+            let reason = "the client was unresponsive, and another client may have locked the file";
+            loss_reports::report(self.backend(), self.settings(), reason, lost_locks).await;
+        }
+        self.handles.table().continue_at(remains.tables.next_handle);
+        self.directories.restore(&remains.tables);
+        if let Some(journal) = remains.progress.journal.detach() {
+            inventory::keep_journal(self, &journal);
+        }
+        // If the session ends again from now on, this `Filesystem` is the one that a successor inherits from.
+        if let Some(holdings) = &holdings
+            && let Err(error) = holdings.release(self).await
+        {
+            tracing::warn!(%error, "cannot release the exclusive leases of the previous epoch");
+        }
+        self.locks.release_closed();
+        let (session, gone) = (self.shared.backend.session(), fates.len() - usable.len());
+        let what = if is_resumed { "continuing the session in a new epoch" } else { "continuing with a new session" };
+        tracing::info!(files = usable.len(), gone, %session, "{what}");
+        let pages = usable.into_iter().filter(|inode| !self.cache.pages().has_inherited(*inode)).collect();
+        Ok(KernelLeftovers { cached: Vec::new(), pages, is_resumed })
+    }
+
+    /// Recreates the handles of a predecessor, without serving them yet, and takes over its unreported losses.
+    fn former_files(&self, remains: &Remains) -> BTreeMap<InodeId, FormerFile> {
+        let mut files: BTreeMap<InodeId, FormerFile> = BTreeMap::new();
+        let failures: BTreeMap<InodeId, u64> =
+            remains.changes.iter().map(|(id, changes)| (*id, changes.failures)).collect();
+        let error = ClientError::SessionFenced { session: remains.session.id };
+        for saved in &remains.tables.handles {
+            // All earlier failures of a file become one failure, which a handle has either reported or not.
+            let before = failures.get(&saved.inode).copied().unwrap_or(0);
+            let reported_failures = u64::from(before > 0 && saved.reported_failures >= before);
+            let handle = FileHandle::restore(&self.shared.files, &SavedHandle { reported_failures, ..*saved });
+            let file = files.entry(saved.inode).or_default();
+            if before > 0 && file.handles.is_empty() {
+                handle.file().lock().inherit_failure(error.clone());
+                self.shared.files.note_changes(handle.file());
+            }
+            file.handles.push((saved.number, handle));
         }
         for inode in &remains.locked {
             files.entry(*inode).and_modify(|file| file.was_locked = true);
         }
-        let (count, former) = (files.len(), remains.session.id);
-        let inherited = stream::iter(files).map(|(inode, file)| self.inherit_file(former, inode, file));
-        let inherited: Vec<_> = inherited.buffer_unordered(FILES_AT_ONCE).collect().await;
-        let gone = inherited.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|stays| !stays).count();
-        self.handles.table().continue_at(remains.tables.next_handle);
-        self.directories.restore(&remains.tables);
-        let session = self.shared.backend.session();
-        tracing::info!(files = count - gone, gone, %session, "continuing with a new session");
-        Ok(())
+        for locks in remains.buffered.locks.values() {
+            files.entry(locks.inode).and_modify(|file| file.locks.push(locks.clone()));
+        }
+        self.shared.files.losses.restore(remains.losses.iter().copied());
+        let unstored = remains.changes.iter().filter(|(_, changes)| changes.is_unstored).map(|(inode, _)| *inode);
+        let missing: Vec<InodeId> = unstored.filter(|inode| !remains.buffered.files.contains_key(inode)).collect();
+        for inode in &missing {
+            tracing::error!(%inode, "the previous client died before it had stored the last changes to a file");
+        }
+        // A client that has not kept its buffers in the journal may also have lost namespace operations.
+        if remains.lacks_buffers || !missing.is_empty() {
+            self.shared.files.record_loss(missing, &error);
+        }
+        files
     }
 
     /// Waits until the new session has leases. This wait comes before any open file is transferred. Without the wait,
@@ -159,31 +232,47 @@ impl Filesystem {
         let _ = tokio::time::timeout(2 * SHARED_LEASE, has_some).await;
     }
 
-    /// Transfers the handles of one file. Returns whether applications can continue to use those handles.
-    async fn inherit_file(&self, former: SessionId, inode: InodeId, file: FormerFile) -> Result<bool, ClientError> {
-        if file.was_locked {
-            tracing::warn!(%inode, "the locks on a file were lost with the session; applications must reopen the file");
-            return Ok(false);
+    /// Transfers the handles and the locks of one file. `holdings` is `None` in a new session.
+    async fn inherit_file(
+        &self,
+        holdings: Option<&Holdings>,
+        inode: InodeId,
+        FormerFile { handles, locks, was_locked }: FormerFile,
+    ) -> Result<(InodeId, Fate), ClientError> {
+        if holdings.is_none() && was_locked {
+            return Ok((inode, Fate::LostLocks));
         }
-        let mut inherited = Vec::new();
-        for saved in &file.handles {
-            let handle = FileHandle::restore(&self.shared.files, &SavedHandle { reported_failures: 0, ..*saved });
-            if !self.keep_inherited(handle.reference()).await? {
-                return Ok(false);
+        let mut is_accessible = true;
+        for (_, handle) in &handles {
+            // Until a resumed session confirms its lease epoch, the leader keeps every deleted file for it, so a reader
+            // needs no registration. The confirmation then obtains leases on all open files at once.
+            let is_registered = handle.file().lock().registration(handle.mode()).registered;
+            let is_protected = holdings.is_some() && !handle.writable && !self.shared.settings.grant.is_subdirectory;
+            is_accessible =
+                is_accessible && (is_registered || is_protected || self.keep_inherited(handle.reference()).await?);
+        }
+        if let Some(holdings) = holdings {
+            let wanted = if is_accessible { &locks[..] } else { &[] };
+            let Some(mut restored) = holdings.restore_locks(self, inode, wanted).await? else {
+                return Ok((inode, Fate::LostLocks));
+            };
+            for locks in &mut restored {
+                locks.handles.retain(|number| handles.iter().any(|(open, _)| open == number));
             }
-            inherited.push((saved.number, handle));
+            self.shared.locks.restore(restored, 0);
         }
-        self.cache.pages().inherits(inode);
-        for (number, handle) in inherited {
+        if !is_accessible || handles.is_empty() {
+            return Ok((inode, Fate::Gone));
+        }
+        let may_be_mapped = handles.iter().any(|(_, handle)| handle.writable);
+        match holdings.is_some_and(|holdings| !may_be_mapped || holdings.covers_mapping(inode)) {
+            true => self.cache.pages().fills_unleased(inode),
+            false => self.cache.pages().inherits(inode),
+        }
+        for (number, handle) in handles {
             self.handles.table().insert_as(number, Arc::new(handle));
         }
-        let Changes { is_unstored, failures } = file.changes;
-        let has_failed = is_unstored || file.handles.iter().any(|handle| handle.reported_failures < failures);
-        if let Some(file) = self.shared.files.get(inode).filter(|_| has_failed) {
-            file.lock().record_failure(ClientError::SessionFenced { session: former });
-            self.shared.files.note_changes(&file);
-        }
-        Ok(true)
+        Ok((inode, Fate::Usable))
     }
 
     /// Opens a file again in the new session. Returns whether the file still exists and is accessible.

@@ -1,6 +1,7 @@
 //! The resources that all components of a file system use. This module contains no file system logic.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::runtime::Handle;
@@ -8,13 +9,16 @@ use tokio::sync::watch;
 
 use crate::backend::Backend;
 use crate::cluster::ClientError;
-use crate::detached_call::Bound;
+use crate::detached_call::{Bound, check_deadline};
 use crate::handover::JournalLink;
 use crate::kernel_caches::{KernelCaches, NoKernel};
 use crate::lease_manager::LeaseManager;
 use crate::lock_table::LockTable;
 use crate::open_files::OpenFiles;
 use crate::settings::MountSettings;
+
+/// The interval at which a change is repeated while a broken claim prevents it.
+const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The connection to the cluster and to the kernel, the settings, and the tables of leases, files and locks.
 pub(super) struct Shared {
@@ -25,7 +29,8 @@ pub(super) struct Shared {
     pub(super) files: Arc<OpenFiles>,
     pub(super) locks: Arc<LockTable>,
     pub(super) journal: JournalLink,
-    /// Whether a handover is in progress, so that the kernel cannot be notified. Recalls and idle leases wait.
+    /// Whether a handover or a recovery is in progress, so that the kernel cannot be notified. Recalls and idle
+    /// leases wait.
     pub(super) paused: watch::Sender<bool>,
     kernel: RwLock<Arc<dyn KernelCaches>>,
 }
@@ -61,6 +66,13 @@ impl Shared {
     /// Returns the timeout for an application's call.
     pub(super) fn bound(&self) -> Bound {
         Bound::new(self.settings.call_timeout, self.backend.transport())
+    }
+
+    /// Waits before a new change is sent again after a `Conflict`. The cluster cannot tell such a change from one that
+    /// was buffered under the revoked lease, and refuses both until the recall has ended the claim.
+    pub(super) async fn wait_for_end_of_claim(&self, what: &'static str) -> Result<(), ClientError> {
+        tokio::time::sleep(CLAIM_CHECK_INTERVAL).await;
+        check_deadline(what)
     }
 
     /// Returns the error for a call that fails because the session has ended.

@@ -1,17 +1,20 @@
 //! Shuts down the client. The client flushes its changes, releases its files and closes its session, and each step has
-//! a timeout. For each file whose changes could not be stored, the client logs a message.
+//! a timeout. Changes that could not be stored go to the recovery directory.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
+use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use tokio::time::Instant;
 
 use super::Filesystem;
+use super::delegations::replay;
 use super::registrations::release_idle::release_idle;
-use super::writeback::lost::Lost;
+use super::writeback::loss_of;
 use crate::cluster::ClientError;
 use crate::detached_call::{Bound, keep, run_detached};
+use crate::loss_reports::{self, Loss};
 
 /// How long an unmount waits to store pending changes while the cluster makes no progress. This timeout is longer than
 /// a leader election takes.
@@ -30,7 +33,7 @@ impl Filesystem {
     /// stored in the cluster yet.
     pub fn has_unstored(&self) -> bool {
         self.has_unstored_names()
-            || self.shared.files.dirty_files().iter().any(|file| Lost::of(&file.lock()) != Lost::Nothing)
+            || self.shared.files.dirty_files().iter().any(|file| file.lock().changes().is_unstored)
     }
 
     /// Returns true whenever [`Self::has_unstored`] does, and possibly in other cases. It runs in constant time.
@@ -85,7 +88,7 @@ impl Filesystem {
         // means that changes were discarded.
         let is_kept = matches!(stored, Ok(()) | Err(ClientError::TimedOut { .. } | ClientError::NoSpace { .. }));
         let is_complete = is_kept && !self.has_unstored();
-        let bytes = self.report_losses();
+        let bytes = self.report_losses().await;
         let left = deadline.saturating_duration_since(Instant::now()).max(bound.mul_f64(0.2));
         if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.backend.close(left)).await {
             tracing::warn!(%error, "cannot close the session; it will expire automatically");
@@ -93,18 +96,23 @@ impl Filesystem {
         if is_complete { Ok(()) } else { Err(Unstored { bytes }) }
     }
 
-    /// Logs a message about the changes that are not stored, and returns the number of written bytes in those changes.
-    fn report_losses(&self) -> u64 {
+    /// Reports the changes that are not stored as lost, and returns the number of written bytes in those changes.
+    async fn report_losses(&self) -> u64 {
+        let (mut losses, mut bytes) = (Vec::new(), 0);
         if self.has_unstored_names() {
+            // A batch that is in flight returns to the log when the session is no longer used.
+            self.shared.backend.metadata().abandon();
+            let log = tokio::time::timeout(ATTEMPT_TIMEOUT, self.delegations.stop_log()).await.unwrap_or_default();
             tracing::error!("the last namespace operations could not be stored and are lost");
+            losses.push(Loss::Operations(replay::acknowledged(&log).into_iter().map(|lost| lost.operation).collect()));
         }
-        let mut bytes = 0;
         for file in self.shared.files.dirty_files() {
-            let lost = Lost::of(&file.lock());
-            lost.report(file.inode, &"the client is shutting down");
-            if let Lost::Bytes(lost) = lost {
-                bytes += lost;
-            }
+            let inner = file.lock();
+            bytes += inner.dirty.owed_bytes();
+            losses.extend(loss_of(file.inode, &inner));
+        }
+        if !losses.is_empty() {
+            loss_reports::report(self.backend(), self.settings(), "the client is shutting down", losses).await;
         }
         bytes
     }

@@ -28,6 +28,7 @@ use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::detached_call::check_deadline;
+use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
 
@@ -147,18 +148,21 @@ impl Writer {
         offset: u64,
         data: Bytes,
     ) -> Result<u32, ClientError> {
-        self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data).await
+        handle.check_intact()?;
+        self.write_to(caller, handle.file(), Place::new(offset, handle.opened_to_append()), data, false).await
     }
 
     /// Works like [`Self::write`], but the write request, rather than the handle, determines whether the write appends.
+    /// `stores_mapping` means that the data are pages that applications have modified at some earlier time.
     pub(super) async fn write_to(
         &self,
         caller: Caller,
         file: &Arc<FileState>,
         place: Place,
         data: Bytes,
+        stores_mapping: bool,
     ) -> Result<u32, ClientError> {
-        let request = caller.request;
+        let (request, failures) = (caller.request, file.lock().failures);
         if self.shared.backend.is_fenced() {
             // The session has ended, so buffered data could never be stored. The following lookup fails in an ended
             // session, so the write returns that error instead of buffering the data.
@@ -181,6 +185,7 @@ impl Writer {
             self.updates.remove_capability(caller, file).await?;
             self.ensure_capacity(request, file, data.len()).await?;
             let Some(charge) = self.charge(data.len()).await? else { break };
+            check_no_loss(file, failures)?;
             if let Some(result) = self.buffer(caller, file, place, &data, charge) {
                 return result;
             }
@@ -189,7 +194,21 @@ impl Writer {
             }
         }
         let begun = Instant::now();
-        let written = self.write_direct(caller, file, place, data).await?;
+        let written = loop {
+            match (self.write_direct(caller, file, place, data.clone(), failures).await, place) {
+                (Err(error @ ClientError::Fs(FsError::Conflict)), Place::At(offset)) if stores_mapping => {
+                    let owner = file.lock().known.map(|known| known.uid);
+                    let lost = vec![Loss::File { inode: file.inode, owner, data: vec![(offset, data)] }];
+                    loss_reports::report(&*self.shared.backend, &self.shared.settings, &error.to_string(), lost).await;
+                    return Err(error);
+                }
+                (Err(ClientError::Fs(FsError::Conflict)), _) => {
+                    check_no_loss(file, failures)?;
+                    self.shared.wait_for_end_of_claim("write").await?;
+                }
+                (result, _) => break result?,
+            }
+        };
         if let Place::At(_) = place {
             file.lock().pace.wrote_unbuffered(written as usize, begun.elapsed(), self.shared.leases.time().now);
         }
@@ -254,6 +273,9 @@ impl Writer {
             if data.is_empty() {
                 return Some(Ok(0));
             }
+            if !inner.kept.add_write(&self.shared.journal, file.inode, offset, data) {
+                return None;
+            }
             // The flag is reset if the dirty data that set it no longer exists, for example after a truncation.
             inner.clear_suid_sgid &= !inner.dirty.is_empty();
             inner.clear_suid_sgid |= !caller.keeps_suid_sgid;
@@ -292,13 +314,15 @@ impl Writer {
         Some(Ok(data.len() as u32))
     }
 
-    /// Uploads and commits a write without buffering it, after all earlier writes.
+    /// Uploads and commits a write without buffering it, after all earlier writes. `failures` is the number of failures
+    /// that the file had when the write began.
     async fn write_direct(
         &self,
         caller: Caller,
         file: &Arc<FileState>,
         place: Place,
         data: Bytes,
+        failures: u64,
     ) -> Result<u32, ClientError> {
         let request = caller.request;
         if let Place::At(offset) = place {
@@ -316,6 +340,7 @@ impl Writer {
         let _writing = DirectWrite::begin(file);
         self.writeback.flush_for_other(request, file).await?;
         check_deadline("write")?;
+        check_no_loss(file, failures)?;
         self.commit_direct(caller, file, place, &pieces).await?;
         Ok(length)
     }
@@ -365,6 +390,12 @@ impl Writer {
             }
         }
     }
+}
+
+/// Fails if earlier writes have been lost while a write was waiting. The file had `failures` failures before.
+fn check_no_loss(file: &FileState, failures: u64) -> Result<(), ClientError> {
+    let inner = file.lock();
+    inner.last_failure.clone().filter(|_| inner.failures > failures).map_or(Ok(()), Err)
 }
 
 /// Returns the end offset of a write, or an error if it exceeds the maximum file size.

@@ -2,7 +2,7 @@
 
 use cairn_proto::ids::{DataVersion, InodeId, SnapshotId};
 
-use super::saved::{Changes, KernelPages, Remains, SavedDirectory, SavedHandle, SavedSnapshotFile, SavedTag};
+use super::saved::{Changes, KernelPages, SavedHandle, SavedSnapshotFile};
 
 /// The number of words in an entry.
 pub(super) const WORDS: usize = 6;
@@ -16,10 +16,7 @@ const LOCKED: u64 = 4;
 const TAG: u64 = 5;
 const SNAPSHOT_FILE: u64 = 6;
 const SNAPSHOT_DIRECTORY: u64 = 7;
-
-/// The number of users that a tag has after a crash. The kernel's references are unknown then, so the tag must keep its
-/// meaning for as long as the mount exists.
-const USERS_AFTER_CRASH: u64 = 1 << 48;
+const LOST: u64 = 8;
 
 /// Identifies an entry by its kind and its ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,6 +39,10 @@ impl Key {
         Self(LOCKED, inode.0)
     }
 
+    pub(crate) fn lost(inode: InodeId) -> Self {
+        Self(LOST, inode.0)
+    }
+
     pub(crate) fn snapshot_file(number: u64) -> Self {
         Self(SNAPSHOT_FILE, number)
     }
@@ -52,7 +53,7 @@ impl Key {
 
     /// Returns whether the entry belongs to the snapshots, which outlive sessions.
     pub(super) fn is_of_snapshots(self) -> bool {
-        self.0 >= TAG
+        (TAG..=SNAPSHOT_DIRECTORY).contains(&self.0)
     }
 }
 
@@ -66,6 +67,7 @@ pub(crate) enum Entry {
     Tag(u16, SnapshotId, InodeId),
     SnapshotFile(SavedSnapshotFile),
     SnapshotDirectory(u64, InodeId),
+    Lost(InodeId),
 }
 
 impl Entry {
@@ -102,6 +104,7 @@ impl Entry {
                 (Key::snapshot_file(number), [snapshot.0, inode.0, size, version.0])
             }
             Self::SnapshotDirectory(number, inode) => (Key::snapshot_directory(number), [inode.0, 0, 0, 0]),
+            Self::Lost(inode) => (Key::lost(inode), [0; 4]),
         }
     }
 
@@ -131,25 +134,8 @@ impl Entry {
                 version: DataVersion(fourth),
             }),
             SNAPSHOT_DIRECTORY => Self::SnapshotDirectory(id, InodeId(first)),
+            LOST => Self::Lost(InodeId(id)),
             _ => return None,
         })
-    }
-
-    /// Adds this entry to the remains of a session.
-    pub(super) fn add_to(self, remains: &mut Remains) {
-        let Remains { tables, changes, locked, snapshots, .. } = remains;
-        match self {
-            Self::Handle(handle) => tables.handles.push(handle),
-            Self::Directory(number, inode) => {
-                tables.directories.push(SavedDirectory { number, inode, up_to: 0, parent: None });
-            }
-            Self::Changes(inode, of_file) => changes.push((inode, of_file)),
-            Self::Locked(inode) => locked.push(inode),
-            Self::Tag(value, snapshot, top) => {
-                snapshots.tags.push(SavedTag { value, snapshot, top, users: USERS_AFTER_CRASH });
-            }
-            Self::SnapshotFile(file) => snapshots.files.push(file),
-            Self::SnapshotDirectory(number, inode) => snapshots.directories.push((number, inode)),
-        }
     }
 }

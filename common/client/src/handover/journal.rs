@@ -1,6 +1,7 @@
 //! The journal of a mount: a table in shared memory with everything that a successor needs after a crash. The client
 //! changes the table before it replies to the kernel. The client can die between any two stores, so an entry becomes
-//! valid with the store of its kind, which comes last. Only one process changes a journal at a time.
+//! valid with the store of its kind, which comes last. Only one process changes a journal at a time. The buffered
+//! changes follow the table in the same file ([`super::change_store`]).
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -11,16 +12,25 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use cairn_proto::ids::{ClusterId, InodeId, SessionEpoch, SessionId};
 use parking_lot::{Mutex, RwLock};
 
+use super::buffered::{Buffered, Change, write_head};
+use super::change_store::{ChangeStore, Kept, STORE_WORDS};
 use super::entry::{Entry, FREE, Key, WORDS};
 use super::error::HandoverError;
+use super::log_position::{Position, SentBatch};
 use super::mapped_words::MappedWords;
-use super::saved::{Remains, SavedSnapshots, SessionKey};
+use super::saved::{SavedSnapshots, SessionKey};
 
 /// The number of entries that a journal can hold. Only the entries in use take memory.
 const CAPACITY: usize = 1 << 22;
 const MAGIC: u64 = u64::from_le_bytes(*b"cairnjnl");
 /// The version of the format. A release must read the version that the previous release writes.
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
+/// The version that has only the table, and no buffered changes.
+const TABLE_ONLY: u64 = 1;
+/// The offset of the buffered changes in the file, which lies beyond the largest table.
+const CHANGES_OFFSET: u64 = 256 << 20;
+/// The number of low bits of the word `SentStamp` that hold the sequence number. The others hold the slot.
+const SEQUENCE_BITS: u32 = 48;
 const WHAT: &str = "journal of open files";
 
 /// The words of the header, in their order.
@@ -39,8 +49,15 @@ enum Word {
     OpenedInSnapshots,
     /// The number of places that have ever held an entry.
     Used,
-    /// Set if an entry did not fit.
+    /// Set if an entry or a change did not fit.
     Overflowed,
+    /// The number of places in the table, or 0 if the table ends with the file.
+    Capacity,
+    /// The number of the last logged operation that the cluster has stored.
+    Stored,
+    /// The number of the last operation in the batch that is in flight, or 0.
+    SentUpTo,
+    SentStamp,
 }
 
 const HEADER_WORDS: usize = 16;
@@ -51,6 +68,7 @@ pub struct Journal {
     words: MappedWords,
     capacity: usize,
     index: Mutex<Index>,
+    changes: ChangeStore,
 }
 
 /// The places of the entries. Each process builds the index from the table.
@@ -60,7 +78,7 @@ struct Index {
     free: Vec<usize>,
 }
 
-fn unusable(reason: &str) -> HandoverError {
+pub(super) fn unusable(reason: &str) -> HandoverError {
     HandoverError::Unusable { what: WHAT, reason: reason.to_owned() }
 }
 
@@ -76,17 +94,27 @@ impl Journal {
             file.set_len(((HEADER_WORDS + capacity * WORDS) * size_of::<u64>()) as u64)?;
         }
         let count = file.metadata()?.len() as usize / size_of::<u64>();
-        let capacity = count.checked_sub(HEADER_WORDS).ok_or_else(|| unusable("its header is missing"))? / WORDS;
-        let journal = Self { words: MappedWords::of(file, count)?, capacity, index: Mutex::default() };
+        let places = count.checked_sub(HEADER_WORDS).ok_or_else(|| unusable("its header is missing"))? / WORDS;
+        let header = MappedWords::of(file, 0, HEADER_WORDS)?;
+        let word = |word: Word| &header[word as usize];
         if is_new {
-            journal.set(Word::Version, VERSION);
-            journal.set(Word::Magic, MAGIC);
+            word(Word::Version).store(VERSION, Release);
+            word(Word::Magic).store(MAGIC, Release);
         }
-        match (journal.get(Word::Magic), journal.get(Word::Version)) {
-            (MAGIC, VERSION) => Ok(Arc::new(journal)),
-            (MAGIC, found) => Err(HandoverError::UnknownVersion { what: WHAT, found, known: VERSION }),
-            _ => Err(unusable("its header is missing")),
+        match (word(Word::Magic).load(Acquire), word(Word::Version).load(Acquire)) {
+            (MAGIC, TABLE_ONLY | VERSION) => {}
+            (MAGIC, found) => return Err(HandoverError::UnknownVersion { what: WHAT, found, known: VERSION }),
+            _ => return Err(unusable("its header is missing")),
         }
+        // A running client of the previous version notices neither this word nor the longer file.
+        if word(Word::Capacity).load(Acquire) == 0 {
+            word(Word::Capacity).store(places as u64, Release);
+        }
+        let capacity = word(Word::Capacity).load(Acquire).min(CAPACITY as u64) as usize;
+        file.set_len(CHANGES_OFFSET + (STORE_WORDS * size_of::<u64>()) as u64)?;
+        let words = MappedWords::of(file, 0, HEADER_WORDS + capacity * WORDS)?;
+        let changes = ChangeStore::new(MappedWords::of(file, CHANGES_OFFSET, STORE_WORDS)?);
+        Ok(Arc::new(Self { words, capacity, index: Mutex::default(), changes }))
     }
 
     fn get(&self, word: Word) -> u64 {
@@ -136,21 +164,49 @@ impl Journal {
         Ok(SessionKey { id, epoch: SessionEpoch(self.get(Word::Epoch) as u32), root: InodeId(self.get(Word::Root)) })
     }
 
-    /// Reads what a client has left. That client must not be running any more.
-    pub fn remains(&self) -> Result<Remains, HandoverError> {
+    /// Returns all entries of the table. The client that kept them must not be running any more.
+    pub(super) fn entries(&self) -> Result<Vec<Entry>, HandoverError> {
         if self.get(Word::Overflowed) != 0 {
-            return Err(unusable("the client had more open files than the journal can hold"));
+            return Err(unusable("the client had more open files or changes than the journal can hold"));
         }
-        let mut remains = Remains { session: self.session()?, ..Remains::default() };
-        for words in (0..self.used()).map(|place| self.read(place)).filter(|words| words[0] != FREE) {
-            Entry::decode(words).ok_or_else(|| unusable("it has an unknown entry"))?.add_to(&mut remains);
+        let used = (0..self.used()).map(|place| self.read(place)).filter(|words| words[0] != FREE);
+        used.map(|words| Entry::decode(words).ok_or_else(|| unusable("it has an unknown entry"))).collect()
+    }
+
+    /// Returns the counters for the handles of files, of directories, and in snapshots.
+    pub(super) fn handle_counters(&self) -> [u64; 3] {
+        [Word::NextHandle, Word::NextDirectory, Word::OpenedInSnapshots].map(|word| self.get(word))
+    }
+
+    /// Returns the buffered changes, or `None` if the client was too old to keep them in the journal.
+    pub(super) fn buffered(&self) -> Result<Option<Buffered>, HandoverError> {
+        if self.get(Word::Version) == TABLE_ONLY {
+            return Ok(None);
         }
-        remains.tables.next_handle = self.get(Word::NextHandle);
-        remains.tables.next_directory = self.get(Word::NextDirectory);
-        remains.snapshots.opened = self.get(Word::OpenedInSnapshots);
-        remains.snapshots.tags.sort_unstable_by_key(|tag| tag.value);
-        remains.tables.check().and_then(|()| remains.snapshots.check()).map_err(unusable)?;
-        Ok(remains)
+        let buffered = self.changes.records().and_then(Buffered::decode);
+        buffered.map(Some).ok_or_else(|| unusable("it has an unreadable change"))
+    }
+
+    /// Returns the losses that no fsync has reported yet.
+    pub(crate) fn losses(&self) -> Vec<InodeId> {
+        let entries = (0..self.used()).filter_map(|place| Entry::decode(self.read(place)));
+        entries.filter_map(|entry| if let Entry::Lost(inode) = entry { Some(inode) } else { None }).collect()
+    }
+
+    pub(super) fn position(&self) -> Position {
+        let (up_to, stamp) = (self.get(Word::SentUpTo), self.get(Word::SentStamp));
+        let (slot, sequence) = ((stamp >> SEQUENCE_BITS) as u16, stamp & ((1 << SEQUENCE_BITS) - 1));
+        Position { stored: self.get(Word::Stored), sent: (up_to > 0).then_some(SentBatch { up_to, slot, sequence }) }
+    }
+
+    /// Writes the words in such an order that no batch is ever paired with the stamp of another.
+    fn set_position(&self, Position { stored, sent }: Position) {
+        self.set(Word::Stored, stored);
+        self.set(Word::SentUpTo, 0);
+        if let Some(SentBatch { up_to, slot, sequence }) = sent {
+            self.set(Word::SentStamp, (u64::from(slot) << SEQUENCE_BITS) | sequence);
+            self.set(Word::SentUpTo, up_to);
+        }
     }
 
     /// Rebuilds the index, because another process may have changed the table.
@@ -185,7 +241,7 @@ impl Journal {
             Entry::SnapshotFile(_) | Entry::SnapshotDirectory(..) => {
                 self.raise(Word::OpenedInSnapshots, SavedSnapshots::opened_until(key.1));
             }
-            Entry::Changes(..) | Entry::Locked(_) | Entry::Tag(..) => {}
+            Entry::Changes(..) | Entry::Locked(_) | Entry::Tag(..) | Entry::Lost(_) => {}
         }
         let words = self.place(place);
         words[1].store(key.1, Release);
@@ -200,6 +256,11 @@ impl Journal {
             self.set(Word::Used, used as u64 + 1);
             return Some(used);
         }
+        self.overflow();
+        None
+    }
+
+    fn overflow(&self) {
         if self.get(Word::Overflowed) == 0 {
             self.set(Word::Overflowed, 1);
             tracing::error!(
@@ -207,7 +268,6 @@ impl Journal {
                 "the journal of open files is full; this mount will not survive a crash of its client"
             );
         }
-        None
     }
 
     fn remove(&self, key: Key) {
@@ -230,15 +290,36 @@ impl Journal {
     }
 }
 
+/// The journal cannot hold any more file data.
+#[derive(Debug)]
+pub(crate) struct NoRoom;
+
 /// The connection of a `Filesystem` or a snapshot tree to the journal. Without a journal, all changes are ignored.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JournalLink(Arc<RwLock<Option<Arc<Journal>>>>);
 
 impl JournalLink {
-    /// Starts to keep the journal of a session. `entries` must return the handles before the changes of their files.
-    /// Applications must not be opening, writing or locking files during this call.
-    pub(crate) fn attach_session(&self, journal: &Arc<Journal>, key: SessionKey, entries: impl FnOnce() -> Vec<Entry>) {
-        self.attach(journal, false, entries);
+    /// Connects to a journal without changing it.
+    pub(super) fn to(journal: &Arc<Journal>) -> Self {
+        Self(Arc::new(RwLock::new(Some(journal.clone()))))
+    }
+
+    /// Starts to keep the journal of a session that has no buffered changes. `entries` must return the losses first,
+    /// and the handles before the changes of their files. `keep_locks` adds the records of all locks. Applications must
+    /// not be opening, writing or locking files during this call.
+    pub(crate) fn attach_session(
+        &self,
+        journal: &Arc<Journal>,
+        key: SessionKey,
+        entries: impl FnOnce() -> Vec<Entry>,
+        keep_locks: impl FnOnce(),
+    ) {
+        journal.changes.start_over(|| {
+            self.attach(journal, false, entries);
+            keep_locks();
+        });
+        journal.set_position(Position::default());
+        journal.set(Word::Version, VERSION);
         journal.set(Word::Root, key.root.0);
         journal.set(Word::Epoch, key.epoch.0.into());
         journal.set(Word::Session, key.id.0);
@@ -274,6 +355,52 @@ impl JournalLink {
         }
     }
 
+    /// Adds the record of a write. The record is `None` without a journal.
+    pub(crate) fn keep_write(&self, inode: InodeId, offset: u64, data: &[u8]) -> Result<Option<Kept>, NoRoom> {
+        let journal = self.0.read();
+        journal
+            .as_ref()
+            .map(|journal| journal.changes.add(write_head(inode, offset), data, true).ok_or(NoRoom))
+            .transpose()
+    }
+
+    /// Adds the record of another change. `change` is called only if there is a journal.
+    pub(crate) fn keep(&self, change: impl FnOnce() -> Change) -> Option<Kept> {
+        let journal = self.0.read();
+        let journal = journal.as_ref()?;
+        let kept = change().encode().and_then(|(head, bytes)| journal.changes.add(head, &bytes, false));
+        if kept.is_none() {
+            journal.overflow();
+        }
+        kept
+    }
+
+    /// Removes the record of a change.
+    pub(crate) fn forget(&self, kept: Kept) {
+        if let Some(journal) = &*self.0.read() {
+            journal.changes.remove(kept);
+        }
+    }
+
+    /// Returns the memory of removed records to the system, if no record has been added since the previous call.
+    pub(crate) fn trim(&self) {
+        if let Some(journal) = &*self.0.read() {
+            journal.changes.trim();
+        }
+    }
+
+    pub(super) fn set_position(&self, position: Position) {
+        if let Some(journal) = &*self.0.read() {
+            journal.set_position(position);
+        }
+    }
+
+    pub(super) fn set_epoch(&self, epoch: SessionEpoch) {
+        if let Some(journal) = &*self.0.read() {
+            journal.set(Word::Epoch, epoch.0.into());
+        }
+    }
+
     /// Removes an entry if it exists.
     pub(crate) fn remove(&self, key: Key) {
         if let Some(journal) = &*self.0.read() {
@@ -291,6 +418,8 @@ mod tests {
     use rand::{Rng, SeedableRng};
     use rustix::fs::{MemfdFlags, memfd_create};
 
+    use super::super::Remains;
+    use super::super::buffered::{BufferedAttributes, BufferedFile};
     use super::super::saved::{Changes, KernelPages, SavedHandle, SavedSnapshotFile};
     use super::*;
 
@@ -301,7 +430,7 @@ mod tests {
     fn kept(capacity: usize) -> (File, JournalLink) {
         let file = File::from(memfd_create("journal", MemfdFlags::CLOEXEC).unwrap());
         let link = JournalLink::default();
-        link.attach_session(&Journal::with_capacity(&file, capacity).unwrap(), KEY, Vec::new);
+        link.attach_session(&Journal::with_capacity(&file, capacity).unwrap(), KEY, Vec::new, || {});
         (file, link)
     }
 
@@ -338,28 +467,60 @@ mod tests {
         ]
     }
 
-    /// A successor may belong to the next release, so that release must read these words.
+    /// The entries of [`one_of_each`].
+    const ENTRIES: [[u64; WORDS]; 7] = [
+        [1, 5, 7, 5, 2, 1],
+        [2, 8, 1, 0, 0, 0],
+        [3, 7, 2, 1, 0, 0],
+        [4, 7, 0, 0, 0, 0],
+        [5, 1, 40, 1, 0, 0],
+        [6, 1 << 63, 40, 7, 4, 6],
+        [7, (1 << 63) + 1, 11, 0, 0, 0],
+    ];
+
+    /// The predecessor may belong to the previous release, which writes these words.
     #[test]
     fn version_1_is_frozen() {
-        let (file, link) = kept(7);
-        one_of_each().into_iter().for_each(|entry| link.put(entry));
+        let file = File::from(memfd_create("journal", MemfdFlags::CLOEXEC).unwrap());
+        let header = [MAGIC, 1, 1, 2, 9, 3, 1, 6, 9, 2, 7, 0, 0, 0, 0, 0];
+        let words = header.into_iter().chain(ENTRIES.concat());
+        file.write_all_at(&words.flat_map(u64::to_ne_bytes).collect::<Vec<_>>(), 0).unwrap();
+        let journal = reopen(&file).unwrap();
+        let remains = journal.remains().unwrap();
+        assert_eq!((remains.session, remains.locked, remains.tables.next_handle), (KEY, vec![FILE], 6));
+        assert!(remains.lacks_buffers && journal.capacity == 7);
+        assert_eq!(ENTRIES.map(Entry::decode), one_of_each().map(Some));
+        assert!(journal.check_cluster(ClusterId((1 << 64) | 2)).is_ok());
+        assert!(matches!(journal.check_cluster(ClusterId(2)), Err(HandoverError::OtherCluster { .. })));
+        JournalLink::default().attach_session(&journal, KEY, Vec::new, || {});
+        assert!(!reopen(&file).unwrap().remains().unwrap().lacks_buffers);
+    }
+
+    /// A successor may belong to the next release, so that release must read these words.
+    #[test]
+    fn version_2_is_frozen() {
+        let (file, link) = kept(8);
+        one_of_each().into_iter().chain([Entry::Lost(FILE)]).for_each(|entry| link.put(entry));
+        let position = Position { stored: 4, sent: Some(SentBatch { up_to: 6, slot: 2, sequence: 5 }) };
+        link.set_position(position);
+        let attributes = BufferedAttributes { owner: Some(9), ..BufferedAttributes::default() };
+        link.keep_write(FILE, 100, b"data").unwrap();
+        link.keep(|| Change::Attributes(FILE, attributes));
         let journal = reopen(&file).unwrap();
         journal.set_cluster(ClusterId((1 << 64) | 2));
         let words: Vec<u64> = journal.words.iter().map(|word| word.load(Acquire)).collect();
-        assert_eq!(words[..HEADER_WORDS], [MAGIC, 1, 1, 2, 9, 3, 1, 6, 9, 2, 7, 0, 0, 0, 0, 0]);
-        let entries = [
-            [1, 5, 7, 5, 2, 1],
-            [2, 8, 1, 0, 0, 0],
-            [3, 7, 2, 1, 0, 0],
-            [4, 7, 0, 0, 0, 0],
-            [5, 1, 40, 1, 0, 0],
-            [6, 1 << 63, 40, 7, 4, 6],
-            [7, (1 << 63) + 1, 11, 0, 0, 0],
-        ];
-        assert_eq!(words[HEADER_WORDS..], entries.concat());
-        assert_eq!(entries.map(Entry::decode), one_of_each().map(Some));
-        assert!(journal.check_cluster(ClusterId((1 << 64) | 2)).is_ok());
-        assert!(matches!(journal.check_cluster(ClusterId(2)), Err(HandoverError::OtherCluster { .. })));
+        assert_eq!(words[..HEADER_WORDS], [MAGIC, 2, 1, 2, 9, 3, 1, 6, 9, 2, 8, 0, 8, 4, 6, (2 << 48) | 5]);
+        assert_eq!(words[HEADER_WORDS..], [&ENTRIES.concat()[..], &[8, 7, 0, 0, 0, 0]].concat());
+        let read = |offset: u64, count: usize| {
+            let mut bytes = vec![0; count * 8];
+            file.read_exact_at(&mut bytes, CHANGES_OFFSET + offset).unwrap();
+            bytes.as_chunks().0.iter().map(|word| u64::from_ne_bytes(*word)).collect::<Vec<_>>()
+        };
+        assert_eq!(read(0, 4), [1, 2, 8, 2]);
+        assert_eq!(read(1 << 16, 6), [1, 4, 1, 7, 100, u64::from_ne_bytes(*b"data\0\0\0\0")]);
+        let Remains { buffered, losses, .. } = journal.remains().unwrap();
+        assert_eq!(buffered.files[&FILE], BufferedFile { writes: vec![(100, b"data"[..].into())], attributes });
+        assert_eq!((losses, journal.losses(), journal.position()), (vec![FILE], vec![FILE], position));
     }
 
     #[test]
@@ -387,9 +548,9 @@ mod tests {
         one_of_each().into_iter().for_each(|entry| old.put(entry));
         old.detach();
         let (journal, key) = (reopen(&file).unwrap(), SessionKey { id: SessionId(4), ..KEY });
-        JournalLink::default().attach_session(&journal, key, || vec![Entry::Directory(8, InodeId::ROOT)]);
+        JournalLink::default().attach_session(&journal, key, || vec![Entry::Directory(8, InodeId::ROOT)], || {});
         old.put(Entry::Locked(FILE));
-        let Remains { session, tables, changes, locked, snapshots } = journal.remains().unwrap();
+        let Remains { session, tables, changes, locked, snapshots, .. } = journal.remains().unwrap();
         assert_eq!((session, tables.handles.len(), tables.next_handle, tables.directories.len()), (key, 0, 6, 1));
         assert!(changes.is_empty() && locked.is_empty());
         assert_eq!((snapshots.tags.len(), snapshots.files.len(), snapshots.directories.len()), (1, 1, 1));
@@ -398,8 +559,8 @@ mod tests {
     #[test]
     fn other_files_and_other_versions_are_refused() {
         let (file, _link) = kept(1);
-        file.write_all_at(&2_u64.to_ne_bytes(), 8).unwrap();
-        assert!(matches!(reopen(&file), Err(HandoverError::UnknownVersion { found: 2, .. })));
+        file.write_all_at(&3_u64.to_ne_bytes(), 8).unwrap();
+        assert!(matches!(reopen(&file), Err(HandoverError::UnknownVersion { found: 3, .. })));
         file.write_all_at(b"other", 0).unwrap();
         assert!(matches!(reopen(&file), Err(HandoverError::Unusable { .. })));
         file.set_len(5).unwrap();

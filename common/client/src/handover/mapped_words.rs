@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::AtomicU64;
 
-use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap, munmap};
 
 /// The mapping. Only the pages that are accessed use memory.
 #[derive(Debug)]
@@ -22,13 +22,21 @@ unsafe impl Send for MappedWords {}
 unsafe impl Sync for MappedWords {}
 
 impl MappedWords {
-    /// Maps the first `count` words of a file, which must not be shorter and must never shrink.
-    pub(super) fn of(file: &File, count: usize) -> io::Result<Self> {
+    /// Maps `count` words at a page boundary of a file, which must contain them and must never shrink.
+    pub(super) fn of(file: &File, offset: u64, count: usize) -> io::Result<Self> {
         let (bytes, access) = (count * size_of::<u64>(), ProtFlags::READ | ProtFlags::WRITE);
         // SAFETY: The kernel chooses the address, so the mapping replaces no memory.
-        let start = unsafe { mmap(ptr::null_mut(), bytes, access, MapFlags::SHARED, file, 0) }?;
+        let start = unsafe { mmap(ptr::null_mut(), bytes, access, MapFlags::SHARED, file, offset) }?;
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("the mapping has address 0"))?;
         Ok(Self { start, count })
+    }
+
+    /// Returns the memory of whole pages to the system. Their words are undefined afterwards.
+    pub(super) fn discard(&self, first: usize, count: usize) {
+        let words = &self[first..][..count];
+        // SAFETY: The range lies within the mapping, and the call changes it only as stores to its atomic words would.
+        // After a failure, the pages merely stay in memory.
+        let _ = unsafe { madvise(words.as_ptr().cast_mut().cast(), size_of_val(words), Advice::LinuxRemove) };
     }
 }
 

@@ -79,7 +79,7 @@ pub(crate) enum Failure {
     Other(String),
 }
 
-/// The locks of one owner on one file. The cluster knows all of them.
+/// The locks of one owner on one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedLocks {
     pub(crate) inode: InodeId,

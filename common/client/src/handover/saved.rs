@@ -109,17 +109,6 @@ pub(crate) struct Changes {
     pub(crate) failures: u64,
 }
 
-/// What remains of a session that cannot be continued.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Remains {
-    pub(crate) session: SessionKey,
-    pub(crate) tables: OpenTables,
-    pub(crate) changes: Vec<(InodeId, Changes)>,
-    /// The files on which applications held or were requesting locks.
-    pub(crate) locked: Vec<InodeId>,
-    pub(crate) snapshots: SavedSnapshots,
-}
-
 /// Returns `fault` as an error unless `holds` is true.
 pub(super) fn require(holds: bool, fault: &'static str) -> Result<(), &'static str> {
     if holds { Ok(()) } else { Err(fault) }

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 
 use self::kept::Keeper;
 pub use self::kept::{Decision, LockReport, ToReport};
-use crate::handover::{Entry, JournalLink, Key, SavedLocks};
+use crate::handover::{Change, Entry, JournalLink, Kept, Key, SavedLocks};
 
 /// All locks that are held through this client.
 #[derive(Debug, Default)]
@@ -55,6 +55,23 @@ struct Held {
     handles: BTreeSet<u64>,
     /// The number of calls that are using this entry.
     users: usize,
+    /// The journal's record of the locks.
+    kept: Option<Kept>,
+}
+
+impl Held {
+    fn save(&self, inode: InodeId, owner: LockOwner) -> SavedLocks {
+        let spans = self.spans.iter().map(|span| (span.range, span.write, span.pid)).collect();
+        SavedLocks { inode, owner, spans, handles: self.handles.iter().copied().collect() }
+    }
+
+    /// Replaces the journal's record after a change of the locks.
+    fn keep(&mut self, journal: &JournalLink, inode: InodeId, owner: LockOwner) {
+        let new = if self.spans.is_empty() { None } else { journal.keep(|| Change::Locks(self.save(inode, owner))) };
+        if let Some(old) = std::mem::replace(&mut self.kept, new) {
+            journal.forget(old);
+        }
+    }
 }
 
 /// A reference to an owner's locks for the duration of a call. The owner's entry is removed when no call uses the entry
@@ -130,9 +147,7 @@ impl LockTable {
                 if held.users > 0 || file.keeper != Keeper::Cluster {
                     return None;
                 }
-                let spans = held.spans.iter().map(|span| (span.range, span.write, span.pid)).collect();
-                let handles = held.handles.iter().copied().collect();
-                saved.push(SavedLocks { inode: *inode, owner: *owner, spans, handles });
+                saved.push(held.save(*inode, *owner));
             }
         }
         Some((saved, self.tickets.load(Ordering::Relaxed)))
@@ -150,11 +165,22 @@ impl LockTable {
         }
     }
 
-    /// Drops all locks because the session has ended.
-    pub fn forget_all(&self) {
-        self.files.lock().clear();
-        self.spans.store(0, Ordering::Relaxed);
-        self.report_ended.notify_waiters();
+    /// Returns all locks that applications hold, whether or not the cluster knows them.
+    pub(crate) fn held(&self) -> Vec<SavedLocks> {
+        let mut saved = Vec::new();
+        self.each(|inode, owner, held| saved.extend((!held.spans.is_empty()).then(|| held.save(inode, owner))));
+        saved
+    }
+
+    /// Adds the records of all locks to a journal that has just been attached.
+    pub(crate) fn keep_all(&self) {
+        self.each(|inode, owner, held| held.keep(&self.journal, inode, owner));
+    }
+
+    fn each(&self, mut visit: impl FnMut(InodeId, LockOwner, &mut Held)) {
+        for (inode, file) in self.files.lock().iter() {
+            file.owners.iter().for_each(|(owner, locks)| visit(*inode, *owner, &mut locks.held.lock()));
+        }
     }
 
     /// Returns whether the owner holds or is requesting a lock on the file.
@@ -206,8 +232,7 @@ impl LockTable {
     }
 
     fn recount(&self, fewer: usize, more: usize) {
-        // The subtraction saturates because the count is reset when the session ends.
-        let count = |count: usize| Some((count + more).saturating_sub(fewer));
+        let count = |count: usize| Some(count + more - fewer);
         let _ = self.spans.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
     }
 
@@ -272,6 +297,7 @@ impl Using {
         let spans = lock_spans::replace(&held.spans, lock.range, Some((lock.write, lock.pid)));
         self.table.replace(&mut held.spans, spans);
         held.handles.insert(handle);
+        held.keep(&self.table.journal, self.inode, self.owner);
     }
 
     /// Records that a range was unlocked.
@@ -282,6 +308,7 @@ impl Using {
         if held.spans.is_empty() {
             held.handles.clear();
         }
+        held.keep(&self.table.journal, self.inode, self.owner);
     }
 }
 

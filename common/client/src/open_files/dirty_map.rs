@@ -305,6 +305,18 @@ impl DirtyMap {
             .collect()
     }
 
+    /// Returns whether any byte within `[from, to)` is not on stable storage.
+    pub fn owes(&self, from: u64, to: u64) -> bool {
+        let first = self.segments.range(..from).next_back().filter(|(start, segment)| *start + segment.len() > from);
+        first.into_iter().chain(self.segments.range(from..to.max(from))).any(|(_, segment)| !segment.is_synced())
+    }
+
+    /// Returns the bytes that are not on stable storage, in ascending order.
+    pub fn owed(&self) -> Vec<(u64, Bytes)> {
+        let owed = self.segments.iter().filter(|(_, segment)| !segment.is_synced());
+        owed.map(|(start, segment)| (*start, segment.copy(0, segment.len()))).collect()
+    }
+
     /// Turns the block-sized window at `offset` into an upload, if the window is full and is not part of an upload yet.
     pub fn freeze_full_window(&mut self, offset: u64) -> Option<Arc<Upload>> {
         let start = offset / tunables().block_bytes * tunables().block_bytes;

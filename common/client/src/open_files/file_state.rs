@@ -15,7 +15,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::file_guard::{FileGuard, Interruptible};
-use crate::handover::{Changes, Failure, SavedFile};
+use super::kept_changes::KeptChanges;
+use crate::handover::{BufferedAttributes, BufferedFile, Changes, Failure, SavedFile};
 use crate::lease::{ExclusiveLease, WritePace};
 use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
@@ -109,6 +110,10 @@ pub struct FileInner {
     pub last_failure: Option<ClientError>,
     /// What the journal says about this file.
     pub(super) in_journal: Changes,
+    /// The journal's records of the buffered changes.
+    pub(crate) kept: KeptChanges,
+    /// The number of failures that the mount's unreported losses include.
+    pub(super) noted_failures: u64,
     /// Whether the extended attribute `security.capability` is known not to exist. This flag is valid while the
     /// exclusive lease is held, because another client cannot set that attribute without a recall of the lease. The
     /// flag is useful because the kernel asks for `security.capability` often: after each update of the file's
@@ -184,6 +189,8 @@ impl FileState {
                 failures: 0,
                 last_failure: None,
                 in_journal: Changes::default(),
+                kept: KeptChanges::default(),
+                noted_failures: 0,
                 no_capability: false,
                 capability_epoch: 0,
                 registrations: [Registration::default(); 2],
@@ -387,6 +394,39 @@ impl FileInner {
         self.last_failure = Some(error);
     }
 
+    /// Records a failure from an earlier session or process, which only the existing handles still have to report.
+    pub(crate) fn inherit_failure(&mut self, error: ClientError) {
+        self.record_failure(error);
+        self.noted_failures += 1;
+    }
+
+    /// Discards the buffered changes.
+    pub(crate) fn discard_changes(&mut self) {
+        self.dirty.clear();
+        (self.pending, self.dirty_since) = (None, None);
+    }
+
+    /// Returns what a flush would store besides the data, or `None` if the file has no unstored changes.
+    pub(super) fn buffered_attributes(&self) -> Option<BufferedAttributes> {
+        self.changes().is_unstored.then(|| BufferedAttributes {
+            mtime: self.local_mtime,
+            keeps_suid_sgid: !self.clear_suid_sgid,
+            pending: self.pending.as_ref().map(PendingChanges::to_send),
+            owner: self.known.map(|known| self.pending.map_or(known, |pending| pending.shown(known)).uid),
+        })
+    }
+
+    /// Returns the unstored changes, if there are any.
+    pub(crate) fn buffered(&self) -> Option<BufferedFile> {
+        self.buffered_attributes().map(|attributes| BufferedFile { writes: self.dirty.owed(), attributes })
+    }
+
+    /// Prepares the flush of a predecessor's data. The attribute changes follow the last part of the data.
+    pub(crate) fn restore_attributes(&mut self, buffered: BufferedAttributes, is_last_part: bool) {
+        (self.local_mtime, self.clear_suid_sgid) = (buffered.mtime, !buffered.keeps_suid_sgid);
+        self.pending = buffered.pending.filter(|_| is_last_part).map(PendingChanges::sent_as);
+    }
+
     /// Returns what the end of the session would cost the applications that have the file open.
     pub(crate) fn changes(&self) -> Changes {
         Changes { is_unstored: self.dirty.owed_bytes() > 0 || self.pending.is_some(), failures: self.failures }
@@ -417,6 +457,7 @@ impl FileInner {
             (of_mode.registered, of_mode.may_be_registered) = flags;
         }
         (self.known, self.discarded, self.failures) = (saved.known, saved.discarded, saved.failures);
+        self.noted_failures = saved.failures;
         self.last_failure = saved.last_failure.map(|failure| match failure {
             Failure::Fs(error) => ClientError::Fs(error),
             Failure::SessionFenced(session) => ClientError::SessionFenced { session },

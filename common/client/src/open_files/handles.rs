@@ -102,26 +102,33 @@ impl FileHandle {
         self.reference.file()
     }
 
-    /// Returns a failure that no fsync of this handle has reported yet.
+    /// Returns a failure that no fsync of this handle has reported yet. If the failure is older than the handle, it
+    /// counts until an fsync of any handle has reported it.
     pub(crate) fn pending_failure(&self) -> Option<ClientError> {
+        let is_unreported = self.reference.losses().has(self.file().inode);
         let inner = self.file().lock();
-        let is_pending = inner.failures > self.reported_failures.load(Ordering::Acquire);
-        is_pending.then(|| inner.last_failure.clone()).flatten()
+        let is_pending = is_unreported || inner.failures > self.reported_failures.load(Ordering::Acquire);
+        is_pending.then(|| inner.last_failure.clone().unwrap_or(FsError::Io.into()))
+    }
+
+    /// Fails if the file has a [pending failure](Self::pending_failure). A change through this handle would otherwise
+    /// build on changes that are lost.
+    pub(crate) fn check_intact(&self) -> Result<(), ClientError> {
+        self.pending_failure().map_or(Ok(()), Err)
     }
 
     /// Works like [`Self::pending_failure`], and records that the failure has been reported.
     pub(crate) fn take_failure(&self) -> Option<ClientError> {
-        let (failures, last) = {
-            let inner = self.file().lock();
-            (inner.failures, inner.last_failure.clone())
-        };
-        let reported = self.reported_failures.swap(failures, Ordering::AcqRel);
-        last.filter(|_| failures > reported)
+        let is_unreported = self.reference.losses().take(self.file().inode);
+        let inner = self.file().lock();
+        let is_pending = inner.failures > self.reported_failures.swap(inner.failures, Ordering::AcqRel);
+        (is_unreported || is_pending).then(|| inner.last_failure.clone().unwrap_or(FsError::Io.into()))
     }
 
     /// Records in the journal which failures this handle has reported, so that a successor does not report them again.
     pub fn note_reported_failures(&self) {
         self.reference.journal().update(Entry::Handle(self.save(self.number.load(Ordering::Relaxed))));
+        self.reference.losses().note_reported(self.file().inode);
     }
 }
 

@@ -6,10 +6,12 @@ pub mod extent_map;
 pub mod file_guard;
 pub mod file_state;
 pub mod handles;
+mod kept_changes;
 mod open_options;
 pub mod pending_changes;
 pub mod read_pattern;
 pub mod references;
+mod unreported_losses;
 
 pub use crate::handover::KernelPages;
 pub use file_state::{AccessIsSent, FileInner, FileState};
@@ -17,3 +19,4 @@ pub use handles::{FileHandle, HandleTable};
 pub use open_options::OpenOptions;
 pub use pending_changes::PendingChanges;
 pub use references::{OpenFiles, OpenReference};
+pub(crate) use unreported_losses::WHOLE_MOUNT;

@@ -89,6 +89,13 @@ impl PendingChanges {
         }
     }
 
+    /// Reverses [`Self::to_send`].
+    pub(super) fn sent_as(changes: AttributeChanges) -> Self {
+        let ctime = changes.ctime.unwrap_or_default();
+        let [atime, mtime] = [changes.atime, changes.mtime].map(|time| time.map(|time| time.at(ctime)));
+        Self { mode: changes.mode, uid: changes.uid, gid: changes.gid, atime, mtime, ctime }
+    }
+
     /// Returns the changes in the form in which they are sent to the cluster.
     pub fn to_send(&self) -> AttributeChanges {
         AttributeChanges {

@@ -10,7 +10,9 @@ use cairn_proto::protocol::metadata::OpenMode;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::file_state::FileState;
+use super::file_state::{FileInner, FileState};
+use super::unreported_losses::UnreportedLosses;
+use crate::cluster::ClientError;
 use crate::handover::{Changes, Entry, JournalLink, Key};
 use crate::lease_manager::LeaseManager;
 
@@ -22,6 +24,8 @@ pub struct OpenFiles {
     idle: Mutex<Vec<(Arc<FileState>, OpenMode)>>,
     dirty: Mutex<HashMap<InodeId, Arc<FileState>>>,
     journal: JournalLink,
+    /// The losses that no fsync has reported yet, also of files that are no longer in use.
+    pub(crate) losses: UnreportedLosses,
 }
 
 /// Keeps a file in use, either for reading or for writing.
@@ -35,7 +39,8 @@ pub struct OpenReference {
 impl OpenFiles {
     /// Creates an empty table. Files in use are pinned in the cache of `leases`.
     pub(crate) fn new(leases: Arc<LeaseManager>, journal: JournalLink) -> Self {
-        Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default(), journal }
+        let losses = UnreportedLosses::new(journal.clone());
+        Self { leases, files: Mutex::default(), idle: Mutex::default(), dirty: Mutex::default(), journal, losses }
     }
 
     /// Returns a reference to a file. The file stays in use until the reference is dropped.
@@ -106,16 +111,37 @@ impl OpenFiles {
         self.idle.lock().extend(more);
     }
 
-    /// Updates the journal after a file has gained or lost unstored changes, or has had a failure.
+    /// Updates the journal and the unreported losses after a file has gained or lost unstored changes, or has had a
+    /// failure. The client can die at any point, so the entry says that changes are unstored only while their records
+    /// exist, and a loss is recorded before the records of the lost changes are removed.
     pub(crate) fn note_changes(&self, file: &FileState) {
         let mut inner = file.lock();
-        let changes = inner.changes();
-        if std::mem::replace(&mut inner.in_journal, changes) == changes {
-            return;
+        let (changes, attributes) = (inner.changes(), inner.buffered_attributes());
+        let FileInner { in_journal, kept, noted_failures, dirty, .. } = &mut *inner;
+        if std::mem::replace(noted_failures, changes.failures) != changes.failures {
+            self.losses.record([file.inode]);
         }
-        match changes == Changes::default() {
-            true => self.journal.remove(Key::changes(file.inode)),
-            false => self.journal.put(Entry::Changes(file.inode, changes)),
+        if changes.is_unstored {
+            kept.update(&self.journal, file.inode, dirty, attributes);
+        }
+        if std::mem::replace(in_journal, changes) != changes {
+            match changes == Changes::default() {
+                true => self.journal.remove(Key::changes(file.inode)),
+                false => self.journal.put(Entry::Changes(file.inode, changes)),
+            }
+        }
+        if !changes.is_unstored {
+            kept.update(&self.journal, file.inode, dirty, None);
+        }
+    }
+
+    /// Records that changes to these inodes are lost, for their handles and for the calls that follow.
+    pub(crate) fn record_loss(&self, inodes: impl IntoIterator<Item = InodeId>, error: &ClientError) {
+        let inodes: Vec<InodeId> = inodes.into_iter().collect();
+        self.losses.record(inodes.iter().copied());
+        for file in inodes.into_iter().filter_map(|inode| self.get(inode)) {
+            file.lock().record_failure(error.clone());
+            self.note_changes(&file);
         }
     }
 
@@ -163,6 +189,10 @@ impl OpenReference {
 
     pub(super) fn journal(&self) -> &JournalLink {
         &self.files.journal
+    }
+
+    pub(super) fn losses(&self) -> &UnreportedLosses {
+        &self.files.losses
     }
 
     /// Returns whether this reference was taken too late: the file's last name had already been removed, and the

@@ -3,11 +3,8 @@
 //! the request's result are stored. An fsync of a file waits in the same way. A recall of an exclusive lease and an
 //! fsync of a directory wait for all logged operations.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use cairn_proto::extent::ExtentContent;
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, Query, QueryResult};
 use cairn_runtime::telemetry::metric_names::MOUNT_REFUSED_OPERATIONS;
@@ -16,17 +13,15 @@ use tokio::sync::oneshot;
 
 use super::Delegations;
 use super::operation_log::{Next, Sending, Waiting};
-use crate::backend::unexpected;
-use crate::cluster::{Changed, ClientError, NoCache};
+use super::replay::{BatchOutcome, send_batch, subjects};
+use crate::cluster::{Changed, ClientError};
+use crate::loss_reports::{self, Loss};
 use crate::on_behalf_of::user;
 
 tokio::task_local! {
     /// Notified when the current flush has put a file's data into the operation log.
     static LOGGED: Mutex<Option<oneshot::Sender<()>>>;
 }
-
-/// The timeout for closing a session that has become unusable.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a flush, and signals `logged` as soon as the flush has put the file's data into the operation log.
 pub(crate) fn signal_when_logged<F: Future>(logged: oneshot::Sender<()>, flush: F) -> impl Future<Output = F::Output> {
@@ -66,7 +61,7 @@ impl Delegations {
                 Next::Wait => drop(progress.changed().await),
                 Next::Send(sending) => {
                     if let Err(error) = self.send(sending).await {
-                        return Err(self.log_is_lost(error).await);
+                        return Err(self.log_has_stopped(&error));
                     }
                 }
             }
@@ -140,12 +135,16 @@ impl Delegations {
 
     async fn send(&self, mut sending: Sending<'_>) -> Result<(), ClientError> {
         let operations = sending.batch.iter().map(|waiting| waiting.operation.clone()).collect();
-        let batch = Mutation::Batch { operations };
-        let Changed { result, effects } =
-            self.shared.backend.submit(RequestId::random(), batch, Arc::new(NoCache)).await?;
-        let MutationResult::Batch { stored, refused } = result? else {
-            return Err(unexpected("a batch"));
-        };
+        let (before, progress) = (sending.begins_after(), &self.log.replay_progress);
+        let up_to = before + sending.batch.len() as u64;
+        let BatchOutcome { stored, refused, effects } =
+            send_batch(&*self.shared.backend, progress, operations, up_to).await?;
+        let is_acknowledged = |index: u32| sending.batch[index as usize].operation.is_acknowledged();
+        if let Some((index, _)) = refused.iter().find(|(at, error)| *error == FsError::Conflict && is_acknowledged(*at))
+        {
+            progress.settle(before + u64::from(*index));
+            return Err(FsError::Conflict.into());
+        }
         let mut results: Vec<Result<MutationResult, FsError>> = vec![Ok(MutationResult::Done); sending.batch.len()];
         for (number, attributes) in stored {
             results[number as usize] = Ok(MutationResult::Attributes(attributes));
@@ -155,7 +154,7 @@ impl Delegations {
         }
         let mut cache = self.shared.leases.lock();
         cache.told(&effects);
-        let mut newest = sending.newest().into_iter();
+        let (mut newest, mut lost) = (sending.newest().into_iter(), Vec::new());
         for inode in sending.stored() {
             cache.unpin(inode);
             cache.outdate_queries(inode);
@@ -171,6 +170,7 @@ impl Delegations {
                         %error, ?operation,
                         "the cluster refused an operation that this client had already performed locally; this is a bug"
                     );
+                    lost.push((operation, touches, error));
                 }
                 continue;
             };
@@ -198,22 +198,30 @@ impl Delegations {
                 self.log.lock().settled(&touches);
             }
         }
+        drop(cache);
+        self.report_refused(lost);
         Ok(())
     }
 
-    /// Closes the session because the state that applications have seen differs from the state in the cluster. Only a
-    /// new session can remove that difference, and the client opens a new session once the cluster has ended the old
-    /// session.
-    async fn log_is_lost(&self, error: ClientError) -> ClientError {
+    /// Reports operations that the cluster has refused although no other client has interfered.
+    fn report_refused(&self, refused: Vec<(LoggedOperation, Vec<InodeId>, FsError)>) {
+        let refused: Vec<_> = refused.into_iter().filter(|(operation, ..)| operation.is_acknowledged()).collect();
+        let Some(error) = refused.first().map(|(.., error)| ClientError::from(*error)) else { return };
+        let inodes = refused.iter().flat_map(|(operation, touches, _)| subjects(operation, touches));
+        self.shared.files.record_loss(inodes, &error);
+        let (shared, losses) =
+            (self.shared.clone(), Loss::Operations(refused.into_iter().map(|lost| lost.0).collect()));
+        self.shared.runtime.spawn(async move {
+            loss_reports::report(&*shared.backend, &shared.settings, &error.to_string(), vec![losses]).await;
+        });
+    }
+
+    /// Abandons the session because the state that applications have seen differs from the state in the cluster. Only a
+    /// new `Filesystem` can remove that difference. It stores what it can, and reports the rest as lost.
+    fn log_has_stopped(&self, error: &ClientError) -> ClientError {
         if !matches!(error, ClientError::SessionFenced { .. }) {
-            tracing::error!(
-                %error,
-                "the cluster refused operations that this client had already performed locally; the client closes its \
-                 session and opens a new one"
-            );
-            if let Err(error) = self.shared.backend.close(CLOSE_TIMEOUT).await {
-                tracing::warn!(%error, "cannot close the session");
-            }
+            tracing::error!(%error, "the cluster refused operations that this client had already performed locally");
+            self.shared.backend.metadata().abandon();
         }
         self.shared.session_is_over()
     }

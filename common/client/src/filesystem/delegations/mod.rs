@@ -5,6 +5,7 @@
 mod local_mutations;
 mod log_sender;
 mod operation_log;
+pub(super) mod replay;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use cairn_proto::tunables::tunables;
 use self::operation_log::{OperationLog, Settling};
 use super::cache::MetadataCache;
 use super::shared::Shared;
+use crate::handover::{BufferedOperation, LogProgress};
 use crate::lease::{DelegatedInodes, InFlightRequest};
 use crate::lease_manager::LeaseRelease;
 
@@ -31,7 +33,7 @@ pub struct Delegations {
 
 impl Delegations {
     pub(super) fn new(shared: &Arc<Shared>, cache: &Arc<MetadataCache>) -> Arc<Self> {
-        Arc::new(Self { shared: shared.clone(), cache: cache.clone(), log: OperationLog::default() })
+        Arc::new(Self { shared: shared.clone(), cache: cache.clone(), log: OperationLog::new(shared.journal.clone()) })
     }
 
     /// Returns whether the client performs namespace operations locally where it can.
@@ -47,6 +49,17 @@ impl Delegations {
     /// Returns the number of logged operations that the cluster has not stored yet.
     pub fn unsent_operations(&self) -> u64 {
         self.log.lock().unsent()
+    }
+
+    /// Stops the log of a session that has ended, and returns the operations that a successor may have to store.
+    pub(super) async fn stop_log(&self) -> Vec<BufferedOperation> {
+        self.log.stop().await;
+        self.log.lock().buffered()
+    }
+
+    /// Returns what a successor needs to know about the batch that is in flight.
+    pub(super) fn replay_progress(&self) -> Arc<LogProgress> {
+        self.log.replay_progress.clone()
     }
 
     /// Returns whether the cluster is known to support delegations. The first call starts a background check for that

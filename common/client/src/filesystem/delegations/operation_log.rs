@@ -3,6 +3,7 @@
 //! survive a client crash are therefore a prefix of the changes that the client made.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{Changed, ClientError};
@@ -14,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use crate::handover::{BufferedOperation, Change, JournalLink, Kept, LogProgress};
 use crate::lease::DelegatedInodes;
 
 /// The size of an operation in bytes, excluding file names and file data.
@@ -43,7 +45,7 @@ pub(super) struct Waiting {
 pub(super) struct Progress {
     /// Operations up to this number are stored.
     pub(super) stored: u64,
-    /// Whether the operations that were not stored have been lost.
+    /// Whether the log has stopped, so that only a successor can store the remaining operations.
     pub(super) is_lost: bool,
 }
 
@@ -62,7 +64,7 @@ pub struct LogPosition {
 pub(super) enum Next<'l> {
     /// The operations are stored, so nothing remains to be done.
     Stored,
-    /// The operations are lost, and nothing more will be stored.
+    /// The log has stopped, and this `Filesystem` stores nothing more.
     Lost,
     /// Another task is sending a batch, so this task must wait for progress.
     Wait,
@@ -76,6 +78,8 @@ pub(super) struct OperationLog {
     state: Mutex<LogState>,
     progress: watch::Sender<Progress>,
     hurried: Notify,
+    /// What a successor needs to know about the batch that is in flight.
+    pub(super) replay_progress: Arc<LogProgress>,
 }
 
 /// The state that the log's lock protects.
@@ -103,6 +107,9 @@ pub(super) struct LogState {
     /// Counts the calls of `settled`.
     settlements: u64,
     is_sending: bool,
+    journal: JournalLink,
+    /// The journal's records of the operations, each after the operation's number.
+    kept: VecDeque<(u64, Kept)>,
 }
 
 /// A guard that exists while the response to a file's flush is awaited or being applied.
@@ -112,8 +119,8 @@ pub(crate) struct Settling<'l> {
     inode: InodeId,
 }
 
-/// A batch of operations that is in flight. If this value is dropped before the batch is [stored](Self::stored), all
-/// unstored operations are lost.
+/// A batch of operations that is in flight. If this value is dropped before the batch is [stored](Self::stored), the
+/// log stops.
 pub(super) struct Sending<'l> {
     log: &'l OperationLog,
     /// The operations.
@@ -121,19 +128,23 @@ pub(super) struct Sending<'l> {
     is_stored: bool,
 }
 
-impl Default for OperationLog {
-    fn default() -> Self {
-        Self { state: Mutex::default(), progress: watch::Sender::new(Progress::default()), hurried: Notify::new() }
-    }
-}
-
 impl OperationLog {
+    /// Creates an empty log, which is also kept in the journal.
+    pub(super) fn new(journal: JournalLink) -> Self {
+        Self {
+            replay_progress: Arc::new(LogProgress::new(journal.clone())),
+            state: Mutex::new(LogState { journal, ..LogState::default() }),
+            progress: watch::Sender::new(Progress::default()),
+            hurried: Notify::new(),
+        }
+    }
+
     /// Locks the state of the log.
     pub(super) fn lock(&self) -> MutexGuard<'_, LogState> {
         self.state.lock()
     }
 
-    /// Returns a receiver that is notified whenever a batch is stored or the unstored operations are lost.
+    /// Returns a receiver that is notified whenever a batch is stored or the log stops.
     pub(super) fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
@@ -167,6 +178,28 @@ impl OperationLog {
         }
     }
 
+    /// Stops the log, and waits until no batch is in flight. The session must have ended.
+    pub(super) async fn stop(&self) {
+        loop {
+            let mut progress = self.progress();
+            {
+                let mut state = self.state.lock();
+                state.progress.is_lost = true;
+                if !state.is_sending {
+                    return self.stopped(&mut state);
+                }
+            }
+            drop(progress.changed().await);
+        }
+    }
+
+    /// Wakes all tasks that wait for operations, which will not be stored by this `Filesystem`.
+    fn stopped(&self, state: &mut LogState) {
+        (state.progress.is_lost, state.is_sending) = (true, false);
+        state.waiting.iter_mut().for_each(|(_, waiting)| waiting.answer_to = None);
+        self.progress.send_replace(state.progress);
+    }
+
     /// Returns the next step for a task that waits until the operations up to this number are stored.
     pub(super) fn next(&self, number: u64) -> Next<'_> {
         let mut state = self.state.lock();
@@ -179,21 +212,15 @@ impl OperationLog {
         if std::mem::replace(&mut state.is_sending, true) {
             return Next::Wait;
         }
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some((_, waiting)) = state.waiting.front() {
-            bytes += size(&waiting.operation.mutation);
-            if batch.len() == tunables().operations_per_batch || (bytes > tunables().batch_bytes && !batch.is_empty()) {
-                break;
-            }
-            batch.extend(state.waiting.pop_front().map(|(_, waiting)| waiting));
-        }
+        let length = batch_length(state.waiting.iter().map(|(_, waiting)| &waiting.operation));
+        let batch: Vec<Waiting> = state.waiting.drain(..length).map(|(_, waiting)| waiting).collect();
         Next::Send(Sending { log: self, batch, is_stored: false })
     }
 }
 
 impl LogState {
     /// Returns whether changes may be made locally. Local changes require reserved inode numbers, and are not allowed
-    /// after a logged operation has been lost.
+    /// after the log has stopped.
     pub(super) fn is_on(&self) -> bool {
         !self.progress.is_lost && !self.numbers.is_empty()
     }
@@ -299,16 +326,43 @@ impl LogState {
 
     /// Appends an operation. Returns the operation's number and a list of inodes. The list has each affected inode for
     /// which no earlier operation is waiting to be stored.
-    pub(super) fn append(&mut self, waiting: Waiting) -> (u64, Vec<InodeId>) {
+    pub(super) fn append(&mut self, mut waiting: Waiting) -> (u64, Vec<InodeId>) {
         self.newest += 1;
         let number = self.newest;
         if waiting.answer_to.is_none() && !matches!(waiting.operation.mutation, Mutation::Release { .. }) {
             self.newest_made = number;
         }
+        if waiting.is_replayed() {
+            self.kept
+                .extend(self.journal.keep(|| Change::Operation(waiting.buffered(number))).map(|kept| (number, kept)));
+        }
         let first = waiting.touches.iter().copied().filter(|inode| self.touched.insert(*inode, number).is_none());
         let first = first.collect();
+        if self.progress.is_lost {
+            waiting.answer_to = None;
+        }
         self.waiting.push_back((Instant::now(), waiting));
         (number, first)
+    }
+
+    /// Returns the operations that a successor may have to store. A batch that is in flight is missing, so the caller
+    /// waits for [`OperationLog::stop`] first.
+    pub(super) fn buffered(&self) -> Vec<BufferedOperation> {
+        let numbered = (self.newest + 1 - self.waiting.len() as u64..).zip(&self.waiting);
+        let replayed = numbered.filter(|(_, (_, waiting))| waiting.is_replayed());
+        replayed.map(|(number, (_, waiting))| waiting.buffered(number)).collect()
+    }
+}
+
+impl Waiting {
+    /// Returns whether a successor stores the operation. It does not need the releases, because it finds out which
+    /// registrations the session has.
+    fn is_replayed(&self) -> bool {
+        !matches!(self.operation.mutation, Mutation::Release { .. })
+    }
+
+    fn buffered(&self, number: u64) -> BufferedOperation {
+        BufferedOperation { number, operation: self.operation.clone(), touches: self.touches.clone() }
     }
 }
 
@@ -319,6 +373,11 @@ impl Drop for Settling<'_> {
 }
 
 impl Sending<'_> {
+    /// Returns the number of the last operation before the batch.
+    pub(super) fn begins_after(&self) -> u64 {
+        self.log.lock().progress.stored
+    }
+
     /// Returns one flag for each operation in the batch. The flag is true if no later operation in the log affects any
     /// of the same inodes.
     pub(super) fn newest(&self) -> Vec<bool> {
@@ -345,6 +404,11 @@ impl Sending<'_> {
                 }
             }
         }
+        let stored = state.progress.stored;
+        self.log.replay_progress.settle(stored);
+        while let Some((_, kept)) = state.kept.pop_front_if(|(number, _)| *number <= stored) {
+            state.journal.forget(kept);
+        }
         self.log.progress.send_replace(state.progress);
         untouched
     }
@@ -355,14 +419,20 @@ impl Drop for Sending<'_> {
         if self.is_stored {
             return;
         }
-        let lost = {
-            let mut state = self.log.lock();
-            state.progress.is_lost = true;
-            self.log.progress.send_replace(state.progress);
-            self.batch.len() + state.waiting.drain(..).count()
-        };
-        tracing::error!(operations = lost, "changes that applications have made could not be stored and are lost");
+        let (mut state, now) = (self.log.lock(), Instant::now());
+        self.batch.drain(..).rev().for_each(|waiting| state.waiting.push_front((now, waiting)));
+        self.log.stopped(&mut state);
     }
+}
+
+/// Returns how many of these operations fit into one batch.
+pub(super) fn batch_length<'o>(operations: impl Iterator<Item = &'o LoggedOperation>) -> usize {
+    let mut bytes = 0;
+    let fits = |(index, operation): &(usize, &LoggedOperation)| {
+        bytes += size(&operation.mutation);
+        *index == 0 || bytes <= tunables().batch_bytes
+    };
+    operations.take(tunables().operations_per_batch).enumerate().take_while(fits).count()
 }
 
 /// Returns the approximate size of an operation in a message, in bytes.
@@ -402,7 +472,7 @@ mod tests {
 
     #[test]
     fn one_batch_goes_out_at_a_time_and_in_order() {
-        let log = OperationLog::default();
+        let log = OperationLog::new(JournalLink::default());
         for _ in 0..tunables().operations_per_batch + 1 {
             log.lock().append(unlink(&[7]));
         }
@@ -420,14 +490,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_stored_is_lost_with_all_behind_it() {
-        let log = OperationLog::default();
+    fn a_failed_batch_stops_the_log_and_remains_for_a_successor() {
+        let log = OperationLog::new(JournalLink::default());
         log.lock().append(unlink(&[]));
         let Next::Send(sending) = log.next(1) else { panic!("nobody sends") };
         log.lock().append(unlink(&[]));
         drop(sending);
         assert!(matches!(log.next(2), Next::Lost));
         assert!(log.progress().borrow().is_lost && !log.lock().is_on());
+        assert_eq!(Vec::from_iter(log.lock().buffered().iter().map(|buffered| buffered.number)), [1, 2]);
     }
 
     #[test]

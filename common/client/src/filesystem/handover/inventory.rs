@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::filesystem::Filesystem;
-use crate::handover::{Changes, Entry, Journal, OpenTables, Remains};
+use crate::handover::{Buffered, Changes, Entry, Journal, OpenTables, Remains};
 
 /// Returns the open files and directories, in the order of their handle numbers.
 pub(crate) fn open_tables(core: &Filesystem) -> OpenTables {
@@ -19,7 +19,7 @@ pub(crate) fn open_tables(core: &Filesystem) -> OpenTables {
     tables
 }
 
-/// Returns what would remain if the session ended now, except for the snapshots.
+/// Returns what would remain if the session ended now, except for the snapshots and the buffered changes.
 pub(crate) fn remains(core: &Filesystem) -> Remains {
     let changes = core.shared.files.all().into_iter().map(|file| (file.inode, file.lock().changes()));
     Remains {
@@ -27,18 +27,32 @@ pub(crate) fn remains(core: &Filesystem) -> Remains {
         changes: changes.filter(|(_, changes)| *changes != Changes::default()).collect(),
         tables: open_tables(core),
         locked: core.shared.locks.files(),
+        progress: core.delegations.replay_progress(),
+        losses: core.shared.files.losses.all(),
+        cached_until: core.shared.backend.metadata().abandoned_leases_end(),
         ..Remains::default()
     }
 }
 
+/// Returns the buffered changes of a `Filesystem` whose session has ended.
+pub(crate) async fn buffered(core: &Filesystem) -> Buffered {
+    let operations = core.delegations.stop_log().await;
+    let files = core.shared.files.all().into_iter().filter_map(|file| Some((file.inode, file.lock().buffered()?)));
+    let locks = core.shared.locks.held().into_iter().map(|locks| ((locks.inode, locks.owner), locks));
+    Buffered { files: files.collect(), operations, locks: locks.collect() }
+}
+
 /// Makes the journal describe this `Filesystem` from now on. The `Filesystem` must not be serving requests.
 pub(crate) fn keep_journal(core: &Filesystem, journal: &Arc<Journal>) {
-    core.shared.journal.attach_session(journal, core.shared.backend.metadata().key(), || {
-        let Remains { tables, changes, locked, .. } = remains(core);
-        let mut entries: Vec<Entry> = tables.handles.into_iter().map(Entry::Handle).collect();
+    let entries = || {
+        let Remains { tables, changes, locked, losses, .. } = remains(core);
+        let mut entries: Vec<Entry> = losses.into_iter().map(Entry::Lost).collect();
+        entries.extend(tables.handles.into_iter().map(Entry::Handle));
         entries.extend(tables.directories.iter().map(|open| Entry::Directory(open.number, open.inode)));
         entries.extend(changes.into_iter().map(|(inode, changes)| Entry::Changes(inode, changes)));
         entries.extend(locked.into_iter().map(Entry::Locked));
         entries
-    });
+    };
+    let key = core.shared.backend.metadata().key();
+    core.shared.journal.attach_session(journal, key, entries, || core.shared.locks.keep_all());
 }

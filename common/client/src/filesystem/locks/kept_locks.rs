@@ -1,7 +1,5 @@
 //! Decides when this client grants locks locally, and reports those locks to the cluster ([`crate::lock_table`]).
 
-use std::time::Duration;
-
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
@@ -12,9 +10,6 @@ use super::Locks;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::lock_table::{Decision, ToReport, Using};
-
-/// The timeout for closing the session after the server has refused locally granted locks.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The kind of attempt to acquire a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,17 +135,12 @@ impl Locks {
                     "the locked file no longer exists"
                 ),
                 Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => return Err(error),
-                // The cluster has refused a lock that this client had already granted. The application must not
-                // continue as if it held the lock. The client therefore ends the session, which makes the application's
-                // calls fail.
+                // The cluster has refused a lock that this client had already granted, normally because another client
+                // has locked the file after a revocation. The application must not continue as if it held the lock. The
+                // recovery makes the calls on this file fail, and keeps everything else.
                 refusal => {
-                    tracing::error!(
-                        %request, %inode, ?refusal,
-                        "the server refused a lock that the client had granted locally; ending the session"
-                    );
-                    if let Err(error) = self.shared.backend.close(CLOSE_TIMEOUT).await {
-                        tracing::warn!(%error, "cannot close the session");
-                    }
+                    tracing::error!(%request, %inode, ?refusal, "the server refused a lock that the client had granted");
+                    self.shared.backend.metadata().abandon();
                     return Err(self.shared.session_is_over());
                 }
             }
@@ -160,7 +150,7 @@ impl Locks {
     }
 
     /// Reports a file's locks to the cluster before the file's exclusive lease is released. Retries until the report
-    /// succeeds or the session ends. The end of the session also releases all locks.
+    /// succeeds or the session ends.
     pub(crate) async fn report_locks_until_done(&self, request: RequestId, inode: InodeId) {
         while let Err(error @ ClientError::TimedOut { .. }) = self.report_locks(request, inode).await {
             tracing::warn!(

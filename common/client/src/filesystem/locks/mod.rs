@@ -174,7 +174,16 @@ impl Locks {
         if let Some(is_given) = self.lock_locally(request, owned, handle, &lock, attempt).await? {
             return Ok(is_given);
         }
-        match self.router.submit(request, Mutation::SetLock { lock, ticket: attempt.ticket(), behind: false }).await? {
+        let mutation = Mutation::SetLock { lock, ticket: attempt.ticket(), behind: false };
+        let result = loop {
+            match self.router.submit(request, mutation.clone()).await {
+                Err(ClientError::Fs(FsError::Conflict)) => self.shared.wait_for_end_of_claim("lock").await?,
+                result => break result?,
+            }
+        };
+        match result {
+            // The recovery may have listed the applications' locks already, and then releases this one.
+            _ if self.shared.backend.is_fenced() => Err(self.shared.session_is_over()),
             MutationResult::Done => {
                 owned.given(&lock, handle);
                 Ok(true)
@@ -241,8 +250,8 @@ impl Locks {
             return Ok(());
         }
         let result = self.router.submit(request, Mutation::Unlock { inode, owners: vec![owner], range }).await;
-        // The range is recorded as unlocked even after an error. An error means that the session has ended, and an
-        // ended session holds no locks.
+        // The range is recorded as unlocked even after an error. An error means that the session has ended, and the
+        // recovery releases the locks that are not in the table.
         owned.gone(range);
         result.map(|_| ())
     }

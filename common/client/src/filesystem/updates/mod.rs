@@ -84,6 +84,13 @@ impl Updates {
                 .gone(inode)
                 .and_then(|_| self.cache.unlinked().change(inode, &changes))
                 .ok_or(FsError::Stale.into()),
+            Ok(emptied) if changes.size == Some(0) => {
+                // Nothing can build on the lost changes of a file that an application has emptied.
+                if self.shared.files.losses.take(inode) {
+                    self.shared.files.losses.note_reported(inode);
+                }
+                Ok(emptied)
+            }
             result => result,
         }
     }
@@ -133,6 +140,7 @@ impl Updates {
             // new mtime.
             inner.local_mtime = inner.local_mtime.filter(|_| !sets_mtime);
         }
+        self.shared.files.note_changes(file);
         Ok(result)
     }
 

@@ -32,6 +32,7 @@ impl Updates {
         mode: AllocateMode,
         keep_size: bool,
     ) -> Result<(), ClientError> {
+        handle.check_intact()?;
         if length == 0 {
             return Err(FsError::Invalid.into());
         }
@@ -72,6 +73,7 @@ impl Updates {
         (to, offset): (&FileHandle, u64),
         length: u64,
     ) -> Result<u64, ClientError> {
+        to.check_intact()?;
         self.is_read_by_copy(source).await;
         let (source, file) = (source.file(), to.file());
         self.writeback.flush_file(caller.request, source).await?;
@@ -91,6 +93,7 @@ impl Updates {
         (to, offset): (&FileHandle, u64),
         length: u64,
     ) -> Result<u64, ClientError> {
+        to.check_intact()?;
         let (inode, clear_suid_sgid) = (to.file().inode, !caller.keeps_suid_sgid);
         let mutation =
             Mutation::CopyFromSnapshot { snapshot, source, source_offset, inode, offset, length, clear_suid_sgid };

@@ -34,6 +34,9 @@ async fn flush_due_files(writeback: Weak<Writeback>) {
             let Some(writeback) = writeback.upgrade() else { return };
             let pressed = tokio::time::timeout(CHECK_INTERVAL, writeback.reservation.pressure()).await.is_ok();
             let began = Instant::now();
+            if !pressed {
+                writeback.shared.journal.trim();
+            }
             let interval = writeback.shared.settings.flush_interval;
             for file in writeback.shared.files.dirty_files() {
                 let (old, stored) = {

@@ -5,7 +5,6 @@
 pub(super) mod background_flush;
 pub(super) mod discard;
 mod flush_queue;
-pub(super) mod lost;
 mod synced_writes;
 
 use std::sync::Arc;
@@ -21,7 +20,6 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use self::flush_queue::{FlushPermits, FlushQueue};
-use self::lost::Lost;
 use super::access_times::AccessTimes;
 use super::delegations::Delegations;
 use super::router::Router;
@@ -32,6 +30,7 @@ use crate::blocks::discards::Discards;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::blocks::upload_slots::UploadSlots;
 use crate::cluster::{ClientError, SpaceReservation};
+use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::Committing;
 use crate::open_files::{FileInner, FileState};
 
@@ -50,6 +49,11 @@ struct Committed {
     /// The data version that the client knew before the commit.
     base: Option<DataVersion>,
     written: Vec<Extent>,
+}
+
+/// Returns what is lost if a file's buffered changes are discarded.
+pub(super) fn loss_of(inode: InodeId, file: &FileInner) -> Option<Loss> {
+    file.buffered().map(|lost| Loss::File { inode, owner: lost.attributes.owner, data: lost.writes })
 }
 
 /// Uploads and commits the changes that files have buffered.
@@ -94,6 +98,7 @@ impl Writeback {
         if !file.is_dirty() {
             return Ok(());
         }
+        crate::release_task::forbid_in_release("the order of a file's changes");
         let _ordering = self.delegations.hurry(&file.ordering).await;
         self.flush_for_other(request, file).await
     }
@@ -121,6 +126,37 @@ impl Writeback {
         request: RequestId,
         file: &Arc<FileState>,
         spared: Duration,
+        permits: FlushPermits<'_>,
+    ) -> Result<(), ClientError> {
+        let result = self.store_and_commit(request, file, spared, permits).await;
+        if let Err(error) = &result {
+            self.flush_failed(file, error).await;
+        }
+        result
+    }
+
+    /// Flushes changes that a predecessor had buffered, for however long the servers take. After an error, the changes
+    /// are discarded, and the caller reports them.
+    pub(super) async fn flush_replayed(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+        loop {
+            match self.store_and_commit(request, file, Duration::ZERO, FlushPermits::default()).await {
+                Err(error @ ClientError::TimedOut { .. }) if !self.shared.backend.is_fenced() => {
+                    tracing::warn!(%request, inode = %file.inode, %error, "the recovery waits for the chunk servers");
+                }
+                result => {
+                    file.lock().discard_changes();
+                    self.shared.files.unmark_if_clean(file);
+                    return result;
+                }
+            }
+        }
+    }
+
+    async fn store_and_commit(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        spared: Duration,
         mut permits: FlushPermits<'_>,
     ) -> Result<(), ClientError> {
         if file.lock().is_clean() {
@@ -128,7 +164,7 @@ impl Writeback {
         }
         // Yield so that CPU-intensive work runs on the runtime instead of on the thread that read the request.
         tokio::task::yield_now().await;
-        let (uploads, owed) = {
+        let (uploads, owed, all_writes) = {
             let mut inner = file.lock();
             let inline = inner.size() <= tunables().inline_bytes as u64;
             let is_filled = inner.pending.is_none() && inner.dirty.is_frozen_but_for_last_window();
@@ -139,35 +175,39 @@ impl Writeback {
             } else {
                 inner.dirty.whole_writes(inner.dirty.frozen())
             };
-            (inner.dirty.uploads(), owed)
+            (inner.dirty.uploads(), owed, inner.dirty_since.is_none().then(|| inner.kept.mark()))
         };
         let stored = try_join_all(uploads.iter().map(|upload| self.store(request, file, upload))).await;
         drop(permits.uploading.take());
-        let result = match stored {
+        match stored {
             // Commit all data that this flush has handed to uploads, even if applications have overwritten some of that
             // data in the meantime. The flush must make the older bytes durable, because the newer bytes are only in
             // memory.
             Ok(_) => match self.commit_parts(request, file, &owed).await {
-                Ok(()) => self.send_pending(request, file).await,
+                Ok(()) => {
+                    if let Some(mark) = all_writes {
+                        file.lock().kept.stored(&self.shared.journal, mark);
+                    }
+                    self.send_pending(request, file).await
+                }
                 Err(error) => Err(error),
             },
             // The attribute changes are sent even though the upload has failed, because they need no chunk server. If
             // another client is waiting for this flush, that client proceeds despite the error. The attribute changes
             // must be stored before that client makes its own changes.
             Err(error) => self.send_pending(request, file).await.and(Err(error)),
-        };
-        if let Err(error) = &result {
-            self.flush_failed(file, error);
         }
-        result
     }
 
     /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
-    fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
+    async fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
         match error {
             // A quota can refuse only data that outlasted its lease, because the write reserve was exhausted at the
-            // time of the recall.
-            ClientError::TimedOut { .. } | ClientError::NoSpace { .. } | ClientError::Fs(FsError::QuotaExceeded) => {
+            // time of the recall. After the end of the session, the next `Filesystem` makes the next attempt.
+            ClientError::TimedOut { .. }
+            | ClientError::NoSpace { .. }
+            | ClientError::Fs(FsError::QuotaExceeded)
+            | ClientError::SessionFenced { .. } => {
                 // Nothing is lost, because the data stays buffered for the next attempt.
                 if matches!(error, ClientError::NoSpace { .. }) {
                     self.reservation.mark_full(self.shared.leases.time().now);
@@ -176,7 +216,7 @@ impl Writeback {
                 inner.dirty.flush_failed();
                 inner.dirty_since.get_or_insert_with(Instant::now);
             }
-            error => self.discard_changes(file, error),
+            error => self.discard_changes(file, error).await,
         }
     }
 
@@ -330,22 +370,26 @@ impl Writeback {
         Ok(())
     }
 
-    /// Discards a file's uncommitted changes after a permanent failure. Every open handle reports the loss once.
-    fn discard_changes(&self, file: &Arc<FileState>, error: &ClientError) {
+    /// Moves a file's uncommitted changes to the recovery directory after a permanent failure.
+    async fn discard_changes(&self, file: &Arc<FileState>, error: &ClientError) {
         let lost = {
             let mut inner = file.lock();
-            let lost = Lost::of(&inner);
-            inner.dirty.clear();
-            inner.pending = None;
-            inner.dirty_since = None;
-            if lost != Lost::Nothing {
+            let lost = loss_of(file.inode, &inner);
+            inner.discard_changes();
+            if lost.is_some() {
                 inner.record_failure(error.clone());
                 self.shared.leases.lock().lost_bytes(file.inode);
             }
             lost
         };
         self.shared.files.unmark_if_clean(file);
-        lost.report(file.inode, error);
+        match lost {
+            Some(lost) => {
+                loss_reports::report(&*self.shared.backend, &self.shared.settings, &error.to_string(), vec![lost])
+                    .await;
+            }
+            None => tracing::debug!(inode = %file.inode, %error, "a flush failed, but it had nothing left to write"),
+        }
     }
 
     /// Returns the pool for new blocks of a file. The result needs no lease, because the cluster either moves or

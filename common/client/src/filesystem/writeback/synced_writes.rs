@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairn_proto::extent::NewExtent;
 use cairn_proto::ids::{Generation, RequestId};
+use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 use tokio::sync::oneshot;
 
@@ -16,7 +17,7 @@ use crate::cluster::ClientError;
 use crate::detached_call::check_deadline;
 use crate::filesystem::Caller;
 use crate::filesystem::delegations::signal_when_logged;
-use crate::open_files::{FileHandle, FileState};
+use crate::open_files::{FileHandle, FileState, WHOLE_MOUNT};
 
 /// The changes that an application needs on stable storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,9 +75,26 @@ impl Writeback {
     }
 
     /// Implements fsync(2) on a directory. Stores all of this client's pending changes, because the kernel does not
-    /// forward sync(2) to the client.
+    /// forward sync(2) to the client. Fails once after any loss on this mount.
     pub async fn sync_directory(&self, caller: Caller) -> Result<(), ClientError> {
-        self.sync_all(caller.request).await
+        self.sync_mount(caller).await.inspect_err(|_| self.note_reported_losses())
+    }
+
+    /// Works like [`Self::sync_directory`]. After an error has reached the application, the caller calls
+    /// [`Self::note_reported_losses`].
+    pub async fn sync_mount(&self, caller: Caller) -> Result<(), ClientError> {
+        let result = self.sync_all(caller.request).await;
+        check_deadline("fsync")?;
+        // The recovery may not see what a `Filesystem` reports after the end of its session.
+        if !self.shared.backend.is_fenced() && self.shared.files.losses.take(WHOLE_MOUNT) {
+            return result.and(Err(FsError::Io.into()));
+        }
+        result
+    }
+
+    /// Records in the journal that an fsync of a directory has reported the losses.
+    pub fn note_reported_losses(&self) {
+        self.shared.files.losses.note_reported(WHOLE_MOUNT);
     }
 
     /// Flushes a file before a rename or link, so that the new name is never stored before the data. For a small amount
@@ -113,6 +131,7 @@ impl Writeback {
                 return Ok(());
             }
         }
+        crate::release_task::forbid_in_release("the order of a file's changes");
         let _ordering = self.delegations.hurry(&file.ordering).await;
         let _changing = file.changing.lock().await;
         match self.sync_inline(request, file, wanted).await {
@@ -154,7 +173,7 @@ impl Writeback {
             result => result,
         };
         if let Err(error) = &result {
-            self.flush_failed(file, error);
+            self.flush_failed(file, error).await;
         }
         Some(result)
     }

@@ -1,0 +1,111 @@
+//! The acknowledged changes that the cluster has not stored yet, and their records in a journal. The encodings are part
+//! of the journal's format, so a change needs a new version of that format.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::codec;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::locks::LockOwner;
+use cairn_proto::protocol::metadata::{AttributeChanges, LoggedOperation};
+use serde::{Deserialize, Serialize};
+
+use super::change_store::Head;
+use super::record::SavedLocks;
+
+const WRITE: u64 = 1;
+const ATTRIBUTES: u64 = 2;
+const OPERATION: u64 = 3;
+const LOCKS: u64 = 4;
+
+/// Everything that a successor must store in order to keep the acknowledged changes of a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Buffered {
+    pub(crate) files: BTreeMap<InodeId, BufferedFile>,
+    /// The operation log without its releases.
+    pub(crate) operations: Vec<BufferedOperation>,
+    /// The locks that applications hold, whether or not the cluster knows them.
+    pub(crate) locks: BTreeMap<(InodeId, LockOwner), SavedLocks>,
+}
+
+/// The buffered changes of one file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BufferedFile {
+    /// The data, each piece after its offset. A later piece replaces the bytes of earlier ones.
+    pub(crate) writes: Vec<(u64, Bytes)>,
+    pub(crate) attributes: BufferedAttributes,
+}
+
+/// What the flush of a file stores besides the data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BufferedAttributes {
+    /// The time of the newest write, unless an application has set the modification time since.
+    pub(crate) mtime: Option<Timestamp>,
+    /// Whether all of the data was written by callers whose writes keep the setuid and setgid bits.
+    pub(crate) keeps_suid_sgid: bool,
+    pub(crate) pending: Option<AttributeChanges>,
+    /// The owner of the file, who may read its data in the recovery directory.
+    pub(crate) owner: Option<u32>,
+}
+
+/// An operation from the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BufferedOperation {
+    /// The position in the log.
+    pub(crate) number: u64,
+    pub(crate) operation: LoggedOperation,
+    /// The inodes that the operation changes.
+    pub(crate) touches: Vec<InodeId>,
+}
+
+/// A record other than file data. A newer record for the same attributes or locks replaces an older one.
+#[derive(Debug)]
+pub(crate) enum Change {
+    Attributes(InodeId, BufferedAttributes),
+    Operation(BufferedOperation),
+    Locks(SavedLocks),
+}
+
+impl Change {
+    /// Returns the record, or `None` if it exceeds the size of a message.
+    pub(super) fn encode(&self) -> Option<(Head, Vec<u8>)> {
+        let (head, bytes) = match self {
+            Self::Attributes(inode, attributes) => ([ATTRIBUTES, inode.0, 0], codec::encode(attributes)),
+            Self::Operation(operation) => ([OPERATION, 0, 0], codec::encode(operation)),
+            Self::Locks(locks) => ([LOCKS, 0, 0], codec::encode(locks)),
+        };
+        Some((head, bytes.ok()?))
+    }
+}
+
+/// Returns the head of the record for a write.
+pub(super) fn write_head(inode: InodeId, offset: u64) -> Head {
+    [WRITE, inode.0, offset]
+}
+
+impl Buffered {
+    /// Reads records in the order in which they were added. Returns `None` if a record is unreadable.
+    pub(super) fn decode(records: Vec<(Head, Vec<u8>)>) -> Option<Self> {
+        let mut buffered = Self::default();
+        for ([kind, inode, offset], bytes) in records {
+            match kind {
+                WRITE => {
+                    offset.checked_add(bytes.len() as u64)?;
+                    buffered.files.entry(InodeId(inode)).or_default().writes.push((offset, bytes.into()));
+                }
+                ATTRIBUTES => {
+                    buffered.files.entry(InodeId(inode)).or_default().attributes = codec::decode(&bytes).ok()?
+                }
+                OPERATION => buffered.operations.push(codec::decode(&bytes).ok()?),
+                LOCKS => {
+                    let locks: SavedLocks = codec::decode(&bytes).ok()?;
+                    locks.spans.iter().all(|(range, ..)| range.is_valid()).then_some(())?;
+                    buffered.locks.insert((locks.inode, locks.owner), locks);
+                }
+                _ => return None,
+            }
+        }
+        Some(buffered)
+    }
+}

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_client::cluster::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
 use cairn_client::detached_call::{keep, run_detached};
 use cairn_client::filesystem::{Caller, Filesystem};
-use cairn_client::handover::Record;
+use cairn_client::handover::{Record, Remains};
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
@@ -39,6 +39,19 @@ impl Mount {
     /// Loses all further messages of this client, but not those that another client sends about its session.
     pub fn kill(&self) {
         self.network.is_dead.store(true, Ordering::SeqCst);
+    }
+
+    /// Starts a successor that resumes this mount's session if the cluster allows that. It has inherited nothing yet.
+    pub async fn reconnect(&self, former: &Remains) -> Self {
+        let Network { cluster, certificate, .. } = &*self.network;
+        let (network, (events, received)) = (network(cluster, certificate), mpsc::unbounded_channel());
+        let metadata =
+            MetadataClient::reconnect(network.clone(), client_settings(), cluster.server.clock(), events, former);
+        let metadata = metadata.await.expect("a session");
+        let (session, leases) = (metadata.session(), metadata.leases().clone());
+        let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });
+        let filesystem = Filesystem::start(backend, self.filesystem.settings().clone(), received);
+        Self { filesystem, session, leases, network }
     }
 
     /// Starts a successor that continues this mount's session from a record.

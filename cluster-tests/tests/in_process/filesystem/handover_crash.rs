@@ -181,13 +181,16 @@ async fn pages_from_before_the_crash_are_dropped_and_never_stored() {
     let (now, kernel) = (&new.mount.filesystem, Arc::new(RecordingKernel::default()));
     now.set_kernel(kernel.clone());
     let store = || now.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"map"));
-    assert!(matches!(store().await, Err(ClientError::SessionFenced { .. })));
+    assert_eq!(store().await, Ok(3), "no application waits for the reply");
+    assert!(reports_loss(&sync(now, handle).await));
+    assert_eq!(read(now, handle).await, b"bytes");
     let early = now.suspend(&new.tree, SECOND).await;
     assert!(matches!(early, Err(HandoverError::Unsettled { .. })), "a successor would store the pages");
     now.drop_leftovers(leftovers).await;
     assert!([inode, locked].iter().all(|inode| kernel.pages.lock().contains(inode)));
     assert!(kernel.acls.lock().contains(&InodeId::ROOT));
-    assert_eq!(store().await, Ok(3));
+    assert_eq!((store().await, sync(now, handle).await), (Ok(3), Ok(())));
+    assert_eq!(read(now, handle).await, b"mapes");
 }
 
 #[tokio::test(start_paused = true)]

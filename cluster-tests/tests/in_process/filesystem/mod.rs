@@ -2,6 +2,7 @@
 //! messages that are late or lost and calls that fail.
 
 mod access_times;
+mod acknowledged;
 mod change_times;
 mod defects;
 mod extent_costs;
@@ -20,6 +21,7 @@ mod objects;
 mod opens;
 mod quotas;
 mod removed_directories;
+mod slow_kernel;
 mod slow_reads;
 mod streaming_writers;
 mod succession;

@@ -121,7 +121,9 @@ async fn pages_of_a_mapping_from_before_are_not_stored() {
         synchronous: false,
     };
     let stored = successor.write_for_kernel(caller(), write, Bytes::from_static(b"past")).await;
-    assert!(matches!(stored, Err(ClientError::SessionFenced { .. })), "{stored:?}");
+    assert_eq!(stored, Ok(4), "no application waits for the reply");
+    assert!(matches!(sync(&successor, handle).await, Err(ClientError::SessionFenced { .. })), "fsync reports it");
+    assert_eq!(read(&successor, handle).await, b"");
     let through_pages = KernelWrite { stores_mapping: false, ..write };
     successor.write_for_kernel(caller(), through_pages, Bytes::from_static(b"now!")).await.expect("write");
     successor.drop_leftovers(leftovers).await;

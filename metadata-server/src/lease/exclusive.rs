@@ -95,13 +95,13 @@ impl LeaseTable {
     }
 
     /// Records a time in which no client could renew its leases, because the leader had no quorum or did not run.
-    pub fn excuse_silence(&mut self, outage: Duration) {
+    pub fn extend_all_deadlines(&mut self, outage: Duration) {
         self.outages.renewing += outage;
-        self.excuse_delay(outage);
+        self.extend_recall_deadlines(outage);
     }
 
     /// Records a time in which clients could not store their buffered changes.
-    pub fn excuse_delay(&mut self, outage: Duration) {
+    pub fn extend_recall_deadlines(&mut self, outage: Duration) {
         self.outages.storing += outage;
     }
 

@@ -22,7 +22,7 @@ pub(crate) async fn confirm_service(context: &Context, leader: &Leader) -> Resul
             "this leader could not serve clients for a while; extending their deadlines by that time"
         );
         leader.sessions.extend_deadlines(outage, now);
-        leader.leases.with(|table| table.excuse_silence(outage));
+        leader.leases.with(|table| table.extend_all_deadlines(outage));
     });
     Ok(now)
 }
@@ -53,9 +53,9 @@ impl Worker for OutageWatch {
         if let Some(checked) = checked
             && self.is_storage_down(context, leader, now)?
         {
-            // A longer time since the previous run has just been excused as an outage of the leader.
+            // A longer time since the previous run has just been counted as an outage of the leader.
             let outage = now.saturating_sub(checked).min(2 * Self::INTERVAL);
-            leader.leases.with(|table| table.excuse_delay(outage));
+            leader.leases.with(|table| table.extend_recall_deadlines(outage));
         }
         Ok(Next::Idle)
     }

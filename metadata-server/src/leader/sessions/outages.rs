@@ -13,13 +13,13 @@ const LONGEST_GAP: Duration = Duration::from_millis(1500);
 pub(crate) struct LastServed(Mutex<Option<Duration>>);
 
 impl LastServed {
-    /// Records a confirmation. If it ends an outage, calls `excuse` with the duration, before any other caller returns.
-    pub(crate) fn advance(&self, now: Duration, excuse: impl FnOnce(Duration)) {
+    /// Records a confirmation. If it ends an outage, calls `extend` with the duration, before any other caller returns.
+    pub(crate) fn advance(&self, now: Duration, extend: impl FnOnce(Duration)) {
         let mut last = self.0.lock();
         let gap = last.map_or(Duration::ZERO, |last| now.saturating_sub(last));
         *last = Some(now).max(*last);
         if gap > LONGEST_GAP {
-            excuse(gap);
+            extend(gap);
         }
     }
 }
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_long_gap_is_an_outage_and_it_is_excused_once() {
+    fn only_a_long_gap_is_an_outage_and_it_counts_once() {
         let (last, mut outages) = (LastServed::default(), Vec::new());
         for millis in [9000, 10_500, 12_001, 12_000, 13_501] {
             last.advance(Duration::from_millis(millis), |gap| outages.push(gap.as_millis()));

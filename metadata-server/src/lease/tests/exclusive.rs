@@ -56,7 +56,7 @@ fn an_outage_of_the_leader_does_not_count_against_a_silent_holder() {
     let mut table = table();
     let query = begin(&mut table, B, &[shows(X, A)], 0);
     assert_eq!(table.poll(query, ms(13_000)), Readiness::Wait { until: None });
-    table.excuse_silence(ms(13_000));
+    table.extend_all_deadlines(ms(13_000));
     table.drain();
     assert_eq!(table.begin_revocation(A, 10, ms(13_000)), []);
     assert_eq!(table.drain(), [Output::Wake(query)]);
@@ -66,11 +66,11 @@ fn an_outage_of_the_leader_does_not_count_against_a_silent_holder() {
 }
 
 #[test]
-fn an_outage_of_the_chunk_servers_extends_a_recall_but_excuses_no_silence() {
+fn an_outage_of_the_chunk_servers_extends_a_recall_but_no_silent_lease() {
     let mut table = table();
-    table.excuse_delay(ms(7000));
+    table.extend_recall_deadlines(ms(7000));
     let query = begin(&mut table, B, &[shows(X, A)], 0);
-    table.excuse_delay(ms(60_000));
+    table.extend_recall_deadlines(ms(60_000));
     assert_eq!(table.poll(query, ms(0)), wait(EXCLUSIVE));
     assert_eq!(renewed_for(&mut table, A, 175_000), 5000);
 }

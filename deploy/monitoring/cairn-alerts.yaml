@@ -173,11 +173,29 @@ groups:
           summary: Operations on the client {{ $labels.name }} wait, because the cluster does not renew its session.
           action: The client's log says whether the cluster is unreachable or rejects it.
 
+      - alert: CairnRecallStuck
+        expr: max by (cluster) (cairn_lease_oldest_recall_seconds) > 15
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: A client has not released a lease for {{ $value | humanizeDuration }}, although another client needs it.
+          action: "`cairnctl leases` shows the client that has outstanding recalls. Check its log, its machine and its network."
+
+      - alert: CairnChangesLost
+        # The leader counts the losses of clients that Prometheus does not scrape.
+        expr: |
+          sum by (cluster) (increase(cairn_mount_losses_total[1h])) > 0
+          or sum by (cluster) (increase(cairn_loss_reports_total[1h])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: A client could not store changes that it had acknowledged to applications.
+          action: "`cairnctl status` and the client's log name the files, and the recovery directory that holds their data."
+
       - alert: CairnMountEvicted
         expr: increase(cairn_lease_evictions_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: A client blocked other clients and was evicted. Its unstored changes are lost.
+          summary: A client was evicted, so it cannot store the changes that it had buffered.
           action: The log of {{ $labels.name }} names the client. Check its machine.
 
       - alert: CairnDefect

@@ -50,6 +50,9 @@ const HEALTHY: &[Series] = &[
     ("cairn_certificate_left_seconds{certificate='authority'}", "900000000-60x120"),
     ("cairn_mount_session", "1+0x120"),
     ("cairn_lease_evictions_total", "0+0x120"),
+    ("cairn_lease_oldest_recall_seconds", "0+0x120"),
+    ("cairn_mount_losses_total", "0+0x120"),
+    ("cairn_loss_reports_total", "0+0x120"),
     ("cairn_panics_total", "0+0x120"),
 ];
 /// Once, in the last minutes.
@@ -97,6 +100,12 @@ const CASES: &[(&[&str], &[Series])] = &[
     (&[], &[("cairn_certificate_left_seconds{certificate='authority'}", "3000-60x120")]),
     (&["CairnMountWithoutSession"], &[("cairn_mount_session", "0+0x120")]),
     (&["CairnMountEvicted"], &[("cairn_lease_evictions_total", ONCE)]),
+    (&[], &[("cairn_lease_oldest_recall_seconds", "15+0x120")]),
+    (&["CairnRecallStuck"], &[("cairn_lease_oldest_recall_seconds", "16+0x120")]),
+    (&["CairnChangesLost"], &[("cairn_mount_losses_total", ONCE)]),
+    (&["CairnChangesLost"], &[("cairn_loss_reports_total", ONCE)]),
+    (&["CairnChangesLost"], &[("cairn_mount_losses_total", ONCE), ("cairn_loss_reports_total", ONCE)]),
+    (&[], &[("cairn_mount_losses_total", "0+0x10 1+0x110")]),
     (&["CairnDefect"], &[("cairn_panics_total", ONCE)]),
 ];
 

@@ -71,6 +71,12 @@ metrics! {
     LEASE_RECALL_SECONDS = "cairn_lease_recall_seconds", Histogram, Seconds, "Time from a recall to the client's response.";
     LEASE_GIVEN_UP = "cairn_lease_given_up_total", Counter, Count, "Times that the leader invalidated a client's shared leases because the client did not respond.";
     LEASE_EVICTIONS = "cairn_lease_evictions_total", Counter, Count, "Sessions that were evicted.";
+    LEASE_OLDEST_RECALL_SECONDS = "cairn_lease_oldest_recall_seconds", Gauge, Seconds, "Age of the oldest outstanding recall, or 0 if there is none.";
+    LEASE_REVOCATIONS = "cairn_lease_revocations_total", Counter, Count, "Exclusive leases that the leader revoked because the holder did not release them in time.";
+    LEASE_FORBIDDEN_WAITS = "cairn_lease_forbidden_waits_total", Counter, Count, "Waits on the leader that break the rules against deadlocks. This indicates a bug; please report it.";
+    SESSIONS_RESUMED = "cairn_sessions_resumed_total", Counter, Count, "Sessions that a client resumed after an expiry, a conflict or a crash.";
+    LEADER_STALLS = "cairn_leader_stalls_total", Counter, Count, "Times that the leader was unable to serve requests for a noticeable time, by cause.";
+    LOSS_REPORTS = "cairn_loss_reports_total", Counter, Count, "Reports from clients about acknowledged changes that they could not store.";
     WRITE_RESERVE_BUDGET_BYTES = "cairn_write_reserve_budget_bytes", Gauge, Bytes, "Data that all clients together may acknowledge before it is committed. 0 means that the disks are full.";
     WRITE_RESERVE_GRANTED_BYTES = "cairn_write_reserve_granted_bytes", Gauge, Bytes, "Sum of the space reservations that clients hold or may still believe they hold.";
     WRITE_RESERVE_FULL_MOUNTS = "cairn_write_reserve_full_mounts", Gauge, Count, "Clients that have stopped buffering writes because disks are full.";
@@ -125,6 +131,9 @@ metrics! {
     MOUNT_RECALLS = "cairn_mount_recalls_total", Counter, Count, "Leases released because another client was waiting, by kind (shared, exclusive).";
     MOUNT_RECALL_SECONDS = "cairn_mount_recall_seconds", Histogram, Seconds, "Time to handle a recall, by kind.";
     MOUNT_REFUSED_OPERATIONS = "cairn_mount_refused_operations_total", Counter, Count, "Operations that the client performed under a delegation and the cluster later rejected. This indicates a bug; please report it.";
+    MOUNT_FORBIDDEN_WAITS = "cairn_mount_forbidden_waits_total", Counter, Count, "Times that the release of a lease waited for a call that was itself waiting for another client. This indicates a bug; please report it.";
+    MOUNT_REPLAYED_CHANGES = "cairn_mount_replayed_changes_total", Counter, Count, "Files and logged operations that the client stored after it had resumed its session.";
+    MOUNT_LOSSES = "cairn_mount_losses_total", Counter, Count, "Files and namespace operations whose acknowledged changes could not be stored, and files whose locks were lost.";
     MOUNT_NAME_WAITS = "cairn_mount_name_waits_total", Counter, Count, "Requests and renames delayed, for about a second at most, until the kernel had dropped a directory entry that another client changed.";
 
     DEFRAG_MERGED_EXTENTS = "cairn_defrag_merged_extents_total", Counter, Count, "Small extents that defragmentation has merged.";

@@ -58,6 +58,10 @@ pub struct Arguments {
     /// treated as 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Buffering")]
     pub dirty_limit_mib: u64,
+    /// Save changes that cannot be stored in the cluster in this local directory [default: `recovery_dir` in the
+    /// configuration, or /var/lib/cairn/recovery for root and ~/.local/state/cairn/recovery for other users]
+    #[arg(long, value_name = "DIR", help_heading = "Buffering")]
+    pub recovery_dir: Option<PathBuf>,
     /// Fail a file system call with ETIMEDOUT after this many seconds without progress
     #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Network")]
     pub call_timeout_s: u64,

@@ -12,5 +12,6 @@ pub mod mount_helper;
 pub mod mount_table;
 pub mod own_command;
 pub mod protected_directory;
+pub mod recovery_directory;
 pub mod signals;
 pub mod supervisor;

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use cairn_client::serving::Serving;
+use cairn_client::settings::MountSettings;
 use cairn_client::startup::{Connector, StartError};
 use cairn_mount::allocator::Allocator;
 use cairn_mount::arguments::Arguments;
@@ -28,11 +29,12 @@ use cairn_mount::lifetime::Lifetime;
 use cairn_mount::own_command::OwnCommand;
 use cairn_mount::signals::{Received, Signals};
 use cairn_mount::supervisor::Supervisor;
-use cairn_mount::{handover_socket, idle_memory, mount_helper, mount_table, protected_directory};
+use cairn_mount::{handover_socket, idle_memory, mount_helper, mount_table, protected_directory, recovery_directory};
 use cairn_net::exit_status;
 use cairn_proto::ids::InodeId;
 use cairn_runtime::mount_control::{self, Ending};
 use cairn_runtime::service_notify::{self, Probe};
+use cairn_runtime::telemetry::metric_names;
 use cairn_runtime::{config, descriptor_store, listen_address, program_version, telemetry, workers};
 use clap::Parser;
 use rustix::process::geteuid;
@@ -184,6 +186,7 @@ async fn run(
     // Logging is not available until the configuration has been read.
     let mut config = config::load(file).inspect_err(|error| telemetry::print_error(format!("cairn-mount: {error}")))?;
     telemetry::init("cairn-mount", &config.name);
+    metric_names::begin_at_zero(&[metric_names::MOUNT_LOSSES]);
     if !arguments.metadata.is_empty() {
         config.metadata = arguments.metadata.clone();
     }
@@ -196,7 +199,10 @@ async fn run(
         let health = metrics.insert(telemetry::serve_metrics(address).await?).health();
         health.not_ready("the file system is not mounted yet: the client is waiting for a session with the cluster");
     }
-    let mut connector = Connector::new(&config, &arguments.folder, &mount_point, arguments.settings())?;
+    let configured = arguments.recovery_dir.clone().or_else(|| config.recovery_dir.clone());
+    let recovery_directory = recovery_directory::choose(configured, &mount_point);
+    let settings = MountSettings { recovery_directory, ..arguments.settings() };
+    let mut connector = Connector::new(&config, &arguments.folder, &mount_point, settings)?;
     if let Some(inode) = arguments.folder_inode {
         connector = connector.with_root(InodeId(inode));
     }

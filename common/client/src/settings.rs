@@ -1,5 +1,6 @@
 //! The client's limits and options, with the reasons for them. The defaults are the values used in production.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -105,6 +106,9 @@ pub struct MountSettings {
     pub call_timeout: Duration,
     /// The longest time that an unmount takes to release files and close the session, after everything is stored.
     pub shutdown_timeout: Duration,
+    /// The local directory in which the client saves acknowledged changes that it could not store. With `None`, the
+    /// client only reports such changes.
+    pub recovery_directory: Option<PathBuf>,
 }
 
 impl MountSettings {
@@ -152,6 +156,7 @@ impl Default for MountSettings {
             cache: CacheLimits { inodes: tunables().cached_inodes, names: tunables().cached_names },
             call_timeout: limits::CALL_TIMEOUT,
             shutdown_timeout: Duration::from_secs(3),
+            recovery_directory: None,
         }
     }
 }

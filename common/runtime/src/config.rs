@@ -12,6 +12,10 @@ use crate::address;
 use cairn_proto::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, MAX_REPLICAS};
 use cairn_proto::partition_table::most_partitions;
 
+/// The environment variable that replaces the default of `recovery_dir`. Programs that start a client use it, because
+/// clients of older releases reject the key and the flag.
+pub const RECOVERY_DIR_VARIABLE: &str = "CAIRN_RECOVERY_DIR";
+
 /// All settings of a configuration file. Command-line flags override the fields after [`load`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,6 +59,18 @@ pub struct NodeConfig {
     /// `cairn-meta`: the maximum amount of Raft log that the leader retains for a member that is behind, in MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_log_mib: Option<u32>,
+    /// `cairn-meta`: the seconds of silence after which a client loses an exclusive lease that another client needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_timeout_s: Option<u32>,
+    /// `cairn-meta`: the seconds that a responsive client has to release an exclusive lease that another client needs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recall_timeout_s: Option<u32>,
+    /// `cairn-meta`: the seconds of silence after which a session expires if another client needs one of its locks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock_timeout_s: Option<u32>,
+    /// `cairn-meta`: the seconds of silence after which a session expires in any case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_timeout_s: Option<u32>,
 
     /// `cairn-chunk`: the failure domain, such as a rack, that this server belongs to. The default is the server's
     /// name.
@@ -66,6 +82,10 @@ pub struct NodeConfig {
     /// `cairn-chunk`: the number of bytes that each disk may store. Zero means the size of the disk's file system.
     #[serde(default)]
     pub capacity_bytes: u64,
+
+    /// `cairn-mount`: the directory in which the client saves changes that it could not store in the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_dir: Option<PathBuf>,
 
     /// The certificate files. This field is declared after the plain values because it is a TOML table, and TOML
     /// requires tables to come last.
@@ -196,9 +216,10 @@ fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
     let data = config.data.iter_mut().map(|data| ("data", data));
     let disks = config.disks.iter_mut().map(|disk| ("disks", disk));
     let audit_log = config.audit_log.iter_mut().map(|log| ("audit_log", log));
+    let recovery = config.recovery_dir.iter_mut().map(|directory| ("recovery_dir", directory));
     let joining = config.joining.iter_mut();
     let joining = joining.flat_map(|files| [("certificate", &mut files.certificate), ("key", &mut files.key)]);
-    for (key, path) in data.chain(disks).chain(audit_log).chain(own).chain(joining) {
+    for (key, path) in data.chain(disks).chain(audit_log).chain(recovery).chain(own).chain(joining) {
         if path.starts_with("~") {
             let reason = format!("is {}: only a shell expands ~, so write the full path", path.display());
             return Err(ConfigError::Value { file: file.to_path_buf(), key, reason });

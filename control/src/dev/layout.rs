@@ -1,5 +1,6 @@
 //! The directory layout of a local cluster: `DIR/NAME` for a server's data, `DIR/run/NAME.pid`, `DIR/log/NAME.log`,
-//! `DIR/config/NAME.toml`, `DIR/pki`, `DIR/s3.env` and `DIR/cluster.toml`. Other modules get these paths from here.
+//! `DIR/config/NAME.toml`, `DIR/pki`, `DIR/recovery`, `DIR/s3.env` and `DIR/cluster.toml`. Other modules get these
+//! paths from here.
 
 use std::fs::{self, File};
 use std::io;
@@ -60,6 +61,11 @@ impl Layout {
     /// Returns the directory that contains the CA, the certificates and the keys.
     pub(crate) fn pki(&self) -> PathBuf {
         self.dir.join("pki")
+    }
+
+    /// Returns the directory in which the clients save changes that they cannot store.
+    pub(crate) fn recovery(&self) -> PathBuf {
+        self.dir.join("recovery")
     }
 
     /// Returns the data directory of a server.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use cairn_runtime::config::RECOVERY_DIR_VARIABLE;
 use cairn_runtime::durable_file;
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit, setsid};
 
@@ -51,6 +52,7 @@ pub(crate) fn start(layout: &Layout, name: &str, program: &Path, arguments: &[&P
     // Disable backtraces for errors. The user sees only the last lines of the log, and a backtrace would push the error
     // message out of those lines. Backtraces for panics are not affected.
     command.env("RUST_LIB_BACKTRACE", "0");
+    command.env(RECOVERY_DIR_VARIABLE, layout.recovery());
     command.current_dir("/").stdin(Stdio::null()).stdout(log).stderr(second);
     // SAFETY: setsid is async-signal-safe and touches no memory of this process.
     unsafe {

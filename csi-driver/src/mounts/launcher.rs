@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use cairn_runtime::config::RECOVERY_DIR_VARIABLE;
 use cairn_runtime::held_mount::HeldMount;
 use tokio::process::Child;
 
@@ -23,11 +24,18 @@ pub(super) enum Start {
 pub(super) struct Launcher {
     program: PathBuf,
     config: PathBuf,
+    /// The recovery directory. It lies in the state directory, which outlives the pod.
+    recovery: PathBuf,
 }
 
 impl Launcher {
-    pub(super) fn new(config: PathBuf) -> Self {
-        Self { program: program::sibling("cairn-mount"), config }
+    pub(super) fn new(state: &Path, config: PathBuf) -> Self {
+        let recovery = state.join("recovery");
+        Self {
+            program: program::sibling("cairn-mount"),
+            config,
+            recovery: std::path::absolute(&recovery).unwrap_or(recovery),
+        }
     }
 
     /// Starts a process that shares this process's log and can outlive it. Returns the process with its ID.
@@ -37,6 +45,7 @@ impl Launcher {
         command.arg(format!("--folder-inode={}", staging.inode));
         command.arg(format!("--source={}", mount_table::source_for(&staging.id)));
         command.args(["--nosuid", "--nodev"]).args(&staging.flags).stdin(Stdio::null()).env_remove("NOTIFY_SOCKET");
+        command.env(RECOVERY_DIR_VARIABLE, &self.recovery);
         if !matches!(start, Start::Mount) {
             command.arg("--take-over");
         }

@@ -41,7 +41,7 @@ pub(crate) async fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let role = Role {
-        supervisor: Supervisor::new(holder.clone(), Launcher::new(config)),
+        supervisor: Supervisor::new(holder.clone(), Launcher::new(state, config)),
         own_socket: Holder::role_socket(state, HolderRole::Mounts),
         node_socket: Holder::role_socket(state, HolderRole::Node),
         listening: Mutex::new(None),

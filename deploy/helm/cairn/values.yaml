@@ -18,7 +18,8 @@ tokenSecret: ""
 # A second release in the same Kubernetes cluster needs its own driver name, state directory and node.metricsPort.
 driverName: csi.cairn.dev
 kubeletDirectory: /var/lib/kubelet
-# The directory on each node in which the driver keeps its keys and sockets.
+# The directory on each node in which the driver keeps its keys and sockets. Changes that a client could not store in
+# the cluster are saved below it, in node/recovery.
 stateDirectory: /var/lib/cairn-csi
 
 storageClass:

@@ -1,0 +1,125 @@
+//! Reports acknowledged changes that the client cannot store, and saves them on the local disk. [`inventory`] lists the
+//! losses by file, [`recovery`] writes them to the recovery directory, and [`paths`] informs the leader, which knows
+//! the paths. The disk comes first, because a loss often happens when the cluster is unreachable.
+
+mod inventory;
+mod manifest;
+mod paths;
+mod recovery;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_proto::clock::{Clock, SystemClock};
+use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::losses::LossKind;
+use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_runtime::blocking;
+use cairn_runtime::telemetry::metric_names::MOUNT_LOSSES;
+
+use crate::backend::Backend;
+use crate::cluster::ClientError;
+use crate::settings::MountSettings;
+use inventory::Item;
+pub(crate) use inventory::Loss;
+use manifest::{KnownPaths, Manifest};
+use recovery::{Outcome, Recovery};
+
+/// The longest wait for the local disk to save the data. After this time, saving continues in the background.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for the paths from the leader, and then for the local disk to add them to the manifests.
+const PATHS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of losses that one report logs individually.
+const MAX_LOGGED: usize = 100;
+
+/// Saves the losses in the recovery directory, reports them to the leader, logs them and counts them. The call returns
+/// within seconds, even if the disk or the cluster does not respond.
+pub(crate) async fn report(backend: &dyn Backend, settings: &MountSettings, reason: &str, losses: Vec<Loss>) {
+    let ask = |message| backend.ask(RequestId::random(), "report losses", message);
+    report_through(ask, backend.session(), settings, reason, losses).await;
+}
+
+async fn report_through<F: Future<Output = Result<MetadataReply, ClientError>>>(
+    ask: impl Fn(MetadataRequest) -> F,
+    session: SessionId,
+    settings: &MountSettings,
+    reason: &str,
+    losses: Vec<Loss>,
+) {
+    let items = Arc::new(inventory::list(losses));
+    if items.is_empty() {
+        return;
+    }
+    metrics::counter!(MOUNT_LOSSES).increment(items.len() as u64);
+    let manifest = Manifest { time: SystemClock.wall(), session, reason: reason.to_owned() };
+    let root = settings.recovery_directory.clone();
+    let recovery = root.map(|root| Arc::new(Recovery::new(root, manifest, items.clone())));
+    let mut outcome = Outcome::default();
+    if let Some(recovery) = recovery.clone() {
+        outcome = match tokio::time::timeout(SAVE_TIMEOUT, blocking::run(move || recovery.save())).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(panic)) => Outcome::failed(&items, &panic.to_string()),
+            Err(_) => Outcome { is_pending: true, ..Outcome::default() },
+        };
+    }
+    let location = recovery.as_ref().and_then(|recovery| recovery.location(&outcome));
+    let mut known = KnownPaths::new();
+    let asking = paths::tell_leader(ask, session, (reason, location.clone()), &items, &mut known);
+    let failure = match tokio::time::timeout(PATHS_TIMEOUT, asking).await {
+        Ok(asked) => asked.err().map(|error| error.to_string()),
+        Err(_) => Some(format!("no response within {PATHS_TIMEOUT:?}")),
+    };
+    if let Some(error) = failure {
+        tracing::warn!(
+            %error,
+            "cannot report lost changes to the leader, so `cairnctl status` may not show them and some paths are \
+             unknown; `find MOUNT_POINT -inum INODE` finds a file"
+        );
+    }
+    for (index, item) in items.iter().enumerate().take(MAX_LOGGED) {
+        let saved = recovery.as_ref().and_then(|recovery| recovery.saved_at(index, &outcome));
+        log(item, &known, reason, saved.as_deref().unwrap_or("none"));
+    }
+    if let Some(rest) = items.get(MAX_LOGGED..).filter(|rest| !rest.is_empty()) {
+        tracing::error!(
+            count = rest.len(),
+            lost_bytes = rest.iter().map(Item::bytes).sum::<u64>(),
+            reason = %Printable(reason),
+            recovery = %location.as_deref().unwrap_or("none"),
+            "further changes are lost; the manifests in the recovery directory list all of them"
+        );
+    }
+    if let Some(recovery) = recovery.filter(|_| !known.is_empty() && location.is_some() && !outcome.is_pending) {
+        let adding = blocking::run(move || recovery.add_paths(&known, &outcome));
+        // The work continues after a timeout, and logs its own errors.
+        let _ = tokio::time::timeout(PATHS_TIMEOUT, adding).await;
+    }
+}
+
+fn log(item: &Item, known: &KnownPaths, reason: &str, recovery: &str) {
+    const REMEDY: &str = "`sync FILE` acknowledges the loss, after which the file can be written and renamed again";
+    let (path, reason) = (manifest::path(&item.place, known), Printable(reason));
+    let inode = item.inode.map(|inode| inode.0);
+    match item.kind {
+        LossKind::Data => tracing::error!(
+            %path, inode, lost_bytes = item.bytes(), %reason, %recovery,
+            "written data could not be committed and is lost; {REMEDY}"
+        ),
+        LossKind::Attributes => tracing::error!(
+            %path, inode, %reason, %recovery,
+            "a mode, owner or timestamp that an application had set could not be stored; {REMEDY}"
+        ),
+        LossKind::Operation => tracing::error!(
+            %path, inode, operation = %manifest::operation(item, known), %reason, %recovery,
+            "a namespace operation could not be stored and is lost; `sync DIRECTORY` acknowledges the loss"
+        ),
+        LossKind::Locks => tracing::error!(
+            %path, inode, %reason, %recovery,
+            "the locks on a file are lost; applications must open and lock the file again"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -6,12 +6,14 @@
 pub(crate) mod access;
 pub(crate) mod background;
 pub(crate) mod cluster;
+pub(crate) mod configured_timeouts;
 pub(crate) mod context;
 pub(crate) mod defrag;
 pub(crate) mod gc;
 pub(crate) mod leadership;
 pub(crate) mod options;
 pub(crate) mod quotas;
+pub(crate) mod recent_losses;
 pub(crate) mod replication;
 pub(crate) mod sessions;
 pub(crate) mod snapshots;

@@ -155,6 +155,7 @@ pub(super) async fn handle(
             }
             Ok(AdminReply::RepairStarted(servers))
         }
+        AdminRequest::Losses => Ok(AdminReply::Losses(current.get()?.losses.list(context.clock.monotonic()))),
         AdminRequest::Workers => Ok(AdminReply::Workers(current.get()?.workers.list(context.clock.monotonic()))),
         AdminRequest::Defrag { enable } => {
             let leader = current.get()?;
@@ -308,6 +309,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Members
         | AdminRequest::AccessStatus
         | AdminRequest::RepairOutlook
+        | AdminRequest::Losses
         | AdminRequest::Snapshot(SnapshotRequest::Summary)
         | AdminRequest::Quota(QuotaRequest::Summary)
         | AdminRequest::Catalog(CatalogRequest::Summary)

@@ -7,6 +7,7 @@ use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::SpaceReport;
 use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
+use cairn_proto::protocol::losses::RecordedLoss;
 use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest, QuotaSummary};
 use cairn_proto::protocol::redundancy::Redundancy;
@@ -43,6 +44,8 @@ pub struct Details {
     pub quotas: Option<QuotaSummary>,
     /// The S3 gateways and the size of their catalog.
     pub catalog: Option<CatalogSummary>,
+    /// The changes that clients could not store.
+    pub losses: Option<Vec<RecordedLoss>>,
 }
 
 impl Details {
@@ -63,6 +66,7 @@ impl Details {
             snapshots,
             quotas,
             catalog,
+            losses,
         ) = tokio::join!(
             ask(AdminRequest::Redundancy),
             ask(AdminRequest::Certificates),
@@ -75,7 +79,8 @@ impl Details {
             ask(AdminRequest::RepairOutlook),
             ask(AdminRequest::Snapshot(SnapshotRequest::Summary)),
             ask(AdminRequest::Quota(QuotaRequest::Summary)),
-            ask(AdminRequest::Catalog(CatalogRequest::Summary))
+            ask(AdminRequest::Catalog(CatalogRequest::Summary)),
+            ask(AdminRequest::Losses)
         );
         Self {
             redundancy: match redundancy {
@@ -120,6 +125,10 @@ impl Details {
             },
             catalog: match catalog {
                 Some(AdminReply::Catalog(CatalogReply::Summary(summary))) => Some(summary),
+                _ => None,
+            },
+            losses: match losses {
+                Some(AdminReply::Losses(losses)) => Some(losses),
                 _ => None,
             },
             quotas: match quotas {

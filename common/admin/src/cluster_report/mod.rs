@@ -8,6 +8,7 @@ pub mod details;
 mod drains;
 mod gateways;
 pub mod health;
+mod losses;
 mod programs;
 mod quotas;
 mod repair;

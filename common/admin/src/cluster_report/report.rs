@@ -19,6 +19,7 @@ use crate::cluster_report::copies::CopiesView;
 use crate::cluster_report::details::Details;
 use crate::cluster_report::drains::DrainView;
 use crate::cluster_report::gateways::GatewaysView;
+use crate::cluster_report::losses::{self, LossView};
 use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::quotas::QuotasView;
 use crate::cluster_report::repair::RepairView;
@@ -72,6 +73,8 @@ pub struct Report {
     pub s3: Option<GatewaysView>,
     /// The disks that are much slower than the others, or null if the leader is too old to report them.
     pub slow_disks: Option<Vec<SlowDiskView>>,
+    /// The changes that clients could not store, newest first, or null if the leader is too old to report them.
+    pub losses: Option<Vec<LossView>>,
     /// All servers.
     pub nodes: Vec<NodeReport>,
     /// Mounts of a local cluster.
@@ -271,6 +274,7 @@ impl Report {
             quotas: details.quotas.as_ref().map(QuotasView::of),
             s3: details.catalog.as_ref().map(GatewaysView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
+            losses: details.losses.as_ref().map(|losses| losses.iter().map(LossView::of).collect()),
             nodes,
             mounts: None,
             gateway: None,
@@ -416,6 +420,7 @@ impl fmt::Display for Report {
                 None => writeln!(f, ", no contact since the leader changed")?,
             }
         }
+        losses::write(f, self.losses.as_deref().unwrap_or_default())?;
         match &self.problem {
             Some(problem) => writeln!(f, "problem   {}", Printable(problem)),
             None => Ok(()),

@@ -25,6 +25,7 @@ use crate::protocol::defrag::DefragStatus;
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
 use crate::protocol::locks::{HeldLock, LockRequest};
+use crate::protocol::losses::RecordedLoss;
 use crate::protocol::programs::{DataRoom, Member, Program};
 use crate::protocol::quotas::{QuotaReply, QuotaRequest};
 use crate::protocol::redundancy::Redundancy;
@@ -281,6 +282,9 @@ pub enum AdminRequest {
     },
     /// Lists the tokens with which clients join as managers (leader only). Response: `ManagerTokens`.
     ManagerTokens,
+    // The following variants were added in cairn/4.
+    /// Lists the losses that clients have recently reported to this leader (leader only). Response: `Losses`.
+    Losses,
 }
 
 impl Versioned for AdminRequest {
@@ -333,6 +337,7 @@ impl Versioned for AdminRequest {
             | Self::CreateManagerToken { .. }
             | Self::ManagerTokens
             | Self::AccessStatus => WireVersion::V3,
+            Self::Losses => WireVersion::V4,
             _ => WireVersion::V1,
         }
     }
@@ -684,4 +689,7 @@ pub enum AdminReply {
     Catalog(CatalogReply),
     /// The tokens with which clients join as managers.
     ManagerTokens(Vec<TokenId>),
+    // The following variants were added in cairn/4.
+    /// The recent losses, newest first.
+    Losses(Vec<RecordedLoss>),
 }

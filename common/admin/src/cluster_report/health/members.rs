@@ -56,8 +56,8 @@ pub(super) fn add_mounts(report: &Report, findings: &mut Vec<Finding>) {
         let longest_ms = report.sessions.iter().filter_map(|session| session.silent_ms).max().unwrap_or(0);
         let left = duration(SESSION_TIMEOUT.as_secs().saturating_sub(longest_ms / 1000));
         let action = format!(
-            "check that machine and its network. The session expires in {left}, which releases its locks; `cairnctl \
-             session evict --session N` ends it now"
+            "check that machine and its network. With the default timeout, the session expires in {left}; `cairnctl \
+             session evict --session N` ends it now, but the client then loses its buffered changes"
         );
         findings.push(Finding::new("mount-silent", Severity::Degraded, silent, text, action));
     }

@@ -4,6 +4,7 @@
 mod advice;
 mod data;
 mod finding;
+mod losses;
 mod members;
 mod quotas;
 mod servers;
@@ -42,6 +43,7 @@ pub fn assess(report: &Report) -> Health {
     members::add_certificates(report, &mut findings);
     members::add_mounts(report, &mut findings);
     data::add_full_disks(report, &mut findings);
+    losses::add(report, &mut findings);
     quotas::add_full(report, &mut findings);
     data::add_notices(report, &mut findings);
     Health::of(findings)

@@ -129,7 +129,7 @@ fn other_waits_say_how_long_they_take() {
     report.sessions = vec![SessionReport { session: 1, client, silent_ms: Some(9000), open_files: 0, program: None }];
     (report.nodes[1].lag_entries, report.nodes[2].state) = (Some(100_000), "starting");
     (report.nodes[5].state, report.availability.as_mut().unwrap().unwritable_partitions) = ("degraded", 1);
-    assert_says(&report, "mount-silent", &["expires in 21 seconds", "session evict"], &[]);
+    assert_says(&report, "mount-silent", &["expires in 5 minutes", "session evict"], &[]);
     assert_says(&report, "metadata-server-behind", &["less than a minute", "100000 entries"], &[]);
     assert_says(&report, "metadata-server-down", &["a few seconds"], &["systemctl start"]);
     assert_says(&report, "disk-opening", &["10 minutes"], &[]);

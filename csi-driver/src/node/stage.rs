@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use cairn_runtime::mount_control;
+use rustix::io::Errno;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -112,7 +114,8 @@ async fn mount(node: &Node, wanted: &Staging) -> Result<Arc<Volume>, Status> {
     node.holder.at(path).ok_or_else(|| Status::unavailable("the new mount has ended; see the log of the mounts pod"))
 }
 
-/// Unmounts a volume. This needs neither the cluster, nor a mount process, nor the role `mounts`.
+/// Unmounts a volume, unless its process has changes that it cannot store. Without such changes, this needs neither the
+/// cluster, nor a mount process, nor the role `mounts`.
 pub(super) async fn unstage_volume(node: Arc<Node>, request: VolumeAtPath) -> Result<Empty, Status> {
     require("volume_id", &request.volume_id)?;
     let path = table_path("staging_target_path", &request.path)?;
@@ -122,6 +125,9 @@ pub(super) async fn unstage_volume(node: Arc<Node>, request: VolumeAtPath) -> Re
         return Ok(Empty {});
     }
     while mount_at(&path)?.is_some_and(|mount| mount.is_of(&request.volume_id)) {
+        if let Some(known) = &known {
+            store_changes(known).await?;
+        }
         // Without a mount process, the unmount would wait forever for the dirty pages.
         let is_served = known.as_ref().is_some_and(|known| known.client() != Client::Missing);
         let unmounted = if is_served { mount_table::detach(&path).await } else { mount_table::abort(&path).await };
@@ -129,6 +135,30 @@ pub(super) async fn unstage_volume(node: Arc<Node>, request: VolumeAtPath) -> Re
     }
     release(&node, &path, known).await;
     Ok(Empty {})
+}
+
+/// Makes the volume's process store its buffered changes, as it does for `umount`. After an error the volume stays
+/// mounted, so that the process keeps the changes until the kubelet repeats the call.
+async fn store_changes(volume: &Volume) -> Result<(), Status> {
+    if matches!(volume.client(), Client::Missing | Client::Ended) {
+        return Ok(());
+    }
+    let (path, (sender, response)) = (volume.staging.path.clone(), oneshot::channel());
+    // A client recognizes an unmount by the name of the calling thread. It stores its changes before it responds to
+    // that thread's statfs, and fails the call with EBUSY if it cannot.
+    let asking = std::thread::Builder::new().name("umount".to_owned());
+    asking
+        .spawn(move || sender.send(rustix::fs::statfs(&path).err()))
+        .map_err(failed("unmount", &volume.staging.path))?;
+    let is_stored = tokio::select! {
+        response = timeout(ORDER_TIMEOUT, response) => matches!(response, Ok(Ok(error)) if error != Some(Errno::BUSY)),
+        _ = volume.wait_until(|client| client == Client::Missing) => return Ok(()),
+    };
+    is_stored.then_some(()).ok_or_else(|| {
+        Status::unavailable(
+            "the volume stays mounted because its last changes cannot be stored yet; `cairnctl status` shows why",
+        )
+    })
 }
 
 /// Waits until the process of an unmounted volume has stored its data, and closes the descriptors.

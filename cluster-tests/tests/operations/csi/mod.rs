@@ -10,4 +10,8 @@ mod lost_mounts;
 mod node;
 mod registration;
 mod restarts;
+mod stored_volume;
+mod unstaging;
 mod writer;
+
+pub(crate) use stored_volume::check_stored_volume;

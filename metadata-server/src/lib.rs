@@ -13,5 +13,6 @@ pub mod namespace;
 pub mod placement;
 pub mod raft;
 pub mod service;
+pub mod stalls;
 pub mod storage;
 pub mod write_reserve;

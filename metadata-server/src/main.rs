@@ -20,7 +20,9 @@ use cairn_meta::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, No
 use cairn_meta::raft::{recovery, restore};
 use cairn_meta::service::{
     DataDirectory, JoiningAuthority, MetadataService, ServiceOptions, ServiceTimings, TEST_TIMEOUTS, TestTimeoutsError,
+    start_worker_thread,
 };
+use cairn_meta::stalls::{self, MarkedRequests};
 use cairn_net::exit_status::{self, Misconfigured};
 use cairn_net::identity::{ACCESS_FILE, AccessList, Identity};
 use cairn_net::membership::{RENEWED, follow_access_list, keep_renewed};
@@ -40,6 +42,7 @@ use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::{self, AuditLog, Health, metric_names};
 use cairn_runtime::workers;
 use clap::Parser;
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The stop reason that is logged when the server fails instead of receiving a signal.
@@ -85,9 +88,14 @@ fn start() -> anyhow::Result<()> {
             config.data = arguments.data.or(config.data);
             config.listen = arguments.listen.or(config.listen);
             config.metrics = arguments.metrics.or(config.metrics);
+            config.lease_timeout_s = arguments.lease_timeout_s.or(config.lease_timeout_s);
+            config.recall_timeout_s = arguments.recall_timeout_s.or(config.recall_timeout_s);
+            config.lock_timeout_s = arguments.lock_timeout_s.or(config.lock_timeout_s);
+            config.session_timeout_s = arguments.session_timeout_s.or(config.session_timeout_s);
             let mut runtime = tokio::runtime::Builder::new_multi_thread();
             let runtime = runtime.worker_threads(workers::count()).enable_all().build()?;
-            runtime.block_on(run(config))
+            let background = start_worker_thread(runtime.handle().clone())?;
+            runtime.block_on(run(config, background.handle()))
         }
         (None, None) => bail!("no configuration file was given; use --config FILE (see cairn-meta --help)"),
     }
@@ -172,7 +180,8 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<()> {
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
-async fn run(config: NodeConfig) -> anyhow::Result<()> {
+/// Runs the server. The leader's workers run on `background`.
+async fn run(config: NodeConfig, background: &Handle) -> anyhow::Result<()> {
     // The handlers are installed first, so that a signal during startup also causes an orderly shutdown.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     telemetry::init("cairn-meta", &config.name);
@@ -183,7 +192,8 @@ async fn run(config: NodeConfig) -> anyhow::Result<()> {
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     }
-    let server = Server::start(&config).await?;
+    let server = Server::start(&config, background).await?;
+    stalls::start_monitor(Handle::current()).context("cannot start a thread")?;
     service_notify::ready();
     let (service, probes) = (server.service.clone(), server.probes());
     server.health.ready_if(move || {
@@ -225,8 +235,8 @@ struct Server {
 }
 
 impl Server {
-    async fn start(config: &NodeConfig) -> anyhow::Result<Self> {
-        let timings = service_timings()?;
+    async fn start(config: &NodeConfig, background: &Handle) -> anyhow::Result<Self> {
+        let timings = service_timings(config)?;
         let (data, listen) = (config.data()?, config.listen()?);
         let (node, initial_members) = node_identity::load(data)?;
         // This call also restricts the permissions of an existing data directory, which older versions made readable by
@@ -273,7 +283,10 @@ impl Server {
         namespace::feature_level::check_state(&*group.view())?;
         let options =
             ServiceOptions { cluster: node.cluster, partitions: config.partitions, replicas: config.replicas, timings };
-        let service = MetadataService::start(group.clone(), transport.clone(), clock, options);
+        let service = {
+            let _entered = background.enter();
+            MetadataService::start(group.clone(), transport.clone(), clock, options)
+        };
         service.report_certificates(identity.known());
         let folder = DataDirectory::new(data.to_path_buf());
         folder.watch();
@@ -288,7 +301,7 @@ impl Server {
         if let Some(metrics) = &metrics {
             metrics.show(service.status_page(), config.status_page_hosts.as_deref());
         }
-        let endpoint = QuicServer::serve(listen, &identity, service.clone())
+        let endpoint = QuicServer::serve(listen, &identity, Arc::new(MarkedRequests(service.clone())))
             .with_context(|| format!("cannot listen on {listen}"))?;
         let running = running.get_or_init(|| Arc::downgrade(&group)).clone();
         let servers = move || running.upgrade().map(|group| group.addresses()).unwrap_or_default();
@@ -335,11 +348,12 @@ fn other_servers(
     }
 }
 
-/// Returns the default timings, unless a test overrides them.
-fn service_timings() -> anyhow::Result<ServiceTimings> {
-    let Some(list) = std::env::var_os(TEST_TIMEOUTS) else { return Ok(ServiceTimings::default()) };
+/// Returns the configured timings, unless a test overrides them.
+fn service_timings(config: &NodeConfig) -> anyhow::Result<ServiceTimings> {
+    let timings = ServiceTimings::configured(config).map_err(|error| Misconfigured(error.to_string()))?;
+    let Some(list) = std::env::var_os(TEST_TIMEOUTS) else { return Ok(timings) };
     let list = list.to_string_lossy();
-    let timings = ServiceTimings::with_test_timeouts(&list).with_context(|| format!("{TEST_TIMEOUTS} is invalid"))?;
+    let timings = timings.overridden_by(&list).with_context(|| format!("{TEST_TIMEOUTS} is invalid"))?;
     tracing::warn!(timeouts = %list, "{TEST_TIMEOUTS} overrides timeouts; it is meant for tests only");
     Ok(timings)
 }

@@ -33,6 +33,7 @@ const TIMEOUTS: &[&str] = &[
     "timeout",
     "Timeout",
     "this server did not run",
+    "this server has stalled",
     "much slower than it should be",
     "no majority has sent its time",
     "no metadata leader answered within",

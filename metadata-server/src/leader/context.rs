@@ -64,6 +64,14 @@ impl Context {
         Ok(self.group.view())
     }
 
+    /// Returns a view without waiting for the state machine (see [`MetadataGroup::confirm_leadership`]). Keep-alives
+    /// use it, so that a checkpoint or a slow disk costs no client its leases. This is safe only because the leader
+    /// stops renewing a session's leases before it proposes to take them away.
+    pub(crate) async fn leader_view(&self) -> Result<Box<dyn ReadView + Send + Sync>, ServiceError> {
+        self.group.confirm_leadership().await?;
+        Ok(self.group.view())
+    }
+
     /// Returns the partition table in this server's current state.
     pub(crate) fn partition_table(&self) -> Result<Arc<PartitionTable>, ServiceError> {
         let view = self.group.view();

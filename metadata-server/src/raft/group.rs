@@ -32,7 +32,7 @@ use super::log::RaftLog;
 use super::network::Factory;
 use super::options::{GroupError, GroupOptions, GroupTimings};
 use super::proposer::Proposer;
-use super::read_barrier::ReadBarrier;
+use super::read_barrier::{Need, ReadBarrier};
 use super::retention::Retention;
 use super::runtime::GroupRuntime;
 use super::snapshot_inbox::SnapshotInbox;
@@ -210,7 +210,15 @@ impl MetadataGroup {
     /// Waits until [`Self::view`] shows everything that was committed before this call began.
     pub async fn linearize(&self) -> Result<(), ServiceError> {
         self.ready_to_lead().await?;
-        self.barrier.pass().await
+        self.barrier.pass(Need::State).await
+    }
+
+    /// Confirms that this server is the leader, without waiting for the state machine. [`Self::view`] then shows every
+    /// change of an earlier leader, and every change whose outcome this leader has returned. A change whose proposal
+    /// is in progress or has timed out may be missing, even if it was committed long ago.
+    pub async fn confirm_leadership(&self) -> Result<(), ServiceError> {
+        self.ready_to_lead().await?;
+        self.barrier.pass(Need::Leadership).await
     }
 
     /// Returns a snapshot of the applied state. Hold the snapshot only briefly, because it keeps old versions of

@@ -8,6 +8,10 @@
 //! is in use is renewed shortly before it expires, so that readers do not have to wait. The read is linearizable even
 //! if the process is paused between the leadership check and the read. The view still shows a state that was current at
 //! some point during the call.
+//!
+//! A keep-alive needs only the first half of a round, the confirmation by a majority ([`Need::Leadership`]). It is
+//! therefore answered while a checkpoint or a slow disk delays the state machine. Other reads wait, because a change
+//! whose proposal has timed out is no longer protected from new leases.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +35,16 @@ const ROUNDS_UNDER_WAY: usize = 2;
 /// The maximum number of reads that are queued for a round. Further callers wait for space in the queue.
 const QUEUE_LENGTH: usize = 8192;
 
-type Waiter = oneshot::Sender<Result<(), ServiceError>>;
+/// What a caller waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    /// This server is the leader, and has applied the entries of all earlier leaders.
+    Leadership,
+    /// In addition, the state machine has caught up with the committed entries.
+    State,
+}
+
+type Waiter = (Need, oneshot::Sender<Result<(), ServiceError>>);
 
 /// Confirms leadership for reads.
 pub(super) struct ReadBarrier {
@@ -47,6 +60,8 @@ struct Shared {
     /// The term, while this server is the leader and is ready to serve.
     leadership: watch::Receiver<Option<u64>>,
     lease: Arc<LeaderLease>,
+    /// The same lease, but extended only once the entries that were committed before a round have been applied.
+    applied: LeaderLease,
     /// Whether a background round to renew the lease is in flight.
     renewing: AtomicBool,
     timeout: Duration,
@@ -63,7 +78,8 @@ impl ReadBarrier {
         let (waiters, queue) = mpsc::channel(QUEUE_LENGTH);
         let timeout = timings.propose_timeout;
         let (lease, renewing) = (Arc::new(LeaderLease::new(timings)), AtomicBool::new(false));
-        let shared = Arc::new(Shared { raft, clock, leadership, lease, renewing, timeout });
+        let applied = LeaderLease::new(timings);
+        let shared = Arc::new(Shared { raft, clock, leadership, lease, applied, renewing, timeout });
         tokio::spawn(run(shared.clone(), queue));
         Self { waiters, timeout, shared }
     }
@@ -75,28 +91,29 @@ impl ReadBarrier {
 
     /// Returns immediately if the leader lease is valid. Otherwise waits, up to the timeout, for a round of heartbeats
     /// that begins after this call.
-    pub(super) async fn pass(&self) -> Result<(), ServiceError> {
-        if self.passes_under_lease() {
+    pub(super) async fn pass(&self, need: Need) -> Result<(), ServiceError> {
+        if self.passes_under_lease(need) {
             return Ok(());
         }
         let stopped = || ServiceError::Unavailable { reason: "this server is stopping".into() };
-        let late = || ServiceError::Unavailable {
-            reason: format!("no majority of the metadata servers responded within {:?}", self.timeout),
-        };
         let (waiter, passed) = oneshot::channel();
         let wait = async {
-            self.waiters.send(waiter).await.map_err(|_| stopped())?;
+            self.waiters.send((need, waiter)).await.map_err(|_| stopped())?;
             passed.await.unwrap_or_else(|_| Err(stopped()))
         };
-        tokio::time::timeout(self.timeout, wait).await.unwrap_or_else(|_| Err(late()))
+        tokio::time::timeout(self.timeout, wait).await.unwrap_or_else(|_| Err(late(self.timeout)))
     }
 
-    fn passes_under_lease(&self) -> bool {
+    fn passes_under_lease(&self, need: Need) -> bool {
         let Some(term) = *self.shared.leadership.borrow() else { return false };
-        let Some(left) = self.shared.lease.remaining(term, self.shared.clock.monotonic()) else { return false };
+        let now = self.shared.clock.monotonic();
+        let Some(left) = self.shared.lease.remaining(term, now) else { return false };
+        if need == Need::State && self.shared.applied.remaining(term, now).is_none() {
+            return false;
+        }
         if self.shared.lease.is_short(left) && !self.shared.renewing.swap(true, Ordering::AcqRel) {
             let (waiter, _nobody) = oneshot::channel();
-            if self.waiters.try_send(waiter).is_err() {
+            if self.waiters.try_send((need, waiter)).is_err() {
                 // The request to renew the lease could not be queued because the queue is full of readers. The rounds
                 // of heartbeats for these readers will renew the lease anyway.
                 self.shared.renewing.store(false, Ordering::Release);
@@ -119,28 +136,39 @@ async fn run(shared: Arc<Shared>, mut queue: mpsc::Receiver<Waiter>) {
     }
 }
 
-async fn round(shared: Arc<Shared>, waiters: Vec<Waiter>, permit: OwnedSemaphorePermit) {
+async fn round(shared: Arc<Shared>, mut waiters: Vec<Waiter>, permit: OwnedSemaphorePermit) {
     metrics::read_round(waiters.len());
-    let timeout = shared.timeout;
+    let (raft, timeout) = (shared.raft.raft(), shared.timeout);
     let (term, begun) = (*shared.leadership.borrow(), shared.clock.monotonic());
-    let asked = shared.raft.raft().ensure_linearizable(ReadPolicy::ReadIndex);
-    let confirmed = tokio::time::timeout(timeout, asked).await;
-    drop(permit);
     // If the term has changed during the round of heartbeats, the round does not renew the lease.
-    if let (Ok(Ok(_)), Some(term)) = (&confirmed, term)
-        && *shared.leadership.borrow() == Some(term)
-    {
-        shared.lease.confirm(term, begun);
-    }
-    shared.renewing.store(false, Ordering::Release);
-    let result = match confirmed {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(explain(&shared.raft, error)),
-        Err(_) => Err(ServiceError::Unavailable {
-            reason: format!("no majority of the metadata servers responded within {timeout:?}"),
-        }),
+    let unchanged_term = || term.filter(|term| *shared.leadership.borrow() == Some(*term));
+    let steps = async {
+        let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
+        drop(permit);
+        // The majority may have confirmed a later term, in which this server has not applied an entry yet.
+        if let Some(term) = unchanged_term().filter(|term| *term == linearizer.read_log_id().log_id().leader_id.term) {
+            shared.lease.confirm(term, begun);
+            let confirmed = waiters.extract_if(.., |(need, _)| *need == Need::Leadership);
+            confirmed.for_each(|(_, waiter)| drop(waiter.send(Ok(()))));
+        }
+        linearizer.await_ready(raft).await?;
+        if let Some(term) = unchanged_term() {
+            shared.applied.confirm(term, begun);
+        }
+        Ok(())
     };
-    waiters.into_iter().for_each(|waiter| drop(waiter.send(result.clone())));
+    let finished = tokio::time::timeout(timeout, steps).await;
+    shared.renewing.store(false, Ordering::Release);
+    let result = match finished {
+        Ok(result) => result.map_err(|error| explain(&shared.raft, error)),
+        Err(_) => Err(late(timeout)),
+    };
+    waiters.into_iter().for_each(|(_, waiter)| drop(waiter.send(result.clone())));
+}
+
+fn late(timeout: Duration) -> ServiceError {
+    let reason = format!("no majority of the metadata servers responded within {timeout:?}, or the leader has stalled");
+    ServiceError::Unavailable { reason }
 }
 
 fn explain(raft: &RaftHandle, error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> ServiceError {

@@ -23,6 +23,7 @@ use super::slowest_commands::{CommandTimes, SlowestCommands};
 use super::snapshot_directory::SnapshotDirectory;
 use super::state_store::{Applied, StateStore};
 use super::types::{Entry, LogId, OutcomeBatch, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::stalls::{self, Activity};
 use crate::storage::Transaction;
 
 /// A batch of entries is applied once it contains this many bytes of commands.
@@ -68,7 +69,7 @@ impl StateMachine {
     /// Applies entries until none are left or the transaction has become large. The size of the transaction is checked
     /// because even a short command can delete thousands of keys.
     fn apply_transaction(&mut self, entries: &mut impl Iterator<Item = Item>) -> io::Result<()> {
-        let start = Instant::now();
+        let (start, applying) = (Instant::now(), stalls::begin(Activity::Apply));
         let mut applied = self.applied.clone();
         let engine = self.store.engine();
         let view = engine.view();
@@ -107,9 +108,9 @@ impl StateMachine {
         let changes = tx.into_changes();
         // The view is dropped before the commit. An engine must preserve the data that an open view shows. With the
         // view still open, the in-memory engine would have to copy the whole state.
-        drop(view);
+        drop((view, applying));
         // The commit counts as waiting for the disk, because the engine stalls writes when its disk cannot keep up.
-        let waiting = self.store.disk_wait().begin();
+        let waiting = (self.store.disk_wait().begin(), stalls::begin(Activity::Write));
         let committing = Instant::now();
         engine.commit(changes, &applied.mark()?).map_err(io::Error::other)?;
         self.slowest.lock().record(&times, committing.elapsed(), metrics::slowest_command);

@@ -21,6 +21,7 @@ use uuid::Uuid;
 use super::records::Recorded;
 use super::snapshot_directory::{SnapshotDirectory, copy_database};
 use super::types::{LogId, SnapshotMeta, StoredMembership};
+use crate::stalls::{self, Activity};
 use crate::storage::{Mark, OpenEngine, StorageEngine};
 
 const CURRENT_FILE: &str = "CURRENT";
@@ -180,7 +181,7 @@ impl StateStore {
     /// Takes a snapshot of the applied state. Blocks for the duration of the I/O, and the caller must not apply entries
     /// during that time.
     pub fn take_snapshot(&self) -> io::Result<Arc<SnapshotDirectory>> {
-        let _waiting = self.disk.begin();
+        let _waiting = (self.disk.begin(), stalls::begin(Activity::Checkpoint));
         let directory = self.new_snapshot_directory(SnapshotMeta::default())?;
         let mark = self.engine().checkpoint(&directory.database()).map_err(io::Error::other)?;
         let Applied { last, membership, .. } = Applied::of(mark.as_ref())?;

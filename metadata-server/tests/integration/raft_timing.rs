@@ -1,4 +1,5 @@
-//! The times that the group depends on: the distance between its members, and the wait of a voter that has restarted.
+//! The times that the group depends on: the distance between its members, the wait of a voter that has restarted, and
+//! the speed of the state machine.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use cairn_net::transport::{TransportError, request};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::Service;
 
-use crate::raft_support::{Cluster, propose};
+use crate::raft_support::{Cluster, has, propose, within};
 use crate::slow_machine::{LIMIT, timings, tuning};
 
 /// Waits until a leader has confirmed a read and committed a change.
@@ -81,4 +82,41 @@ async fn a_restarted_member_votes_only_after_the_shortest_election_timeout() {
     cluster.restart(0, cluster.data(0)).await;
     tokio::time::sleep(cluster.timings.election_min).await;
     assert!(matches!(ask_for_a_vote(&cluster).await, Ok(RaftReply::Vote(_))));
+}
+
+/// Keep-alives are answered while a checkpoint or a slow disk delays the state machine.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_state_machine_delays_reads_but_not_the_confirmation_of_the_leadership() {
+    let cluster = Cluster::start(3, timings()).await;
+    let leader = cluster.leader().await;
+    let (group, follower) = (cluster.group(leader), cluster.group((leader + 1) % 3));
+    propose(group, "early").await.unwrap();
+    *cluster.stalled.lock() = Some(cluster.members[leader].node);
+    // On a busy machine, a round of heartbeats can fail. That is no wait for the state machine.
+    let read = async {
+        while group.linearize().await.is_err() {
+            assert!(group.status().leads);
+        }
+        assert!(has(&*group.view(), "late"), "the read has missed a committed change");
+    };
+    let confirm = async || {
+        // The leader lease runs out, so that the call needs a round of heartbeats.
+        tokio::time::sleep(cluster.timings.election_min).await;
+        while group.confirm_leadership().await.is_err() {
+            assert!(group.status().leads);
+        }
+        assert!(has(&*group.view(), "early") && !has(&*group.view(), "late"), "the confirmation has waited");
+    };
+    let during_the_stall = async {
+        within("the commit", || has(&*follower.view(), "late").then_some(())).await;
+        confirm().await;
+        tokio::join!(read, async {
+            // More rounds wait for the state machine than may be in flight at once.
+            for _ in 0..2 {
+                confirm().await;
+            }
+            *cluster.stalled.lock() = None;
+        });
+    };
+    tokio::join!(propose(group, "late"), during_the_stall).0.unwrap();
 }

@@ -7,7 +7,9 @@ mod runner;
 pub(crate) mod status;
 #[cfg(test)]
 mod tests;
+mod thread;
 mod worker;
 
 pub(crate) use runner::Runner;
+pub use thread::start_worker_thread;
 pub(crate) use worker::{Failure, Next, Worker};

@@ -9,13 +9,15 @@ use futures::future::BoxFuture;
 
 use super::status::WorkerStatuses;
 use super::worker::{Failure, Next, Worker};
+use crate::stalls::{self, Activity};
 
 /// The workers of one term.
 pub(crate) struct Runner<'t, T> {
     term: &'t T,
     clock: &'t dyn Clock,
     statuses: &'t WorkerStatuses,
-    loops: VecDeque<BoxFuture<'t, Infallible>>,
+    /// The name and the loop of each worker.
+    loops: VecDeque<(&'static str, BoxFuture<'t, Infallible>)>,
 }
 
 impl<'t, T: Sync> Runner<'t, T> {
@@ -27,7 +29,7 @@ impl<'t, T: Sync> Runner<'t, T> {
     pub(crate) fn with<W: Worker<T> + 't>(mut self, mut worker: W) -> Self {
         let Self { term, clock, statuses, .. } = self;
         let status = statuses.add(W::NAME, W::TASK);
-        self.loops.push_back(Box::pin(async move {
+        let work = Box::pin(async move {
             if W::WAITS_FIRST {
                 worker.wait(term, W::INTERVAL).await;
             }
@@ -52,7 +54,8 @@ impl<'t, T: Sync> Runner<'t, T> {
             }
             status.lock().finish();
             std::future::pending().await
-        }));
+        });
+        self.loops.push_back((W::NAME, work));
         self
     }
 
@@ -62,7 +65,8 @@ impl<'t, T: Sync> Runner<'t, T> {
         // workers take turns at being polled first. Otherwise a busy worker at the front could always use up the task's
         // Tokio scheduling budget and starve the other workers.
         std::future::poll_fn(|context| {
-            for worker in &mut self.loops {
+            for (name, worker) in &mut self.loops {
+                let _mark = stalls::begin(Activity::Worker(name));
                 let _ = worker.as_mut().poll(context);
             }
             self.loops.rotate_left(self.loops.len().min(1));

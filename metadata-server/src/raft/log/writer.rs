@@ -19,6 +19,7 @@ use super::shared::Shared;
 use super::tail::{entry_bytes, index_of};
 use crate::raft::metrics;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::stalls::{self, Activity};
 
 /// How long the thread delays storing a new committed position, in order to combine it with the write of the next
 /// operation. If no operation arrives within this time, the position is written separately.
@@ -151,7 +152,7 @@ impl Thread {
         let mut options = WriteOptions::default();
         options.set_sync(true);
         let start = Instant::now();
-        let _waiting = self.shared.disk.begin();
+        let _waiting = (self.shared.disk.begin(), stalls::begin(Activity::Log));
         self.shared.db.write_opt(writes, &options).map_err(io::Error::other)?;
         metrics::log_synced(start.elapsed(), appended);
         Ok(())

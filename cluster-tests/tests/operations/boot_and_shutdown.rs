@@ -46,8 +46,9 @@ impl Machine {
         text
     }
 
-    fn soon(&self, script: &str) {
-        wait_for(script, BOUND, || (self.run(script).0 == 0).then_some(()));
+    /// Waits for a condition. `check` succeeds once the condition holds, and must change nothing.
+    fn wait_until(&self, condition: &str, check: &str) {
+        wait_for(condition, BOUND, || (self.run(check).0 == 0).then_some(()));
     }
 
     fn assert_protected(&self) {
@@ -73,7 +74,8 @@ fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_direct
 
     let machine = Machine(BootedMachine::start(&files));
     machine.must(&format!("cairnctl cluster create --name a --address {} --replicas 1", own_loopback()));
-    machine.soon("cairnctl status --check && cairnctl token create --for mount >/run/token");
+    machine.wait_until("a healthy cluster", "cairnctl status --check");
+    machine.must("cairnctl token create --for mount >/run/token");
     machine.must("cairnctl join --name a --mount /mnt/unit </run/token");
     machine.must("systemctl start application");
     machine.run("systemctl poweroff");
@@ -84,9 +86,9 @@ fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_direct
     let machine = Machine(BootedMachine::start(&files));
     machine.assert_protected();
     machine.must(&format!("systemctl start --no-block {UNIT}"));
-    machine.soon(&format!("journalctl -u {UNIT} | grep starting"));
+    machine.wait_until("the start of the client", &format!("journalctl -u {UNIT} | grep starting"));
     machine.must("systemctl start cairn-meta@a-meta cairn-chunk@a-chunk");
-    machine.soon(&format!("systemctl is-active {UNIT}"));
+    machine.wait_until("the mount", &format!("systemctl is-active {UNIT}"));
     machine.must("for at in unit fstab; do seq 50000 | cmp - /mnt/unit/$at/state; done");
 
     open_files_survive_their_client(&machine);
@@ -94,7 +96,7 @@ fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_direct
     a_refused_start_leaves_another_file_system_mounted(&machine);
 
     machine.must(&format!("echo no_such_key = 1 >/etc/cairn/a-mount.toml; ! systemctl start {UNIT}"));
-    machine.soon(&format!("systemctl is-failed {UNIT}"));
+    machine.wait_until("the failure of the unit", &format!("systemctl is-failed {UNIT}"));
     machine.assert_protected();
     machine.must("chattr -i /mnt/unit; rmdir /mnt/unit");
 
@@ -121,7 +123,7 @@ fn open_files_survive_their_client(machine: &Machine) {
     replaces("unit", "kill -KILL $old");
     assert_eq!(machine.must(&supervisor), first, "the unit was not restarted");
     replaces("unit", &format!("kill -KILL {first}"));
-    machine.soon(&format!("systemctl is-active {UNIT}"));
+    machine.wait_until("the mount", &format!("systemctl is-active {UNIT}"));
 
     machine.must("mount /mnt/fstab");
     replaces("fstab", "cairn-mount --reload /mnt/fstab");
@@ -133,7 +135,10 @@ fn a_crash_leaves_no_local_file(machine: &Machine) {
     let restarts = restarts.trim();
     machine.must("systemd-run --unit writer sh -c 'while :; do date >>/mnt/unit/log; sleep 0.05; done'");
     machine.must(&format!("kill -KILL $(systemctl show -P MainPID {UNIT})"));
-    machine.soon(&format!("[ $(systemctl show -P NRestarts {UNIT}) -gt {restarts} ] && systemctl is-active {UNIT}"));
+    machine.wait_until(
+        "the restart of the unit",
+        &format!("[ $(systemctl show -P NRestarts {UNIT}) -gt {restarts} ] && systemctl is-active {UNIT}"),
+    );
     machine.must(&format!("systemctl stop writer; systemctl stop {UNIT}"));
     machine.assert_protected();
 }
@@ -143,7 +148,7 @@ fn a_refused_start_leaves_another_file_system_mounted(machine: &Machine) {
     for other in ["-t tmpfs other", "-t cairn a-mount:/"] {
         let before = machine.must(&format!("journalctl --sync; {refusals}"));
         machine.must(&format!("mount {other} /mnt/unit; systemctl start --no-block {UNIT}"));
-        machine.soon(&format!("[ $({refusals}) -gt {} ]", before.trim()));
+        machine.wait_until("another refusal", &format!("[ $({refusals}) -gt {} ]", before.trim()));
         machine.must(&format!("systemctl stop {UNIT}; echo other >/mnt/unit/other; umount /mnt/unit"));
     }
 }

@@ -52,14 +52,17 @@ impl InstalledMachine {
         said
     }
 
-    /// Repeats a script until it succeeds. On a busy machine, the leader may not answer while it computes partition
-    /// tables.
-    pub(crate) fn soon(&self, script: &str) -> String {
-        wait_for(script, BOUND, || {
-            let (code, said) = self.run(script);
+    /// Waits for a condition. `check` succeeds once the condition holds, and must change nothing.
+    pub(crate) fn wait_until(&self, condition: &str, check: &str) {
+        wait_for(condition, BOUND, || {
+            let (code, said) = self.run(check);
             eprint!("{said}");
-            (code == 0).then_some(said)
-        })
+            (code == 0).then_some(())
+        });
+    }
+
+    pub(crate) fn wait_healthy(&self) {
+        self.wait_until("a healthy cluster", "cairnctl status --check");
     }
 
     /// Checks that a script fails for this cause, and leaves configurations, units and directories as they were.
@@ -71,11 +74,8 @@ impl InstalledMachine {
                      find /etc/cairn /srv /home /var/lib/cairn -maxdepth 1 -type d 2>&1 | sort
                      ls -A /mnt";
         let before = self.must(state);
-        let said = wait_for("an answer from the leader", BOUND, || {
-            let (code, said) = self.run(script);
-            assert_ne!(code, 0, "{script}: {said}");
-            (!said.contains("no metadata server gave an answer")).then_some(said)
-        });
+        let (code, said) = self.run(script);
+        assert_ne!(code, 0, "{script}: {said}");
         assert!(said.contains(cause), "{script}: {said}");
         assert_eq!(self.must(state), before, "{script}");
     }

@@ -75,14 +75,15 @@ fn commands_continue_after_an_interruption_at_every_step() {
     starts_without_some_disks(&machine);
 
     // Each token can be used once.
-    machine.soon("cairnctl token create --for mount >/srv/token");
+    machine.must("cairnctl token create --for mount >/srv/token");
     let files = "a-mount.key a-mount.pem a-mount.toml a-mount.env";
     persist(&machine, "cairnctl join --name a --mount /mnt/cairn </srv/token", files);
     machine.must("findmnt /mnt/cairn; systemctl disable --now cairn-mount@a-mount");
-    machine.soon("cairnctl status --check && cairnctl token create --for server >/srv/token");
+    machine.wait_healthy();
+    machine.must("cairnctl token create --for server >/srv/token");
     let join = format!("cairnctl join --name b --address {} </srv/token", own_loopback());
     persist(&machine, &join, "b-meta.key b-meta.pem b-meta.toml b-chunk.pem b-chunk.toml b-meta.members");
-    machine.soon("cairnctl node list | grep b-meta && cairnctl node list | grep b-chunk");
+    machine.wait_until("both new servers", "cairnctl node list | grep b-meta && cairnctl node list | grep b-chunk");
     machine.refuses(&join, "has already joined the cluster as b-meta and b-chunk");
     asks_before_a_restart(&machine);
     restores_and_joins_again(&machine, &join);
@@ -104,7 +105,7 @@ fn starts_without_some_disks(machine: &InstalledMachine) {
         machine.must(&released);
         machine.must(&format!("{repair}; systemctl start {CHUNK}"));
     }
-    machine.soon("cairnctl status --json | grep disk-failed");
+    machine.wait_until("the report of the missing disks", "cairnctl status --json | grep disk-failed");
     assert_eq!(machine.must("find /srv/a /srv/b -mindepth 1"), "", "the empty mount points are not written to");
     machine.must(&format!(
         "mount --bind /srv/store-a /srv/a; mount --bind /srv/store-b /srv/b; systemctl restart {CHUNK}"
@@ -129,15 +130,16 @@ fn restores_and_joins_again(machine: &InstalledMachine, join: &str) {
     let manual = include_str!("../../../docs/operations.md");
     let restore = manual.lines().find(|line| line.contains("meta restore /backup/cairn-DATE")).expect("the command");
     let restore = restore.replace("/backup/cairn-DATE", "/srv/backup").replace("meta1.toml", "a-meta.toml");
-    machine.soon("grep b-chunk /srv/data/a-chunk/access-list.json");
-    machine.soon("cairnctl meta backup /srv/backup");
+    machine.wait_until("the new access list", "grep b-chunk /srv/data/a-chunk/access-list.json");
+    machine.must("cairnctl meta backup /srv/backup");
     machine.must(&format!(
         "systemctl disable --now cairn-meta@a-meta cairn-meta@b-meta; find /srv/data/a-meta -mindepth 1 -delete
          cd /srv; cp data/a-chunk/access-list.json .; {restore}
          systemctl start cairn-meta@a-meta"
     ));
-    machine.soon("cairnctl token create --for server >/srv/token");
+    machine.wait_until("the election of the restored server", "cairnctl feature-level");
+    machine.must("cairnctl token create --for server >/srv/token");
     machine.refuses(join, "move /var/lib/cairn/b-meta elsewhere");
     machine.must(&format!("mv /var/lib/cairn/b-meta /srv/former; {join}"));
-    machine.soon("cairnctl node lead b-meta");
+    machine.must("cairnctl node lead b-meta");
 }

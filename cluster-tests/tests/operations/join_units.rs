@@ -21,14 +21,16 @@ fn units_get_paths_as_they_were_given_and_mount_two_clusters() {
     machine.refuses(&format!("{create} --disk /home/private/disk"), "cannot access /home/private");
     machine.must(&format!(r#"cd /srv; {create} --data-dir "data/$1" --disk "/home/disks/$1""#));
     machine.refuses(&create, "belongs to a cluster already");
-    let said = machine.soon(r#"cd /srv; cairnctl disk add --same-disk "more/$1""#);
+    machine.wait_healthy();
+    let said = machine.must(r#"cd /srv; cairnctl disk add --same-disk "more/$1""#);
     assert!(said.contains("the only chunk server") && said.contains("It was restarted"), "{said}");
-    machine.soon("cairnctl status --check && cairnctl token create --for mount --uses 2 >/srv/token");
+    machine.wait_healthy();
+    machine.must("cairnctl token create --for mount --uses 2 >/srv/token");
     let join = format!(r#"cd /mnt; cairnctl join --name a --address {address} --metrics --mount "$1" </srv/token"#);
     machine.must(&join);
     let options = machine.must(r#"findmnt -n -o OPTIONS --mountpoint "/mnt/$1""#);
     assert!(options.contains("nosuid,nodev"), "{options}");
-    machine.soon(WRITE);
+    machine.must(WRITE);
     machine.must(r#"ls "/srv/data/$1/a-meta/identity.toml" "/home/disks/$1/disk.toml" "/srv/more/$1/disk.toml""#);
 
     machine.refuses(&join, "has already joined the cluster as a-mount");
@@ -37,7 +39,7 @@ fn units_get_paths_as_they_were_given_and_mount_two_clusters() {
     machine.refuses(r#"cairnctl meta backup - >>"/mnt/$1/file""#, "on a mount of this cluster");
     assert_eq!(machine.must(r#"ls -A "/mnt/$1""#), "file\n");
 
-    machine.soon("cairnctl certificate revoke --role mount --name a-mount");
+    machine.must("cairnctl certificate revoke --role mount --name a-mount");
     machine.must("rm /etc/cairn/a-mount.pem /etc/cairn/a-mount.key");
     machine.refuses(&format!("{join} --allow-suid"), "a-mount.env has different settings");
     machine.must(&join);

@@ -124,13 +124,7 @@ impl Machines {
     }
 
     pub(crate) fn token(&self, arguments: &[&str]) -> String {
-        // On a busy machine, the leader may not answer while it computes a partition table.
-        let made = wait_for("an answer from the leader", BOUND, || {
-            let made = self.administrator(&[&["token", "create"], arguments].concat());
-            (!String::from_utf8_lossy(&made.stderr).contains("no metadata server gave an answer")).then_some(made)
-        });
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        String::from_utf8(made.stdout).expect("text").trim().to_owned()
+        succeeded(&self.administrator(&[&["token", "create"], arguments].concat())).trim().to_owned()
     }
 
     /// Stops the chunk server of this configuration, and starts it again.

@@ -250,7 +250,8 @@ fn the_unit_runs_a_gateway_without_privileges() {
     let gateway = SocketAddr::new(host, 9000);
     machine.must("getent passwd cairn-s3 || useradd --system cairn-s3");
     machine.must(&format!("cairnctl cluster create --name a --address {host} --replicas 1"));
-    machine.soon("cairnctl status --check && cairnctl token create --for gateway >/srv/token");
+    machine.wait_healthy();
+    machine.must("cairnctl token create --for gateway >/srv/token");
     machine.must(&format!("cairnctl join --name a --address {host} --metrics </srv/token"));
     let key = machine.must("cairnctl s3 key create a --user 0 --json");
     let key: S3Key = serde_json::from_str(&key).expect("a key");

@@ -25,22 +25,17 @@ impl Inside {
     fn start(cluster: &DevCluster, call_timeout: Duration) -> Self {
         let point = cluster.outside().join(format!("inside-{}", call_timeout.as_secs()));
         std::fs::create_dir(&point).expect("mkdir");
-        let mut command = Command::new("unshare");
-        command
+        let unshare = Command::new("unshare")
             .args(["--pid", "--fork", "--kill-child"])
             .arg(program("cairn-mount"))
             .arg("--config")
             .arg(cluster.config("mount2"))
             .args(["--metrics", "127.0.0.1:0", "--call-timeout-s", &call_timeout.as_secs().to_string()])
-            .arg(&point);
-        let mut inside = Self { unshare: command.spawn().expect("unshare starts"), point };
-        wait_for("the mount", TIMEOUT, || {
-            // The call timeout also limits the start, and a busy machine can exceed a short one.
-            if call_timeout < CALL_TIMEOUT && inside.unshare.try_wait().expect("its status").is_some() {
-                inside.unshare = command.spawn().expect("unshare starts");
-            }
-            inside.is_mounted().then_some(())
-        });
+            .arg(&point)
+            .spawn()
+            .expect("unshare starts");
+        let inside = Self { unshare, point };
+        wait_for("the mount", TIMEOUT, || inside.is_mounted().then_some(()));
         inside
     }
 

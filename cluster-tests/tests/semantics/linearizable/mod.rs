@@ -19,7 +19,7 @@
 //! number of links of a change that runs on its mount before that has returned. Kinds of names
 //! never change and directories keep their depth (see [`worker`]). Times, stores through mappings and
 //! the reason that a refused call names are not looked at. A path lookup may see the old state of an entry while its own
-//! mount changes that entry (see [`entry_race`]).
+//! mount changes that entry (see [`entry_race`]). [`exceptions`] limits how many observations these exceptions cover.
 //!
 //! A call that was given up (ETIMEDOUT) may happen at any later time, or never.
 
@@ -32,6 +32,7 @@ use rand::Rng;
 
 mod content;
 mod entry_race;
+mod exceptions;
 mod handle;
 mod recorder;
 mod worker;
@@ -130,19 +131,7 @@ fn judge(cluster: &DevCluster, mut seen: Seen, longest: Duration) {
         "{calls} calls, {} unknown; {beside} began beside another, {other} beside one of the other mount",
         seen.unknown
     );
-    let sizes = seen.leave_out_sizes_beside_growth();
-    eprintln!("{sizes} sizes and ends of reads beside a truncate to more on the same mount are not judged");
-    let early = seen.take_in_reads_from_pages();
-    eprintln!("{early} pages read while a write to them ran on the same mount are not judged");
-    let widened = entry_race::widen_lookups(&mut seen.path_lookups, &seen.operations);
-    seen.operations.append(&mut seen.path_lookups);
-    eprintln!("{widened} path lookups began while their own mount was changing the same entry");
-    let stats = seen.leave_out_stats_beside_changes();
-    eprintln!("{stats} stats beside a change of names on the same mount are not judged");
-    let twice = seen.judge_names_listed_twice();
-    eprintln!("{twice} names were taken by another file while a listing ran, and shown for both");
-    eprintln!("{} reads were cut at an older size by the kernel, and are not judged", seen.cut);
-    eprintln!("{} calls met a directory that Linux was taking to another name, and are not judged", seen.stale);
+    exceptions::apply(&mut seen);
     eprintln!("longest call: {:?} ({})", seen.longest.0, seen.longest.1);
     seen.operations.sort_by_key(|operation| operation.begin);
     let start = Instant::now();

@@ -50,7 +50,7 @@ pub use own_mount::OwnMount;
 pub use pause::{PauseMeter, Pauses};
 pub use power_loss_host::PowerLossHost;
 pub use process::{Slowed, Stopped, is_alive};
-pub use programs::{program, release_directory, require_program, require_sqlite, run};
+pub use programs::{program, release_directory, released_programs, require_program, require_sqlite, run};
 pub use s3_request::{S3Connection, S3Key, S3Response};
 pub use seed::Seed;
 pub use size::size;

@@ -17,6 +17,16 @@ pub fn release_directory() -> PathBuf {
     tools_directory().with_file_name("release")
 }
 
+/// Returns the directory with the programs of a former release.
+///
+/// # Panics
+/// If they were not built.
+pub fn released_programs(release: &str) -> PathBuf {
+    let directory = release_directory().join(format!("released-{release}"));
+    assert!(directory.join("cairnctl").exists(), "release {release} is not built; run deploy/released {release}");
+    directory
+}
+
 /// Returns the path of one of Cairn's programs or test tools. Tests run the product as users build it, so it comes
 /// from the release build, or from the directory in `CAIRN_PROGRAMS`.
 ///

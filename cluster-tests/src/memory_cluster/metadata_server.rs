@@ -156,7 +156,7 @@ impl MetadataServer {
             timeout: BOUND,
             from: None,
             certificate: None,
-            version: WireVersion::V3,
+            version: WireVersion::ALL[0],
             header,
             payload,
         };

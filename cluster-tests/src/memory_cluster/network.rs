@@ -158,7 +158,7 @@ impl MemoryCluster {
             timeout,
             from: None,
             certificate: None,
-            version: WireVersion::V3,
+            version: WireVersion::ALL[0],
             header,
             payload: Bytes::new(),
         };

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{program, release_directory, wait_for};
+use cairn_cluster_tests::harness::{program, released_programs, wait_for};
 use cairn_net::identity::{ClusterAuthority, Identity, MemberKey, Validity};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::request;
@@ -270,7 +270,7 @@ fn revoked_servers_get_no_more_data() {
 
 #[test]
 fn machines_that_joined_with_release_0_2_0_keep_their_access() {
-    let mut machines = Machines::with_programs_in(release_directory().join("released-0.2.0"), 1);
+    let mut machines = Machines::with_programs_in(released_programs("0.2.0"), 1);
     for (machine, role) in [(2, "admin"), (3, "mount"), (4, "admin")] {
         succeeded(&join(&machines, machine, &["--for", role]));
     }

@@ -4,6 +4,8 @@
 //! The addresses of a stored cluster are part of its data, so only one test may use each archive.
 
 mod administration;
+mod objects;
+mod snapshots;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,6 +17,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, program, wait_for};
 use cairn_cluster_tests::oracle::listing;
+use cairn_meta::namespace::feature_level::{Feature, OFFERED_FEATURE_LEVEL};
 use cairn_runtime::telemetry::metric_names;
 use serde_json::Value;
 
@@ -88,7 +91,7 @@ fn change(mount: &Path) -> Changed {
 }
 
 /// The newest feature level of these programs.
-const NEWEST: u64 = 6;
+const NEWEST: u64 = OFFERED_FEATURE_LEVEL as u64;
 
 struct Release {
     commit: &'static str,
@@ -98,6 +101,7 @@ struct Release {
 
 const RELEASE_0_1_0: Release = Release { commit: "5f01e99", feature_level: 1 };
 const RELEASE_0_2_0: Release = Release { commit: "9e65546", feature_level: 5 };
+const RELEASE_0_3_0: Release = Release { commit: "a51d6af3", feature_level: 6 };
 
 impl Release {
     fn file(&self, name: &str) -> PathBuf {
@@ -125,7 +129,9 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
     same("what was not changed", &stored, &after, |path| touched.contains(path));
     assert!(!mount.join(REMOVED).exists() && !mount.join(RENAMED).exists());
     assert_eq!(feature_level(&cluster, false), release.feature_level, "stored data waits for its administrator");
-    cluster.assert_refused(&["du", "/"], "cairnctl feature-level --raise");
+    if release.feature_level < Feature::Quotas.level().into() {
+        cluster.assert_refused(&["du", "/"], "cairnctl feature-level --raise");
+    }
     assert_eq!(feature_level(&cluster, true), NEWEST);
 
     // The new mount has nothing cached.
@@ -184,6 +190,30 @@ fn three_killed_servers_of_0_2_0_keep_their_data_settings_backup_fields_and_metr
         administration::check_revocation(cluster);
     });
     administration::check_backup(&cluster, &lines_of(&RELEASE_0_2_0.file("three.txt")));
+}
+
+#[test]
+fn a_killed_server_of_0_3_0_keeps_its_snapshots_quotas_objects_volumes_fields_and_metrics() {
+    let release = &RELEASE_0_3_0;
+    let handles = fs::read_to_string(release.file("handles.json")).expect("read");
+    let handles: Value = serde_json::from_str(&handles).expect("JSON");
+    let cluster = open_and_change(release, "one", Shape::of(1), |cluster| {
+        check_fields_with_locks(cluster, release);
+        check_metrics(cluster, release);
+        snapshots::check_contents(&cluster.mount(1), release);
+    });
+    snapshots::check_contents(&cluster.mount(1), release);
+    snapshots::check_settings(&cluster);
+    snapshots::check_send_files(&cluster, release);
+    objects::check(&cluster, &handles);
+    check_fields(&cluster, &release.file("answers-changes.json"));
+    let handle = |name: &str| handles[name].as_str().expect("a handle");
+    crate::csi::check_stored_volume(cluster, handle("volume"), handle("volume_snapshot"), |cluster| {
+        let restored = administration::restore_backup(cluster);
+        let found = wait_for("the chunk server to return", BOUND, || listing::lines(restored.point()).ok());
+        same("after the restore", &lines_of(&release.file("one.txt")), &found, |_| false);
+        snapshots::check_contents(restored.point(), release);
+    });
 }
 
 /// Checks the fields of `answers.json` while one lock is held and another is waited for.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{PauseMeter, drop_cached_pages, is_alive, program, release_directory, wait_for};
+use cairn_cluster_tests::harness::{PauseMeter, drop_cached_pages, is_alive, program, released_programs, wait_for};
 use serde_json::Value;
 
 use crate::quotas::{df, write_until_refused};
@@ -30,14 +30,7 @@ struct Upgraded {
 impl Upgraded {
     /// Starts a cluster of a release with one mount, and writes a file.
     fn start(release: &str) -> Self {
-        let old = release_directory().join(format!("released-{release}"));
-        for name in ["cairn-meta", "cairn-chunk", "cairn-mount", "cairnctl"] {
-            assert!(
-                old.join(name).exists(),
-                "{} has no {name} of release {release}: run deploy/released",
-                old.display()
-            );
-        }
+        let old = released_programs(release);
         let folder = tempfile::Builder::new().prefix("cairn-upgrade-").tempdir().expect("temporary folder");
         let cluster = Self { folder, old };
         cluster.formerly(&["dev", "up", "--mount", cluster.path("mount1").to_str().expect("UTF-8")]);
@@ -103,12 +96,12 @@ impl Upgraded {
         assert!(pauses.longest < PAUSE, "{pauses:?}");
     }
 
-    /// The old mount gets ENOSPC in a full directory, and sees the quota of its granted directory in `df`.
-    fn check_quota_of_old_mount(&self) {
+    /// The old mount gets `error` in a full directory, and sees the quota of its granted directory in `df`.
+    fn check_quota_of_old_mount(&self, error: ErrorKind) {
         let (mount, limited) = (self.path("mount1"), self.path("mount1/limited"));
         fs::create_dir(&limited).and_then(|()| fs::File::open(&limited)?.sync_all()).expect("mkdir");
         self.now(&["quota", "set", "/limited", "--bytes", "1M"]);
-        assert_eq!(write_until_refused(&limited.join("stream")), ErrorKind::StorageFull);
+        assert_eq!(write_until_refused(&limited.join("stream")), error);
         // The granted directory of an unrestricted client is the root.
         self.now(&["quota", "set", "/", "--bytes", "1T"]);
         wait_for("`df` to show the quota", BOUND, || (df(&mount)[0] == 1 << 40).then_some(()));
@@ -189,6 +182,23 @@ fn a_cluster_is_updated_from_0_2_0_while_it_is_used() {
     let file = cluster.path("mount1/from-before");
     drop_cached_pages(&file);
     assert!(fs::read(file).expect("read") == vec![3; 5_000_000]);
-    cluster.check_quota_of_old_mount();
+    cluster.check_quota_of_old_mount(ErrorKind::StorageFull);
+    cluster.update_mount();
+}
+
+/// `handover::planned` tests how a client of this release hands its mount over.
+#[test]
+fn a_cluster_is_updated_from_0_3_0_while_it_is_used() {
+    let cluster = Upgraded::start("0.3.0");
+    cluster.formerly(&["snapshot", "create", "/", "before"]);
+    cluster.update_servers("0.3.0");
+    // The older `cairnctl` still administers the cluster.
+    cluster.formerly(&["snapshot", "create", "/", "after"]);
+    for mount in ["mount1", "mount2"] {
+        assert!(
+            fs::read(cluster.path(mount).join(".snapshots/before/from-before")).expect("read") == vec![3; 5_000_000]
+        );
+    }
+    cluster.check_quota_of_old_mount(ErrorKind::QuotaExceeded);
     cluster.update_mount();
 }

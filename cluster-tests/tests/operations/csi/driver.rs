@@ -68,7 +68,11 @@ impl Driver {
     }
 
     pub(super) fn without_roles() -> Self {
-        let cluster = DevCluster::with_shape(Shape::of(1));
+        Self::on(DevCluster::with_shape(Shape::of(1)))
+    }
+
+    /// Prepares a cluster with one metadata server for the driver, and starts no role.
+    pub(super) fn on(cluster: DevCluster) -> Self {
         let home = cluster.outside();
         enable_joining(&cluster);
         for _ in 0..2 {

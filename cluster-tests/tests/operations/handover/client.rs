@@ -101,6 +101,11 @@ impl Client {
 
     /// Starts a client that uses only the features of a Linux release.
     pub(super) fn as_linux(cluster: &DevCluster, release: Option<&str>, flags: &[&str]) -> Self {
+        Self::of_program(cluster, &program("cairn-mount"), release, flags)
+    }
+
+    /// Does the same with another build of `cairn-mount`.
+    pub(super) fn of_program(cluster: &DevCluster, build: &Path, release: Option<&str>, flags: &[&str]) -> Self {
         let (outside, sockets) = (cluster.outside(), tempfile::tempdir_in("/dev/shm").expect("a directory"));
         let mut this = Self {
             point: outside.join("kept"),
@@ -117,7 +122,7 @@ impl Client {
             this.flags.extend(["--metrics", "127.0.0.1:0"].map(str::to_owned));
         }
         fs::copy(cluster.config("mount1"), &this.config).expect("copy");
-        symlink(program("cairn-mount"), &this.program).expect("symlink");
+        symlink(build, &this.program).expect("symlink");
         fs::create_dir(&this.point).expect("mkdir");
         let mut command = this.command(&[]);
         command.envs(release.map(|release| ("CAIRN_MOUNT_AS_LINUX", release)));
@@ -127,6 +132,18 @@ impl Client {
             this.wait_until_supervised();
         }
         this
+    }
+
+    /// Replaces the program, as the installation of a package does. Running processes are not affected.
+    pub(super) fn install(&self, build: &Path) {
+        fs::remove_file(&self.program).and_then(|()| symlink(build, &self.program)).expect("symlink");
+    }
+
+    /// Returns whether the current client runs this build.
+    pub(super) fn runs(&self, build: &Path) -> bool {
+        let running = fs::read_link(format!("/proc/{}/exe", self.pid())).expect("the client's program");
+        // A build may have replaced the file since the client started.
+        running.parent() == build.canonicalize().expect("the program").parent()
     }
 
     /// Returns the command line of the first client, with more flags.

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, SharedMapping, free_address, own_loopback, run, said, wait_for,
+    DevCluster, Locker, SharedMapping, free_address, own_loopback, program, released_programs, run, said, wait_for,
 };
 use cairn_runtime::mount_control::Ending;
 use rustix::mount::{UnmountFlags, unmount};
@@ -229,4 +229,43 @@ fn a_mount_of_an_inode_keeps_its_root_when_the_directory_is_renamed() {
     fs::rename(whole.join("volume"), whole.join("moved")).expect("rename");
     client.reload();
     assert_eq!(fs::read_to_string(client.point.join("file")).expect("read"), "here");
+}
+
+#[test]
+fn a_client_of_0_3_0_hands_its_mount_over_but_cannot_take_it_back() {
+    let (cluster, old, new) = (small_cluster(), released_programs("0.3.0").join("cairn-mount"), program("cairn-mount"));
+    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
+    keeps_everything(&cluster, &mut client, |client| {
+        client.install(&new);
+        client.reload();
+    });
+    assert!(client.runs(&new));
+
+    let (file, pid) = (open(&client.point.join("open")), client.pid());
+    file.write_all_at(b"one", 0).expect("write");
+    client.install(&old);
+    let (status, text) = client.try_reload();
+    assert!(status != 0 && text.contains("but this program reads version 1"), "{text}");
+    assert_eq!(client.pid(), pid);
+
+    // The supervisor of the release also replaces today's client after a crash.
+    client.install(&new);
+    client.wait_until_supervised();
+    file.sync_all().expect("fsync");
+    client.kill();
+    file.write_all_at(b" two", 3).and_then(|()| file.sync_all()).expect("write");
+    assert_eq!(fs::read_to_string(cluster.mount(1).join("open")).expect("read"), "one two");
+}
+
+#[test]
+fn a_client_of_0_3_0_that_crashes_after_an_upgrade_is_replaced() {
+    let (cluster, old, new) = (small_cluster(), released_programs("0.3.0").join("cairn-mount"), program("cairn-mount"));
+    let mut client = Client::of_program(&cluster, &old, None, &["--supervise"]);
+    let file = open(&client.point.join("open"));
+    file.write_all_at(b"one", 0).and_then(|()| file.sync_all()).expect("write");
+    client.install(&new);
+    client.kill();
+    assert!(client.runs(&new));
+    file.write_all_at(b" two", 3).and_then(|()| file.sync_all()).expect("write");
+    assert_eq!(fs::read_to_string(cluster.mount(1).join("open")).expect("read"), "one two");
 }

@@ -1,4 +1,4 @@
-//! Checks of what an administrator had set up in the stored clusters of release 0.2.0.
+//! Checks of what an administrator had set up in the stored clusters.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,7 +27,7 @@ const REVOKED_S: i64 = 1_798_282_524;
 const ONLY_IN_BACKUP: &str = "/kept 100644 65541 1 0:0 300000 586 1798282524.712858057 1798282524.712858057 \
                               1798282524.689182312 0555c5046da791d1450e9663dabe44ef";
 
-fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
+pub(super) fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
     let output = cluster.command(arguments).arg("--json").output().expect("cairnctl starts");
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     serde_json::from_slice(&output.stdout).expect("JSON")
@@ -100,10 +100,9 @@ pub(super) fn check_revocation(cluster: &DevCluster) {
     });
 }
 
-/// Replaces all metadata servers by one that is restored from the stored backup, which was made before `/late`. The
-/// restored tree must include the data that was overwritten or removed since.
-pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
-    let lost = ["meta1", "meta2", "meta3"].map(str::to_owned);
+/// Replaces all metadata servers by one that is restored from the stored backup, and returns a new mount.
+pub(super) fn restore_backup(cluster: &DevCluster) -> OwnMount {
+    let lost = Vec::from_iter(cluster.servers().into_iter().filter(|name| name.starts_with("meta")));
     cluster.kill9_all(&lost);
     lost.iter().for_each(|name| fs::remove_dir_all(cluster.data().join(name)).expect("remove"));
     let mut restore = Command::new(program("cairn-meta"));
@@ -114,8 +113,13 @@ pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
         .arg(cluster.data().join("metadata.backup")));
     cluster.prepare_start("meta1").go();
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
+    OwnMount::nearby(cluster, "restored", &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"])
+}
 
-    let mount = OwnMount::nearby(cluster, "restored", &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);
+/// The backup of release 0.2.0 was made before `/late`. The restored tree must include the data that was overwritten or
+/// removed since.
+pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
+    let mount = restore_backup(cluster);
     let restored = wait_for("the chunk servers to return", BOUND, || listing::lines(mount.point()).ok());
     let mut expected: Vec<String> = stored.iter().filter(|line| !line.starts_with("/late")).cloned().collect();
     expected.push(ONLY_IN_BACKUP.to_owned());

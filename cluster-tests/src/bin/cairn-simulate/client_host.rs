@@ -94,7 +94,7 @@ fn start_programs(client: &Client, filesystem: &Arc<Filesystem>, seeds: Vec<u64>
         tokio::spawn(Worker::new(mount.clone(), *life, workload.clone(), seed).run());
     }
     if workload.snapshots.lock().is_enabled {
-        tokio::spawn(SnapshotProgram::new(mount.clone(), workload.clone(), chance).run());
+        tokio::spawn(SnapshotProgram::new(mount.clone(), *life, workload.clone(), chance).run());
     }
     tokio::spawn(Reader::new(mount.clone(), *life, workload.clone(), chance).run());
     mount

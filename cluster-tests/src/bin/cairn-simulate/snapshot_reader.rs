@@ -2,11 +2,13 @@
 //! every time. A file that did not change from before a snapshot was requested until after it was acknowledged has
 //! exactly its contents in that snapshot, even if the client had only buffered them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
 use cairn_client::snapshots::SnapshotFile;
+use cairn_cluster_tests::checker::Life;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
@@ -22,37 +24,44 @@ use crate::workload::{Activity, MAX_CELLS, Phase, Workload};
 /// The program of one client.
 pub(crate) struct SnapshotProgram {
     mount: Mount,
+    life: Life,
     workload: Arc<Workload>,
     dice: StdRng,
 }
 
+/// Returns what differs after any change of a file.
+fn state(file: &Attributes) -> impl PartialEq + use<> {
+    (file.inode, file.size, file.mtime, file.ctime)
+}
+
 impl SnapshotProgram {
-    pub(crate) fn new(mount: Mount, workload: Arc<Workload>, seed: u64) -> Self {
-        Self { mount, workload, dice: StdRng::seed_from_u64(seed ^ 0x5a9) }
+    pub(crate) fn new(mount: Mount, life: Life, workload: Arc<Workload>, seed: u64) -> Self {
+        Self { mount, life, workload, dice: StdRng::seed_from_u64(seed ^ 0x5a9) }
     }
 
     /// Reads snapshots until the workers begin their inspection.
     pub(crate) async fn run(mut self) {
+        // For each name, the file's attributes, and the first request for a snapshot since the file has had them.
+        let mut watched = BTreeMap::<i32, (Attributes, u64)>::new();
         while self.workload.phase() == Phase::Work {
             // The other activities depend on no query reaching the leader between their steps.
             if self.workload.activity() != Activity::Anything {
                 self.pause().await;
                 continue;
             }
-            // The workers rarely leave a file alone for long, so the program watches all files for a short time.
-            let mut watched = Vec::new();
+            // The workers rarely leave a file alone for long, so the program watches all files in short intervals.
             for number in 0..FILE_NAMES {
                 let name = Name::new(format!("f{number}").into_bytes()).expect("a name");
-                watched.extend(self.live_attributes(&name).await.map(|before| (name, before)));
-            }
-            let first_request = self.workload.snapshots.lock().requested;
-            self.pause().await;
-            let created = self.workload.snapshots.lock().of_root.range(first_request..).next().map(|(_, id)| *id);
-            if let Some(snapshot) = created {
-                for (name, before) in watched {
-                    self.compare_if_unchanged(snapshot, name, before).await;
+                let Some(now) = self.live_attributes(&name).await else { continue };
+                let unchanged = watched.remove(&number).filter(|(before, _)| state(before) == state(&now));
+                let (before, first) = unchanged.unwrap_or_else(|| (now, self.workload.snapshots.lock().requested));
+                let created = self.workload.snapshots.lock().of_root.range(first..).next().map(|(_, id)| *id);
+                match created {
+                    Some(snapshot) => _ = self.compare_if_unchanged(snapshot, name, before).await,
+                    None => _ = watched.insert(number, (before, first)),
                 }
             }
+            self.pause().await;
             if self.dice.random_bool(0.2) {
                 self.browse().await;
             }
@@ -74,8 +83,8 @@ impl SnapshotProgram {
         let length = self.longest_file();
         let live = self.mount.enter().await.read(RequestId::random(), before.inode, 0, length).await.ok()?;
         let after = self.live_attributes(&name).await?;
-        let state = |file: Attributes| (file.inode, file.size, file.mtime, file.ctime);
-        if state(before) != state(after) {
+        // This client may have seen its own changes that a revocation has kept out of the snapshot.
+        if state(&before) != state(&after) || self.workload.revocations.was_revoked(self.life) {
             return None;
         }
         let mounted = self.mount.enter().await;

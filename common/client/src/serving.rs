@@ -4,9 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_proto::ids::RequestId;
 use parking_lot::RwLock;
 
-use crate::filesystem::Filesystem;
+use crate::cluster::ClientError;
+use crate::filesystem::writeback::SyncScope;
+use crate::filesystem::{Caller, Filesystem};
 
 /// The interval at which a waiting call checks whether it can continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -34,6 +37,26 @@ impl Serving {
                 return core;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Implements fsync(2) or fdatasync(2) like [`Filesystem::sync_with_scope`]. If the session ends during the call,
+    /// only the next `Filesystem` knows whether the changes are kept, so the call is repeated there.
+    pub async fn sync(&self, request: RequestId, handle: u64, wanted: SyncScope) -> Result<(), ClientError> {
+        loop {
+            let core = self.ready().await;
+            if let Some(result) = core.sync_with_scope(request, &*core.handle(handle)?, wanted).await {
+                return result;
+            }
+        }
+    }
+
+    /// Works like [`Self::sync`] for a directory.
+    pub async fn sync_mount(&self, caller: Caller) -> Result<(), ClientError> {
+        loop {
+            if let Some(result) = self.ready().await.sync_mount(caller).await {
+                return result;
+            }
         }
     }
 

@@ -469,11 +469,7 @@ impl fuser::Filesystem for FuseAdapter {
     fn fsync(&self, req: &Request, _ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
         let wanted = if datasync { SyncScope::Bytes } else { SyncScope::Everything };
         let (serving, request) = (self.serving.clone(), caller(req).request);
-        let work = async move {
-            let filesystem = serving.ready().await;
-            let handle = filesystem.handle(fh.0)?;
-            filesystem.sync_with_scope(request, &handle, wanted).await
-        };
+        let work = async move { serving.sync(request, fh.0, wanted).await };
         let serving = self.serving.clone();
         self.run_on_runtime("fsync", request, work, move |result| {
             reply_empty(reply, result);
@@ -555,7 +551,7 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn fsyncdir(&self, req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let (syncing, serving, caller) = (self.serving.clone(), self.serving.clone(), caller(req));
-        let work = async move { syncing.ready().await.sync_mount(caller).await };
+        let work = async move { syncing.sync_mount(caller).await };
         self.run_on_runtime("fsyncdir", caller.request, work, move |result| {
             reply_empty(reply, result);
             if result.is_err() {

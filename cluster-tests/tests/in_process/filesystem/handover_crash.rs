@@ -140,7 +140,8 @@ async fn a_failure_outlasts_a_crash_between_an_fsync_and_its_reply() {
         write(before, number, 0, &[1; 100_000]).await;
         cluster.refused_puts.store(1, Ordering::SeqCst);
         let handle = before.handle(number).expect("an open file");
-        before.sync_with_scope(REQUEST, &handle, SyncScope::Everything).await.expect_err("the block is refused");
+        let synced = before.sync_with_scope(REQUEST, &handle, SyncScope::Everything).await;
+        synced.expect("the session continues").expect_err("the block is refused");
         if has_replied {
             handle.note_reported_failures();
         }

@@ -372,10 +372,10 @@ forward! { directories: Directories {
 forward! { writeback: Writeback {
     fn note_reported_losses();
     async fn sync_directory(caller: Caller) -> Result<()>;
-    async fn sync_mount(caller: Caller) -> Result<()>;
+    async fn sync_mount(caller: Caller) -> Option<Result<()>>;
     async fn flush(request: RequestId, handle: &FileHandle) -> Result<()>;
     async fn sync(request: RequestId, handle: &FileHandle) -> Result<()>;
-    async fn sync_with_scope(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<()>;
+    async fn sync_with_scope(request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Option<Result<()>>;
 }}
 
 forward! { updates: Updates {

@@ -46,12 +46,12 @@ impl Writeback {
 
     /// Implements fsync(2). When this returns, all earlier writes are on stable storage (guarantee P2).
     pub async fn sync(&self, request: RequestId, handle: &FileHandle) -> Result<(), ClientError> {
-        self.sync_with_scope(request, handle, SyncScope::Everything)
-            .await
-            .inspect_err(|_| handle.note_reported_failures())
+        let result = self.sync_with_scope(request, handle, SyncScope::Everything).await;
+        result.ok_or_else(|| self.shared.session_is_over())?.inspect_err(|_| handle.note_reported_failures())
     }
 
-    /// Implements fsync(2) or fdatasync(2), depending on `wanted`.
+    /// Implements fsync(2) or fdatasync(2), depending on `wanted`. Returns `None` if the session has ended. The call
+    /// has then reported nothing, and can be repeated on the next `Filesystem`.
     ///
     /// After an error has reached the application, the caller calls [`FileHandle::note_reported_failures`]. If the
     /// client dies before that, its successor repeats the fsync and must still find the failure in the journal.
@@ -60,11 +60,11 @@ impl Writeback {
         request: RequestId,
         handle: &FileHandle,
         wanted: SyncScope,
-    ) -> Result<(), ClientError> {
+    ) -> Option<Result<(), ClientError>> {
         let result = self.sync_handle(request, handle, wanted).await;
         // A call that has timed out can no longer report a failure to the application.
-        check_deadline("fsync")?;
-        handle.take_failure().map_or(result, Err)
+        let report = || check_deadline("fsync").and_then(|()| handle.take_failure().map_or(result, Err));
+        (!self.shared.backend.is_fenced()).then(report)
     }
 
     async fn sync_handle(&self, request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<(), ClientError> {
@@ -77,19 +77,21 @@ impl Writeback {
     /// Implements fsync(2) on a directory. Stores all of this client's pending changes, because the kernel does not
     /// forward sync(2) to the client. Fails once after any loss on this mount.
     pub async fn sync_directory(&self, caller: Caller) -> Result<(), ClientError> {
-        self.sync_mount(caller).await.inspect_err(|_| self.note_reported_losses())
+        self.sync_mount(caller)
+            .await
+            .ok_or_else(|| self.shared.session_is_over())?
+            .inspect_err(|_| self.note_reported_losses())
     }
 
-    /// Works like [`Self::sync_directory`]. After an error has reached the application, the caller calls
-    /// [`Self::note_reported_losses`].
-    pub async fn sync_mount(&self, caller: Caller) -> Result<(), ClientError> {
+    /// Works like [`Self::sync_directory`], but returns `None` if the session has ended. After an error has reached the
+    /// application, the caller calls [`Self::note_reported_losses`].
+    pub async fn sync_mount(&self, caller: Caller) -> Option<Result<(), ClientError>> {
         let result = self.sync_all(caller.request).await;
-        check_deadline("fsync")?;
-        // The recovery may not see what a `Filesystem` reports after the end of its session.
-        if !self.shared.backend.is_fenced() && self.shared.files.losses.take(WHOLE_MOUNT) {
-            return result.and(Err(FsError::Io.into()));
-        }
-        result
+        let report = || {
+            check_deadline("fsync")?;
+            if self.shared.files.losses.take(WHOLE_MOUNT) { result.and(Err(FsError::Io.into())) } else { result }
+        };
+        (!self.shared.backend.is_fenced()).then(report)
     }
 
     /// Records in the journal that an fsync of a directory has reported the losses.

@@ -23,6 +23,9 @@ pub(crate) struct AffectedInodes {
     pub(super) returned: BTreeSet<InodeId>,
     /// The files that have lost their last link.
     pub(super) last_names: BTreeSet<InodeId>,
+    /// The unlinked files that their last close has deleted. No client can reach them, so they need neither a mutation
+    /// fence nor a recall. Otherwise a batch with such a close would wait for the client that has unlinked the file.
+    pub(super) closed_orphans: BTreeSet<InodeId>,
 }
 
 impl AffectedInodes {
@@ -43,6 +46,7 @@ impl AffectedInodes {
                 refused.insert(inode);
             }
         }
+        refused.retain(|inode| !self.closed_orphans.contains(inode) || self.last_names.contains(inode));
         refused.extend(self.last_names.iter().filter(|inode| !has_openers && !self.created.contains(inode)));
         if refused.is_empty() { Ok(()) } else { Err(Fault::OutsideFence(refused.into_iter().collect())) }
     }

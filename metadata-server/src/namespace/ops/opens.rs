@@ -280,6 +280,9 @@ pub(super) fn close(state: &mut State<'_, '_>, session: SessionId, id: InodeId) 
     if inode.links != 0 {
         return Err(corrupt(format!("orphan {id} has {} links", inode.links)));
     }
+    if state.features()?.has(Feature::Claims) {
+        state.affected.closed_orphans.insert(id);
+    }
     removal::remove_inode(state, id, inode)
 }
 

@@ -228,3 +228,24 @@ fn level_6_has_no_claims() {
     assert_eq!(scene.resume(1), None);
     scene.machine.check();
 }
+
+#[test]
+fn a_logged_last_close_needs_no_recall_of_the_session_that_has_unlinked_the_file() {
+    let mut machine = Machine::new();
+    machine.act(Action::RaiseFeatureLevel { level: Feature::Claims.level() });
+    let (reader, remover) = (machine.open_session(), machine.open_session());
+    let file = machine.create(remover, InodeId::ROOT, "file", NewNode::File, None).inode;
+    machine.mutate(remover, Mutation::Hold { inodes: vec![file] }).unwrap();
+    machine.act(Action::Mutate {
+        stamp: Stamp { session: remover, epoch: SessionEpoch(1), slot: SlotId(1), sequence: 1 },
+        mutation: Mutation::Unlink { parent: InodeId::ROOT, name: named("file") },
+        pinned: vec![InodeId::ROOT, file],
+        keep_open: Some(vec![reader]),
+        taken_for: Vec::new(),
+    });
+    assert_eq!(read::exclusive_holder(&machine.base, file).unwrap(), Some(remover));
+    let mut scene = Scene { machine, holder: reader, other: remover, file };
+    assert_eq!(scene.replay(vec![Mutation::Release { opens: vec![(file, OpenMode::Read)] }]), []);
+    assert_eq!(read::inode(&scene.machine.base, file).unwrap(), None);
+    scene.machine.check();
+}

@@ -326,11 +326,13 @@ async fn evict(
     peer: &PeerIdentity,
     session: SessionId,
 ) -> Result<(), ServiceError> {
-    let record = {
+    let client = {
         let view = context.fresh_view().await?;
-        cluster::session(&*view, session).map_err(broken)?
+        // An expired session has only its owner left. The eviction prevents its client from resuming it.
+        let owner = access::session_owner(&*view, session).map_err(broken)?;
+        cluster::session(&*view, session).map_err(broken)?.map(|record| record.client).or(owner)
     };
-    let Some(record) = record else { return Err(lease_report::no_session(session)) };
-    tracing::warn!(request = request.0, by = peer.name, %session, client = record.client, "evicting a session");
+    let Some(client) = client else { return Err(lease_report::no_session(session)) };
+    tracing::warn!(request = request.0, by = peer.name, %session, client, "evicting a session");
     session_end::evict(context, leader, request, session).await
 }

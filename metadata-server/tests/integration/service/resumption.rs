@@ -152,3 +152,17 @@ async fn a_session_that_is_being_evicted_is_not_resumed() {
     assert_eq!(mount.resume().await.err(), fenced(&mount));
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_session_can_be_evicted() {
+    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let (mount, admin) = (cluster.renewed_mount("expired").await, cluster.client(Role::Admin, "root"));
+    mount.create("file", Some(OpenMode::Write)).await;
+    sleep(310 * SECOND).await;
+    assert!(!exists(&cluster, &mount).await);
+    let evict = || admin.admin(AdminRequest::EvictSession { session: mount.session });
+    assert_eq!(evict().await, Ok(AdminReply::Done));
+    assert_eq!(mount.resume().await.err(), fenced(&mount));
+    assert!(evict().await.is_err(), "nothing is left of the session");
+    cluster.stop().await;
+}

@@ -114,7 +114,8 @@ impl Session {
         deadline: Instant,
     ) -> Result<MetadataReply, ClientError> {
         self.until_thawed().await;
-        if *self.fenced.borrow() {
+        // The end of a session is a common cause of losses, so the leader accepts their report afterwards.
+        if *self.fenced.borrow() && !matches!(message, MetadataRequest::ReportLosses { .. }) {
             return Err(ClientError::SessionFenced { session: self.id });
         }
         let result = self.channel.call(what, request, message, deadline).await;

@@ -190,8 +190,9 @@ impl KernelWrites {
     /// If a quota has refused mapped pages, no acknowledged change is lost, and overwriting must still work.
     fn handle_for(&self, write: &KernelWrite) -> Result<Arc<FileHandle>, ClientError> {
         let handle = self.handles.handle(write.handle)?;
+        let is_loss = |error: &ClientError| !is_over_quota(error) || self.shared.files.losses.has(write.inode);
         match handle.check_intact() {
-            Err(error) if !write.stores_mapping && !is_over_quota(&error) => Err(error),
+            Err(error) if !write.stores_mapping && is_loss(&error) => Err(error),
             _ => Ok(handle),
         }
     }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::OpenMode;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -117,8 +118,10 @@ impl OpenFiles {
     pub(crate) fn note_changes(&self, file: &FileState) {
         let mut inner = file.lock();
         let (changes, attributes) = (inner.changes(), inner.buffered_attributes());
-        let FileInner { in_journal, kept, noted_failures, dirty, .. } = &mut *inner;
-        if std::mem::replace(noted_failures, changes.failures) != changes.failures {
+        let FileInner { in_journal, kept, noted_failures, dirty, last_failure, .. } = &mut *inner;
+        // A quota refuses only the pages of a mapping, which the client has never acknowledged.
+        let is_loss = *last_failure != Some(FsError::QuotaExceeded.into());
+        if std::mem::replace(noted_failures, changes.failures) != changes.failures && is_loss {
             self.losses.record([file.inode]);
         }
         if changes.is_unstored {

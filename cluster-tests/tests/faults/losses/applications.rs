@@ -17,7 +17,7 @@ use rand::Rng;
 use serde::Deserialize;
 
 use super::supervised::Supervised;
-use super::support::{BEYOND_LEASE, BOUND, SHORT_SESSIONS, freeze};
+use super::support::{BEYOND_LEASE, BOUND, LONG_SESSIONS, freeze};
 
 /// The program that runs and checks the applications.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/programs/applications.py");
@@ -111,9 +111,9 @@ fn applications_lose_nothing_through_pauses_partitions_outages_and_crashes() {
     require_program("git", "git");
     let seed = Seed::new("applications");
     let outage = Duration::from_secs(size("CAIRN_OUTAGE_SECONDS", (8, 120, 120)) as u64);
-    // Short outages need short timeouts to have the same effects.
+    // In both forms, an outage is longer than a lease and shorter than a session.
     let (timeouts, pause) = match outage < Duration::from_secs(60) {
-        true => (Some(SHORT_SESSIONS), BEYOND_LEASE),
+        true => (Some(LONG_SESSIONS), BEYOND_LEASE),
         false => (None, Duration::from_secs(15)),
     };
     own_network();

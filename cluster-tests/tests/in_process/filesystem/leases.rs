@@ -338,8 +338,8 @@ async fn a_fenced_mount_tells_nothing_and_reports_what_it_could_not_write() {
     for options in [read_only(), read_write()] {
         assert!(a.filesystem.open(caller(), inode, options).await.is_err(), "{options:?}");
     }
-    assert!(sync(&a.filesystem, handle).await.is_err(), "the bytes are lost");
-    assert_eq!(a.filesystem.dirty_bytes(), 0);
+    assert!(sync(&a.filesystem, handle).await.is_err(), "the bytes are not stored");
+    assert_eq!(a.filesystem.dirty_bytes(), 4, "a successor stores them or saves them in the recovery directory");
 }
 
 #[tokio::test(start_paused = true)]

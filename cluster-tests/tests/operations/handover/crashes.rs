@@ -25,7 +25,7 @@ fn is_dead(path: &Path) -> bool {
 }
 
 #[test]
-fn a_crash_has_the_effects_of_a_lost_session() {
+fn buffered_data_locks_and_deleted_files_survive_a_crash() {
     let cluster = small_cluster();
     let mut client = Client::start(&cluster, &["--supervise"]);
     let (here, there) = (client.point.clone(), cluster.mount(1));
@@ -44,36 +44,28 @@ fn a_crash_has_the_effects_of_a_lost_session() {
     }
     let listing = fs::read_dir(&here).expect("opendir");
 
-    // The client may store the data before it is killed, so the test repeats until it has seen a loss.
-    let mut round = 0;
-    wait_for("a loss of unsynced data", BOUND, || {
-        round += 1;
+    // The client may store the data before it is killed, so one round might not test the journal.
+    for round in 1..=3 {
         client.replace_by(|_, old| {
             unsynced.write_all_at(&[round], 0).expect("write");
             signal(old, Signal::KILL);
         });
-        let is_reported = unsynced.sync_all().is_err();
-        unsynced.sync_all().expect("a loss is reported once");
-        let is_stored = fs::read(there.join("unsynced")).expect("read") == [round];
-        assert!(is_stored || is_reported, "data was lost without an error");
-        assert_eq!(first_byte(&unsynced).ok() == Some(round), is_stored, "both mounts agree");
-        (!is_stored).then_some(())
-    });
+        unsynced.sync_all().expect("nothing is lost");
+        assert_eq!(first_byte(&unsynced).expect("read"), round);
+        assert_eq!(fs::read(there.join("unsynced")).expect("read"), [round]);
+    }
 
     assert_eq!(first_byte(&synced).expect("read"), b's');
     synced.write_all_at(b"t", 0).and_then(|()| synced.sync_all()).expect("nothing of this file was lost");
     assert_eq!(fs::read(there.join("synced")).expect("read"), b"t");
     assert_eq!(listing.collect::<Result<Vec<_>, _>>().expect("readdir").len(), 4);
-    assert_eq!(errno(first_byte(&unlinked)), Some(libc::ESTALE));
-    for command in
-        ["posix f wr 0 10 try", "posix f wr 0 10 wait", "posix f un 0 10 try", "flock f ex try", "get f wr 0 10"]
-    {
-        holder.refused(command, libc::ESTALE);
-    }
-    remote.expect("posix f wr 0 10 try", "ok");
+    assert_eq!(first_byte(&unlinked).expect("read"), b's');
+    remote.refused("posix f wr 0 10 try", libc::EAGAIN);
+    holder.refused("posix f wr 20 10 try", libc::EAGAIN);
+    holder.expect("posix f un 0 10 try", "ok");
+    remote.expect("posix f wr 0 10 wait", "ok");
     remote.expect("close g", "ok");
-    let woken = waiter.answer(BOUND).expect("the wait ends");
-    assert!(woken == "ok" || woken == format!("errno {}", libc::ESTALE), "{woken}");
+    assert_eq!(waiter.answer(BOUND).expect("the wait ends"), "ok");
     // The successor can hand the mount over in turn.
     client.reload();
     assert_eq!(first_byte(&synced).expect("read"), b't');

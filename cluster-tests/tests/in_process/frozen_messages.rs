@@ -23,6 +23,7 @@ use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange,
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
 use cairn_proto::protocol::locks::{LockKind, LockWait};
+use cairn_proto::protocol::losses::LossKind;
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{
     AllocateMode, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query,
@@ -100,6 +101,7 @@ fn service_messages() -> Tracer {
         Query,
         QueryResult,
         SessionEvent,
+        LossKind,
         Location,
         ManageRequest,
         Condition,
@@ -247,7 +249,7 @@ fn released_messages_keep_their_bytes() {
     let newest = u32::try_from(WireVersion::ALL.len()).expect("a few versions");
     let versions = Series {
         prefix: "cairn",
-        released: &[1, 2],
+        released: &[1, 2, 3],
         newest,
         tracers: &[service_messages, raft_messages],
         fewest_types: 90,
@@ -264,7 +266,7 @@ fn released_messages_keep_their_bytes() {
 fn released_log_entries_keep_their_bytes() {
     let levels = Series {
         prefix: "level",
-        released: &[5],
+        released: &[5, 6],
         newest: NEWEST_FEATURE_LEVEL,
         tracers: &[log_entries],
         fewest_types: 40,

@@ -82,9 +82,9 @@ impl FuseAdapter {
         let (serving, caller) = (self.serving.clone(), caller(request));
         let (pid, is_root, ttls) = (request.pid(), ino == INodeNo::ROOT, self.cache_ttls());
         let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
+        let attributes = self.query(move |core| async move { core.attributes(caller.request, inode(ino)).await });
         let work = async move {
             kernel.names_forgotten(inode(ino)).await;
-            let attributes = async { serving.ready().await.attributes(caller.request, inode(ino)).await };
             let Some(guard) = guard else { return attributes.await };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
             // `umount` normally sends a STATFS after this request, and the client stores its pending changes when that

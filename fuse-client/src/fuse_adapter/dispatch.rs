@@ -2,6 +2,7 @@
 //! request also handles it. A handoff to the async runtime and back takes longer than most requests.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Instant;
 
 use cairn_client::cluster::ClientError;
@@ -11,8 +12,30 @@ use fuser::Errno;
 use super::{FuseAdapter, fuse_errno, meters};
 use cairn_client::detached_call::{answer_within, keep, spawn_eagerly};
 use cairn_client::errno::errno;
+use cairn_client::filesystem::Filesystem;
 
 impl FuseAdapter {
+    /// Returns the work of a call that changes nothing. If the session ends during the call, the call is repeated on
+    /// the next `Filesystem`.
+    pub(super) fn query<T, F, C>(&self, call: C) -> impl Future<Output = Result<T, ClientError>> + Send + use<T, F, C>
+    where
+        T: Send,
+        F: Future<Output = Result<T, ClientError>> + Send,
+        C: Fn(Arc<Filesystem>) -> F + Send,
+    {
+        let serving = self.serving.clone();
+        async move {
+            loop {
+                let filesystem = serving.ready().await;
+                let attempt = call(filesystem.clone());
+                match attempt.await {
+                    Err(ClientError::SessionFenced { .. }) if filesystem.has_lost_its_session() => {}
+                    result => return result,
+                }
+            }
+        }
+    }
+
     /// Runs `work` to completion. `reply` receives the result, or ETIMEDOUT if the timeout expires first. `work` starts
     /// on this thread and continues on the runtime if it has to wait. `work` must not compute for long before its first
     /// wait, because that would delay other requests (see [`Self::run_on_runtime`]).

@@ -106,9 +106,11 @@ impl fuser::Filesystem for FuseAdapter {
             meters::count("lookup", cached.attributes.is_some(), begun.elapsed());
             return reply_cached(reply, &self.kernel, (parent, &child), &cached, (begun, moment, thread));
         }
-        let (serving, caller, ttls) = (self.serving.clone(), caller(req), self.cache_ttls());
-        let wanted = child.clone();
-        let work = async move { serving.ready().await.lookup(caller, parent, wanted).await };
+        let (caller, ttls, wanted) = (caller(req), self.cache_ttls(), child.clone());
+        let work = self.query(move |filesystem| {
+            let wanted = wanted.clone();
+            async move { filesystem.lookup(caller, parent, wanted).await }
+        });
         self.run("lookup", caller.request, work, move |result| {
             reply_lookup(reply, &ttls, (parent, &child), thread, result);
         });
@@ -184,8 +186,8 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
-        let work = async move { serving.ready().await.read_link(caller, inode(ino)).await };
+        let caller = caller(req);
+        let work = self.query(move |filesystem| async move { filesystem.read_link(caller, inode(ino)).await });
         self.run("readlink", caller.request, work, |result| match result {
             Ok(target) => reply.data(&target),
             Err(errno) => reply.error(errno),
@@ -289,14 +291,12 @@ impl fuser::Filesystem for FuseAdapter {
             meters::count("open", true, begun.elapsed());
             return reply.opened(FileHandle(number), self.abilities.fopen_flags(&handle));
         }
-        let (serving, caller, abilities) = (self.serving.clone(), caller(req), self.abilities);
-        let closing = serving.clone();
-        let work = async move {
-            let filesystem = serving.ready().await;
+        let (closing, caller, abilities) = (self.serving.clone(), caller(req), self.abilities);
+        let work = self.query(move |filesystem| async move {
             let number = filesystem.open(caller, ino, options).await?;
             let handle = filesystem.handle(number)?;
             Ok((number, abilities.fopen_flags(&handle)))
-        };
+        });
         let reply = |result| match result {
             Ok((number, flags)) => reply.opened(FileHandle(number), flags),
             Err(errno) => reply.error(errno),
@@ -371,16 +371,13 @@ impl fuser::Filesystem for FuseAdapter {
             return reply.data(&data);
         }
         self.cpu_affinity.waits();
-        let (serving, request) = (self.serving.clone(), caller(req).request);
-        let work = async move {
-            let filesystem = serving.ready().await;
-            if fills_pages && !Arc::ptr_eq(&core, &filesystem) {
+        let (first, request) = (Arc::downgrade(&core), caller(req).request);
+        let work = self.query(move |filesystem| {
+            if fills_pages && first.as_ptr() != Arc::as_ptr(&filesystem) {
                 filesystem.reads_into_pages(inode(ino));
             }
-            drop(core);
-            let handle = filesystem.handle(fh.0)?;
-            filesystem.read(request, &handle, offset, size).await
-        };
+            async move { filesystem.read(request, &*filesystem.handle(fh.0)?, offset, size).await }
+        });
         let pending = self.kernel.releases.begin_read(fh.0);
         self.run("read", request, work, move |result| {
             match result {
@@ -501,8 +498,8 @@ impl fuser::Filesystem for FuseAdapter {
         if core.may_list(directory) {
             return reply.opened(FileHandle(core.open_directory(directory)), FopenFlags::empty());
         }
-        let (serving, opening, request) = (self.serving.clone(), self.serving.clone(), caller(req).request);
-        let work = async move { serving.ready().await.check_listing(request, directory).await };
+        let (opening, request) = (self.serving.clone(), caller(req).request);
+        let work = self.query(move |filesystem| async move { filesystem.check_listing(request, directory).await });
         self.run("opendir", request, work, move |result| match result {
             Ok(()) => reply.opened(FileHandle(opening.core().open_directory(directory)), FopenFlags::empty()),
             Err(errno) => reply.error(errno),
@@ -607,9 +604,12 @@ impl fuser::Filesystem for FuseAdapter {
 
     fn getxattr(&self, req: &Request, ino: INodeNo, key: &OsStr, size: u32, reply: ReplyXattr) {
         self.begun(req);
-        let (serving, caller, key) = (self.serving.clone(), caller(req), bytes(key));
+        let (caller, key) = (caller(req), bytes(key));
         let (acl, ttls) = (AclKind::of_xattr(&key).map(|_| key.clone()), self.cache_ttls());
-        let work = async move { serving.ready().await.xattr(caller, inode(ino), key).await };
+        let work = self.query(move |filesystem| {
+            let key = key.clone();
+            async move { filesystem.xattr(caller, inode(ino), key).await }
+        });
         self.run("getxattr", caller.request, work, move |result| {
             match (acl, &result) {
                 (Some(name), Ok(value)) => ttls.acl(inode(ino), &name, Some(value)),
@@ -623,10 +623,10 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let (serving, caller) = (self.serving.clone(), caller(req));
+        let caller = caller(req);
         // As on local Linux file systems, only root sees the attributes in the `trusted` namespace.
         let shows_trusted = caller.uid == 0;
-        let work = async move { serving.ready().await.xattr_names(caller, inode(ino), shows_trusted).await };
+        let work = self.query(move |core| async move { core.xattr_names(caller, inode(ino), shows_trusted).await });
         self.run("listxattr", caller.request, work, move |result| reply_xattr(reply, size, result));
     }
 
@@ -640,18 +640,17 @@ impl fuser::Filesystem for FuseAdapter {
     }
 
     fn lseek(&self, req: &Request, _ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        let (serving, request) = (self.serving.clone(), caller(req).request);
+        let request = caller(req).request;
         let data = match whence {
             libc::SEEK_DATA => true,
             libc::SEEK_HOLE => false,
             _ => return reply.error(Errno::EINVAL),
         };
-        let work = async move {
-            let filesystem = serving.ready().await;
+        let work = self.query(move |filesystem| async move {
             let offset = u64::try_from(offset).map_err(|_| ClientError::Fs(FsError::NoSuchOffset))?;
             let handle = filesystem.handle(fh.0)?;
             filesystem.seek(request, &handle, offset, data).await
-        };
+        });
         self.run("lseek", request, work, |result| match result {
             Ok(offset) => reply.offset(offset as i64),
             Err(errno) => reply.error(errno),

@@ -81,7 +81,7 @@ fn a_stopped_mount_holds_nobody_up_and_never_shows_the_past() {
         }
     }
     let pid = cluster.pid("mount1").expect("mount1 runs");
-    dirty.write_all_at(b"never committed", 0).expect("write");
+    dirty.write_all_at(b"buffered", 0).expect("write");
 
     let stop = Stopped::new(pid);
     let begun = Instant::now();
@@ -116,14 +116,10 @@ fn a_stopped_mount_holds_nobody_up_and_never_shows_the_past() {
     if let Ok(4) = opened.read_at(&mut bytes, 0) {
         assert_eq!(&bytes, b"new!", "a file that was open all the time shows the past");
     }
-    let lost = dirty.sync_all().expect_err("the dirty bytes were not written, and fsync says so");
-    eprintln!("stopped_mount: fsync after it was continued: {lost}");
-    assert_eq!(fs::metadata(other.join("dirty")).expect("stat").len(), 0, "a fenced mount wrote");
-    let log = cluster.log("mount1");
-    assert!(log.contains("lost"), "the log does not say what was lost");
+    dirty.sync_all().expect("no other client has changed the file, so the buffered bytes are kept");
+    assert_eq!(fs::read(other.join("dirty")).expect("read"), b"buffered");
 
-    // It comes back by itself, and programs that were told go on.
-    dirty.sync_all().expect("it was said once");
+    // It comes back by itself, and programs go on.
     dirty.write_all_at(b"committed now", 0).expect("write");
     dirty.sync_all().expect("fsync");
     assert_eq!(fs::read(other.join("dirty")).expect("read"), b"committed now");

@@ -114,5 +114,6 @@ fn with_strictatime_every_read_updates_the_access_time() {
     let last = names.map(|name| times(&point.join(name)));
     drop(file);
     umount(point);
+    client.wait_for_exit();
     assert_eq!(names.map(|name| times(&elsewhere.join(name)).0), last.map(|(accessed, _)| accessed));
 }

@@ -22,7 +22,7 @@ use super::support::{BEYOND_LEASE, BOUND, LONG_SESSIONS, freeze};
 /// The program that runs and checks the applications.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/programs/applications.py");
 /// The default time after which a client gives up a call, in seconds, less a margin.
-const CALL_TIMEOUT: f64 = 59.0;
+const CALL_TIMEOUT: f64 = 29.0;
 
 /// One line of the program's output.
 #[derive(Debug, Deserialize)]

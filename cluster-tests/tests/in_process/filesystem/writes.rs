@@ -281,7 +281,8 @@ async fn lost_data_is_reported_until_an_fsync_of_each_handle_has_returned_it() {
     assert!(filesystem.flush(RequestId::random(), &handle).await.is_ok());
 
     let late = (cluster.commits.lock().await, cluster.batches.lock().await);
-    write(&filesystem, third, 0, b"more").await;
+    // The third handle cannot write until it has reported the loss.
+    write(&filesystem, second, 0, b"more").await;
     sync_too_slow(&filesystem, third, Duration::from_millis(50)).await;
     drop(late);
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -132,6 +132,12 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
     if release.feature_level < Feature::Quotas.level().into() {
         cluster.assert_refused(&["du", "/"], "cairnctl feature-level --raise");
     }
+    // The stored sessions keep deleted files open, which count as usage. Their clients never return, so they end after
+    // 30 s at the stored level, but would last for 5 minutes at the newest level.
+    wait_for("the end of the stored sessions", BOUND, || {
+        let sessions = administration::json_of(&cluster, &["session", "list"]);
+        sessions.as_array().expect("a list").iter().all(|session| session["checked_in"] == true).then_some(())
+    });
     assert_eq!(feature_level(&cluster, true), NEWEST);
 
     // The new mount has nothing cached.

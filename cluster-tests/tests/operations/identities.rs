@@ -217,9 +217,8 @@ fn a_restored_backup_widens_nothing() {
         let said = succeeded(
             &command.arg("restore").arg(&backup).arg("--config").arg(&server).args(more).output().expect("it starts"),
         );
-        machines.start(&format!("cairn-meta --config {}", server.display()));
-        let tokens = wait_for("the leader", BOUND, || json(machines, &["token", "list"]).as_array().cloned());
-        assert!(tokens.is_empty(), "{tokens:?}");
+        machines.start_first_metadata_server();
+        assert_eq!(json(machines, &["token", "list"]), serde_json::json!([]));
         said
     };
     assert!(restore(&mut machines, &[]).contains("--access-list"));
@@ -280,7 +279,7 @@ fn machines_that_joined_with_release_0_2_0_keep_their_access() {
     machines.use_todays_programs();
     let server = config_of(&machines, 1, "meta");
     machines.stop(&server);
-    machines.start(&format!("cairn-meta --config {}", server.display()));
+    machines.start_first_metadata_server();
     // A cluster without files raises its level unasked.
     wait_for("feature level 6", BOUND, || {
         (json(&machines, &["status"])["access"]["admits_first_use"] == true).then_some(())

@@ -12,7 +12,7 @@ use rustix::fs::Mode;
 
 use crate::machines::{BOUND, Machines, failed, succeeded};
 
-/// Creates a cluster, and waits for its first partition table. On a busy machine, the leader may not answer before that.
+/// Creates a cluster, and waits until it is healthy.
 fn cluster() -> Machines {
     let machines = Machines::with_cluster(1);
     machines.wait_healthy();

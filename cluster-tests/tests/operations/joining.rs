@@ -43,17 +43,15 @@ impl Machines {
         self.shorten(Role::Chunk, &name, &config);
         let renewed = self.path(&format!("m{machine}/var/{name}/certificate.pem"));
         let ends_soon = |machines: &Self| {
-            // On a busy machine, the leader may not answer while it computes the first partition table.
-            let status = machines.administrator(&["status", "--json"]);
-            let status = status.status.success().then_some(status.stdout)?;
-            let status: serde_json::Value = serde_json::from_slice(&status).expect("JSON");
+            let status = succeeded(&machines.administrator(&["status", "--json"]));
+            let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
             let own = status["certificates"].as_array().expect("a list").iter().find(|one| one["name"] == *name);
-            Some(own.is_some_and(|own| !own["warning"].is_null()))
+            own.is_some_and(|own| !own["warning"].is_null())
         };
         self.restart(&config);
-        wait_for("a new certificate", BOUND, || (ends_soon(self)? && renewed.exists()).then_some(()));
+        wait_for("a new certificate", BOUND, || (ends_soon(self) && renewed.exists()).then_some(()));
         self.restart(&config);
-        wait_for("its use", BOUND, || (!ends_soon(self)?).then_some(()));
+        wait_for("its use", BOUND, || (!ends_soon(self)).then_some(()));
     }
 
     /// Gives a chunk server another disk, and the cluster has it.

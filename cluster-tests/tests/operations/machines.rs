@@ -87,7 +87,13 @@ impl Machines {
         command
     }
 
-    /// Starts programs as `cairnctl` has said.
+    /// Starts the stopped metadata server of machine 1, and waits until the cluster has a leader.
+    pub(crate) fn start_first_metadata_server(&mut self) {
+        self.start(&format!("cairn-meta --config {}", self.path("m1/etc/m1-meta.toml").display()));
+        wait_for("a leader", BOUND, || self.administrator(&["status"]).status.success().then_some(()));
+    }
+
+    /// Starts the programs that the output of `cairnctl` names. It does not wait until they serve requests.
     pub(crate) fn start(&mut self, said: &str) {
         let programs = said.lines().filter_map(|line| line.trim().split_once(" --config "));
         for (name, config) in programs.filter(|(name, _)| name.starts_with("cairn-")) {

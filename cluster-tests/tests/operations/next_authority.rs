@@ -1,4 +1,4 @@
-//! Tokens work at every step of "Replace the CA" in docs/operations.md.
+//! Tokens work at every step of "Replace the CA" in docs/operations/certificates.md.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -56,9 +56,8 @@ fn tokens_work_at_every_step_of_a_change_of_authority() {
 
     fs::rename(directory.join("next.key"), directory.join("ca.key")).expect("rename");
     replace(&machines, "joining", &["joining"]);
-    let server = machines.path("m1/etc/m1-meta.toml");
-    machines.stop(&server);
-    machines.start(&format!("cairn-meta --config {}", server.display()));
+    machines.stop(&machines.path("m1/etc/m1-meta.toml"));
+    machines.start_first_metadata_server();
     joins(&machines, 4, &token(&machines));
     joins(&machines, 5, &earlier);
 

@@ -402,7 +402,7 @@ impl Network {
             timeout,
             from: None,
             certificate: None,
-            version: WireVersion::V3,
+            version: WireVersion::ALL[0],
             header,
             payload,
         };

@@ -105,7 +105,7 @@ impl PlantedService {
             timeout: TIMEOUT,
             from: None,
             certificate: None,
-            version: WireVersion::V3,
+            version: WireVersion::ALL[0],
             header,
             payload: Default::default(),
         };

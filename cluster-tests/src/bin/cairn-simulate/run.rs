@@ -177,7 +177,7 @@ impl Run {
             timeout: ANSWER_BOUND,
             from: None,
             certificate: None,
-            version: WireVersion::V3,
+            version: WireVersion::ALL[0],
             header,
             payload: Default::default(),
         };

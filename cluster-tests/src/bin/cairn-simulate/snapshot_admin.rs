@@ -86,7 +86,7 @@ impl SnapshotAdmin {
                 timeout: CALL_TIMEOUT,
                 from: None,
                 certificate: None,
-                version: WireVersion::V3,
+                version: WireVersion::ALL[0],
                 header: codec::encode(&request).expect("a message can be encoded").into(),
                 payload: Default::default(),
             };

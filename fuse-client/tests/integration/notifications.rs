@@ -44,6 +44,15 @@ fn attributes_are_asked_for_again() {
 }
 
 #[test]
+fn a_notification_after_the_unmount_is_no_error() {
+    let mut mounted = Mounted::new();
+    mounted.shared.put("file", 10, b"12345");
+    assert_eq!(size(&mounted, "file"), Some(5));
+    mounted.unmount();
+    assert_eq!(mounted.notifier.invalidate_attributes(InodeId(10)).unwrap(), InvalidateResult::Unknown);
+}
+
+#[test]
 fn names_are_asked_for_again_whether_present_or_absent() {
     let mounted = Mounted::new();
     mounted.shared.put("goes", 10, b"1");

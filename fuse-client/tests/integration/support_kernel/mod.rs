@@ -71,12 +71,19 @@ impl Mounted {
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
+
+    /// Unmounts the file system. The notifier keeps its descriptor.
+    pub(crate) fn unmount(&mut self) {
+        self.shared.release();
+        if let Some(session) = self.session.take() {
+            session.umount_and_join().unwrap();
+        }
+    }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        self.shared.release();
-        self.session.take().unwrap().umount_and_join().unwrap();
+        self.unmount();
     }
 }
 

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
-use cairn_client::handover::Journal;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_cluster_tests::harness::Seed;
@@ -24,11 +23,11 @@ use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
 use rand::Rng;
-use rustix::fs::{MemfdFlags, SeekFrom, memfd_create, seek};
+use rustix::fs::{SeekFrom, seek};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::handover_support::{REQUEST, SECOND, is_stale, list, lock, mapped_write, open};
+use super::handover_support::{REQUEST, SECOND, is_stale, journal, list, lock, mapped_write, memory_file, open};
 
 /// The ways in which a client can be away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,14 +48,6 @@ struct Client {
     mount: Mount,
     journal: File,
     recovery: TempDir,
-}
-
-fn memory_file() -> File {
-    memfd_create("journal", MemfdFlags::CLOEXEC).expect("a file in memory").into()
-}
-
-fn journal(file: &File) -> Arc<Journal> {
-    Journal::new(file.try_clone().expect("a descriptor")).expect("a journal")
 }
 
 /// Copies the parts of a file that are not holes.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::session_recovery::KernelLeftovers;
 use cairn_client::filesystem::writeback::SyncScope;
-use cairn_client::handover::{HandoverError, Journal};
+use cairn_client::handover::HandoverError;
 use cairn_client::kernel_caches::NoKernel;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_cluster_tests::memory_cluster::{
@@ -17,12 +17,11 @@ use cairn_cluster_tests::memory_cluster::{
 };
 use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::Tunables;
-use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::time::Instant;
 
 use super::handover_support::{
-    REQUEST, RecordingKernel, SECOND, SnapshotUse, in_snapshots, is_stale, lazy_mount, list, lock, mapped_write, open,
-    stored,
+    REQUEST, RecordingKernel, SECOND, SnapshotUse, in_snapshots, is_stale, journal, lazy_mount, list, lock,
+    mapped_write, memory_file, open, stored,
 };
 
 /// A client process that keeps a journal.
@@ -30,14 +29,6 @@ struct Client {
     mount: Mount,
     tree: SnapshotTree,
     file: File,
-}
-
-fn memory_file() -> File {
-    memfd_create("journal", MemfdFlags::CLOEXEC).expect("a file in memory").into()
-}
-
-fn journal(file: &File) -> Arc<Journal> {
-    Journal::new(file.try_clone().expect("a descriptor")).expect("a journal")
 }
 
 fn reports_loss(result: &Result<(), ClientError>) -> bool {

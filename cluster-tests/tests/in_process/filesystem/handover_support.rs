@@ -1,5 +1,6 @@
 //! What the tests of planned handovers and of crashes share: a kernel that records invalidations, and short calls.
 
+use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
+use cairn_client::handover::Journal;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::{Access, SnapshotTree};
@@ -19,9 +21,18 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use parking_lot::Mutex;
+use rustix::fs::{MemfdFlags, memfd_create};
 
 pub(super) const REQUEST: RequestId = RequestId(1);
 pub(super) const SECOND: Duration = Duration::from_secs(1);
+
+pub(super) fn memory_file() -> File {
+    memfd_create("journal", MemfdFlags::CLOEXEC).expect("a file in memory").into()
+}
+
+pub(super) fn journal(file: &File) -> Arc<Journal> {
+    Journal::new(file.try_clone().expect("a descriptor")).expect("a journal")
+}
 
 /// A kernel that records whose pages and access control lists it has dropped.
 #[derive(Default)]

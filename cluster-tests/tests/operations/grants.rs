@@ -2,14 +2,14 @@
 //! that asks the servers directly, as a stolen key would. A revoked one opens nothing.
 
 use std::fs::{self, File, Permissions};
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program, wait_for};
 use cairn_net::identity::{ClusterAuthority, Identity};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{TransportError, request};
@@ -278,6 +278,42 @@ async fn a_batch_that_has_removed_a_directory_can_be_repeated() {
 
 fn attributes(session: SessionId, inode: InodeId) -> MetadataRequest {
     MetadataRequest::Query { session, query: Query::Attributes { inode }, lease: false }
+}
+
+#[test]
+fn a_client_that_was_away_replays_nothing_into_a_newly_granted_directory() {
+    let cluster = DevCluster::with_shape(Shape::of(1).with_timeouts("session_ms=6000,exclusive_lease_ms=3000"));
+    let (all, recovery) = (cluster.mount(1), cluster.outside().join("recovery"));
+    for directory in ["old", "new"] {
+        fs::create_dir(all.join(directory)).expect("mkdir");
+    }
+    let guest = issue(&cluster, "guest");
+    control(&cluster, &["grant", "add", "--unused"], &["guest", "--folder", "/old"]);
+    let mount = OwnMount::nearby(&cluster, "guest-mount", &guest, &["--recovery-dir", &recovery.to_string_lossy()]);
+    let mut file = File::create(mount.point().join("file")).expect("create");
+    file.write_all(b"stored").and_then(|()| file.sync_all()).expect("a first write");
+
+    // Without a chunk server, the client cannot store the data before it is frozen.
+    let stopped = Stopped::new(cluster.pid("chunk1").expect("it runs"));
+    file.write_all("buffered".repeat(20_000).as_bytes()).expect("a buffered write");
+    drop(file);
+    let frozen = Stopped::new(mount.pid());
+    wait_for("the expiry of the session", BOUND, || cluster.log("meta1").contains("silence=").then_some(()));
+    control(&cluster, &["grant", "add"], &["guest", "--folder", "/new"]);
+    drop((stopped, frozen));
+
+    let is_saved = || {
+        Command::new("grep").args(["-rqF", "bufferedbuffered"]).arg(&recovery).status().ok()?.success().then_some(())
+    };
+    wait_for("the data in the recovery directory", BOUND, is_saved);
+    fs::write(mount.point().join("later"), "later").expect("the client continues");
+    let root = File::open(mount.point()).expect("open");
+    assert_eq!(root.sync_all().expect_err("the loss is reported").raw_os_error(), Some(libc::EIO));
+    root.sync_all().expect("a loss is reported once");
+    let names: Vec<_> =
+        fs::read_dir(all.join("new")).expect("readdir").flatten().map(|entry| entry.file_name()).collect();
+    assert_eq!(names, ["later"]);
+    assert_eq!(fs::read(all.join("old/file")).expect("read"), b"stored");
 }
 
 #[test]

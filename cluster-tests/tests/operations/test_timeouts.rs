@@ -1,4 +1,4 @@
-//! `CAIRN_TEST_TIMEOUTS` changes the timeouts of a metadata server, and unsafe or malformed values are refused.
+//! Flags and `CAIRN_TEST_TIMEOUTS` change the timeouts of a metadata server. Unsafe or malformed values are refused.
 
 use std::process::Command;
 use std::time::Duration;
@@ -33,6 +33,18 @@ fn malformed_lists_are_refused() {
     assert!(parse("session_ms=4294967295").is_ok());
     for list in ["", "session_ms", "session_ms=", "session_ms=20s", "session_ms=-1", "session_ms=4294967296"] {
         assert_eq!(parse(list), Err(TestTimeoutsError::Malformed(list.to_owned())));
+    }
+}
+
+#[test]
+fn each_timeout_flag_reaches_its_setting() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    cluster.kill9("meta1");
+    for name in ["lease", "recall", "lock", "session"] {
+        let mut server = Command::new("timeout");
+        server.arg(BOUND.as_secs().to_string()).arg(program("cairn-meta")).arg("--config").arg(cluster.config("meta1"));
+        let (status, text) = said(server.arg(format!("--{name}-timeout-s=9")).env_remove(TEST_TIMEOUTS));
+        assert!(status == 78 && text.contains(&format!("the {name} timeout is 9 s")), "{name}: {status}: {text}");
     }
 }
 

@@ -256,7 +256,8 @@ fn next_authority(dir: &Path) -> Result<(), ControlError> {
     ));
     output::line("   trust both CAs within a minute, without a restart.");
     output::line(format!("2. Then run: mv {key} old.key && mv {next_key} {key}"));
-    output::line("   The new CA then signs certificates. Continue with \"Replace the CA\" in docs/operations.md.");
+    output::line("   The new CA then signs certificates.");
+    output::line("   Continue with \"Replace the CA\" in docs/operations/certificates.md.");
     Ok(())
 }
 

@@ -412,7 +412,7 @@ fn the_product_and_its_manual_use_no_retired_phrase() {
     let sources = sources();
     let product = sources.iter().filter(|file| !file.path.starts_with("cluster-tests/"));
     let mut faults: Vec<String> = product.flat_map(retired_in_source).collect();
-    for directory in ["", "docs", "docs/design"] {
+    for directory in ["", "docs", "docs/design", "docs/operations"] {
         let paths = std::fs::read_dir(root().join(directory)).expect("a directory");
         let paths = paths.map(|entry| entry.expect("an entry").path());
         for path in paths.filter(|path| path.extension().is_some_and(|extension| extension == "md")) {

@@ -127,7 +127,7 @@ fn asks_before_a_restart(machine: &InstalledMachine) {
 }
 
 fn restores_and_joins_again(machine: &InstalledMachine, join: &str) {
-    let manual = include_str!("../../../docs/operations.md");
+    let manual = include_str!("../../../docs/operations/backup.md");
     let restore = manual.lines().find(|line| line.contains("meta restore /backup/cairn-DATE")).expect("the command");
     let restore = restore.replace("/backup/cairn-DATE", "/srv/backup").replace("meta1.toml", "a-meta.toml");
     machine.wait_until("the new access list", "grep b-chunk /srv/data/a-chunk/access-list.json");

@@ -35,7 +35,7 @@ pub(super) fn superseded_message(data: &Path, successor: &str) -> String {
         "this metadata server was superseded: the cluster was restored or recovered without it, and {successor} \
          belongs to the new group. This server's data is unchanged, but the server must not run. Disable its systemd \
          unit, or move {} elsewhere and add the server again (see \"After a restore or a recovery\" in \
-         docs/operations.md)",
+         docs/operations/backup.md)",
         ShellPath(data)
     )
 }

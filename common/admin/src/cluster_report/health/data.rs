@@ -140,7 +140,7 @@ fn space_advice(report: &Report) -> String {
     };
     format!(
         "delete files, or add disks or chunk servers{weight}; the space of deleted files is reclaimed after a few \
-         seconds (docs/operations.md, \"Full disks\")"
+         seconds (docs/operations/disks.md, \"Full disks\")"
     )
 }
 
@@ -228,7 +228,7 @@ pub(super) fn add_notices(report: &Report, findings: &mut Vec<Finding>) {
     let different = report.programs.different();
     if !different.is_empty() {
         let text = format!("the servers and clients run different versions: {}.", different.join("; "));
-        let action = "finish the upgrade (docs/operations.md, \"Upgrade\")";
+        let action = "finish the upgrade (docs/operations/upgrade.md)";
         findings.push(Finding::new("versions-differ", Severity::Notice, Vec::new(), text, action));
     }
 }

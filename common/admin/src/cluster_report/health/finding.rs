@@ -1,5 +1,5 @@
 //! The results of a health check, as text and as JSON. The identifiers and JSON field names are a stable interface
-//! (`docs/operations.md`): they may be added but never renamed.
+//! (`docs/operations/status.md`): they may be added but never renamed.
 
 use std::fmt;
 use std::process::ExitCode;

@@ -41,7 +41,7 @@ pub(super) fn add_certificates(report: &Report, findings: &mut Vec<Finding>) {
             _ => ("certificate-ends", Severity::Notice),
         };
         // The warning has the form "problem: action".
-        let (text, action) = warning.split_once(": ").unwrap_or((warning, "docs/operations.md, \"Certificates\""));
+        let (text, action) = warning.split_once(": ").unwrap_or((warning, "docs/operations/certificates.md"));
         findings.push(Finding::new(id, severity, vec![certificate.name.clone()], format!("{text}."), action));
     }
 }

@@ -144,7 +144,7 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
         };
         let action = format!(
             "{copies}. The server tries to open it again at least every 10 minutes; if that fails, replace it \
-             (docs/operations.md, \"If the disk has failed\")"
+             (docs/operations/disks.md, \"If the disk has failed\")"
         );
         findings.push(Finding::new("disk-failed", Severity::Degraded, subjects, text, action));
     }
@@ -220,7 +220,7 @@ fn start(report: &Report, role: &str, down: &[String]) -> String {
     };
     format!(
         "run `systemctl start {unit}@{name}` on its machine (for a local cluster, `cairnctl dev up`); its log shows \
-         why it stopped. If it is permanently lost, see docs/operations.md, \"Replace what is lost\""
+         why it stopped. If it is permanently lost, see docs/operations/recovery.md"
     )
 }
 

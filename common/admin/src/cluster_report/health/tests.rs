@@ -181,10 +181,11 @@ fn each_thing_that_is_wrong_is_found_alone() {
 /// Scripts go by the identifiers, so each is explained.
 #[test]
 fn the_manual_names_every_identifier() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations.md")).unwrap();
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations/status.md")).unwrap();
     let named: BTreeSet<&str> = cases().into_iter().map(|(_, _, id)| id).collect();
     let missing: Vec<&&str> = named.iter().filter(|id| !page.contains(&format!("`{id}`"))).collect();
-    assert!(missing.is_empty(), "not in docs/operations.md: {missing:?}");
+    assert!(missing.is_empty(), "not in docs/operations/status.md: {missing:?}");
 }
 
 #[test]

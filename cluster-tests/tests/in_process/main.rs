@@ -5,6 +5,7 @@ mod build_rules;
 mod command_lines;
 mod decoder_fuzz;
 mod delegated;
+mod documents;
 mod extreme_requests;
 mod filesystem;
 mod frozen_messages;

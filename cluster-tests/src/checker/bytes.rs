@@ -1,27 +1,25 @@
-//! The bytes of one file: a row of cells. What a client writes or appends is in its memory until
-//! something makes it durable: its own sync or truncate, or a call of another client that meets the file
-//! (the lease is recalled). When the client is lost, the newest of those in memory may be gone, never one
-//! before them (P3).
+//! The model of one file's data, which is a sequence of cells. A client buffers its writes and appends until they
+//! become durable. That happens when the client syncs or truncates the file, or when another client accesses the file
+//! and so causes a recall of the lease. If the client is lost, its newest buffered writes may be lost too, but never a
+//! write that precedes a surviving one (P3).
 //!
-//! A read is no more atomic than Linux's: its length and each cell are seen at one moment of the call
-//! each, not all at the same one.
+//! As on Linux, a read is not atomic. It observes the length and each cell at separate moments during the call.
 
 use std::collections::BTreeSet;
 
 use super::history::{Call, Life, Operation, Reply, Value};
 use super::search::Model;
 
-/// Cells of one file.
+/// The model of one file.
 pub(super) struct FileBytes {
-    /// Lives that are lost or lose their lease at some time; of the others nothing can be missing.
+    /// The lives that are lost or lose their lease at some point in the history. No other life can lose writes.
     pub(super) lost: BTreeSet<Life>,
 }
 
-/// The state of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct FileState {
     pub(super) cells: Vec<Value>,
-    /// What `cells` were before the writes in memory, and these.
+    /// The cells without the buffered writes. `memory` holds those writes, oldest first.
     durable: Vec<Value>,
     memory: Vec<(Life, Change)>,
 }
@@ -43,7 +41,7 @@ fn apply(row: &mut Vec<Value>, change: &Change) {
 }
 
 impl FileState {
-    /// All that is in memory is durable from here on.
+    /// Makes all buffered writes durable.
     fn settle(&mut self) {
         self.durable.clone_from(&self.cells);
         self.memory.clear();
@@ -56,7 +54,7 @@ impl FileState {
         self
     }
 
-    /// Whether all that is in memory is this life's.
+    /// Returns whether all buffered writes belong to this life.
     fn only(&self, life: Life) -> bool {
         self.memory.iter().all(|(owner, _)| *owner == life)
     }
@@ -68,7 +66,7 @@ impl FileState {
         state.settle_if(!changes.is_empty())
     }
 
-    /// Takes the writes that a life has in memory out of the file.
+    /// Removes a life's buffered writes from the file and returns them.
     pub(super) fn withdraw(&mut self, life: Life) -> Vec<Change> {
         if !self.only(life) {
             return Vec::new();
@@ -77,7 +75,7 @@ impl FileState {
         self.memory.drain(..).map(|(_, change)| change).collect()
     }
 
-    /// The states after a life is lost: with the first `k` of its writes, for each `k`.
+    /// Returns the possible states after a life is lost: one for each prefix of its buffered writes.
     fn lose(&self, life: Life) -> Vec<Self> {
         let mine = self.memory.iter().filter(|(owner, _)| *owner == life).count();
         (0..=mine)
@@ -107,7 +105,7 @@ impl FileState {
 }
 
 impl FileBytes {
-    /// Bytes that a client writes.
+    /// Applies a client's write. The write counts as buffered if it can still be lost.
     pub(super) fn write(&self, mut state: FileState, life: Life, change: Change) -> FileState {
         apply(&mut state.cells, &change);
         if self.lost.contains(&life) || !state.memory.is_empty() {
@@ -124,7 +122,7 @@ impl Model for FileBytes {
 
     fn step(&self, state: &FileState, event: &Operation) -> Vec<FileState> {
         let life = event.life;
-        // Another client's call meets what is durable: what it has met cannot be taken back.
+        // A call sees only the durable writes of other clients, so whatever it has seen can no longer be lost.
         let seen_by_other = !state.only(life);
         match (&event.call, &event.reply) {
             (_, Reply::Refused(_)) => vec![state.clone()],
@@ -143,14 +141,14 @@ impl Model for FileBytes {
                 vec![next]
             }
             (Call::Read { cell, cells, .. }, Reply::Cells(found)) => {
-                // Its length; what it saw of the cells are events of their own.
+                // This checks only the length. Each cell that the read saw is a separate event.
                 let from = (*cell as usize).min(state.cells.len());
                 let to = ((cell + cells) as usize).min(state.cells.len());
                 let right = to - from == found.len();
                 right.then(|| state.clone().settle_if(seen_by_other)).into_iter().collect()
             }
             (Call::Cell { cell, .. }, Reply::Cells(found)) => {
-                // Behind the end, which another moment of the read has seen elsewhere, there are zeros.
+                // A cell beyond the end reads as zero, because the read may have observed the length at another moment.
                 let right = found[..] == [state.cells.get(*cell as usize).copied().unwrap_or(0)];
                 right.then(|| state.clone().settle_if(seen_by_other)).into_iter().collect()
             }
@@ -158,7 +156,7 @@ impl Model for FileBytes {
                 let right = state.cells.len() == *found as usize;
                 right.then(|| state.clone().settle_if(seen_by_other)).into_iter().collect()
             }
-            // What another client has in memory was written later.
+            // If another client has buffered writes, they came later, so this sync does not cover them.
             (Call::Sync { .. }, Reply::Done) => vec![state.clone().settle_if(state.only(life))],
             (Call::Lose, _) => state.lose(life),
             _ => vec![state.clone()],

@@ -1,9 +1,9 @@
-//! File contents of checked histories: cells of one length, each written by one write with its own value,
-//! so that a read tells which write it sees, and a mix of two is noticed.
+//! The file contents in checked histories. A file consists of cells of equal length, and each write fills its cells
+//! with a unique value. A read therefore shows which write it saw, and a mix of two writes is detected.
 
 use super::history::Value;
 
-/// The bytes of cells with this value, `cell_bytes` each.
+/// Returns the bytes of `cells` cells that hold this value. Each cell is `cell_bytes` long.
 pub fn fill(value: Value, cells: u32, cell_bytes: usize) -> Vec<u8> {
     let mut cell = Vec::with_capacity(cell_bytes);
     for position in 0..cell_bytes / 8 {
@@ -12,7 +12,7 @@ pub fn fill(value: Value, cells: u32, cell_bytes: usize) -> Vec<u8> {
     cell.repeat(cells as usize)
 }
 
-/// The values of whole cells; an error tells which cell holds something that nobody wrote.
+/// Decodes the value of each cell. Fails if a cell is incomplete or holds data that no single write produced.
 pub fn values(bytes: &[u8], cell_bytes: usize) -> Result<Vec<Value>, String> {
     if !bytes.len().is_multiple_of(cell_bytes) {
         return Err(format!("{} bytes, which is no number of cells of {cell_bytes}", bytes.len()));
@@ -32,7 +32,7 @@ fn value(cell: &[u8]) -> Option<Value> {
     let (words, []) = cell.as_chunks::<8>() else { return None };
     let value = (u64::from_le_bytes(*words.first()?) >> 32) as u32;
     let expected = |position: usize| u64::from(value) << 32 | position as u64;
-    // Without a way out in the middle, many words are compared at once.
+    // The loop has no early exit, so the compiler can vectorize it.
     let differing = words
         .iter()
         .enumerate()

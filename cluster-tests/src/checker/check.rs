@@ -1,6 +1,6 @@
-//! The histories of all clients are linearizable: names as one object, the bytes of each file as one.
-//! With it come two more promises: what was synced survives, and a client that is lost takes the
-//! newest of its writes with it, never one in the middle; both are part of the model of a file.
+//! Checks that the history of all clients is linearizable. The namespace is one object, and so is each file's data. The
+//! model of a file also checks two further promises: synced data survives, and a lost client loses only its newest
+//! writes, never one in the middle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +10,20 @@ use super::names::{Names, Tree};
 use super::revoked::{RevocableBytes, RevocableState};
 use super::search::{Verdict, search};
 
-/// What the checks found, and what they cost.
+/// The results of a check, and its cost.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// What no order of the operations explains, for people; empty if all is well.
+    /// A description of each object whose operations have no valid order.
     pub violations: Vec<String>,
-    /// Objects whose search was given up: neither right nor wrong.
+    /// The objects for which the search gave up without a verdict.
     pub undecided: Vec<String>,
     /// Number of objects that were checked.
     pub objects: u64,
-    /// Steps of all searches.
+    /// The total number of search steps.
     pub steps: u64,
 }
 
-/// Checks a whole history, in the order of its begins.
+/// Checks a whole history. The operations must be sorted by `begin`.
 pub fn check(operations: &[Operation]) -> Checked {
     let mut names = Vec::new();
     let mut files: BTreeMap<Inode, Vec<Operation>> = BTreeMap::new();
@@ -65,7 +65,8 @@ pub fn check(operations: &[Operation]) -> Checked {
     checked
 }
 
-/// Losses of clients that have changed modes of files, and syncs of those files by them before.
+/// Returns the events that decide whether a mode change survives: the loss of the client that made the change, and that
+/// client's successful syncs of the file.
 fn what_modes_depend_on(operations: &[Operation], lost: &BTreeSet<Life>) -> Vec<Operation> {
     let changed = |event: &Operation| match event.call {
         Call::ChangeMode { inode, .. } if lost.contains(&event.life) => Some((event.life, inode)),
@@ -80,7 +81,7 @@ fn what_modes_depend_on(operations: &[Operation], lost: &BTreeSet<Life>) -> Vec<
     operations.iter().filter(counts).cloned().collect()
 }
 
-/// What a read saw of each cell.
+/// Splits a read into one event for each cell that it saw.
 fn seen_cells(event: &Operation) -> Vec<Operation> {
     let (Call::Read { inode, cell, .. }, Reply::Cells(found)) = (&event.call, &event.reply) else { return Vec::new() };
     let seen = |(index, value): (usize, &Value)| Operation {
@@ -91,7 +92,7 @@ fn seen_cells(event: &Operation) -> Vec<Operation> {
     found.iter().enumerate().map(seen).collect()
 }
 
-/// Whether the operation says or does anything.
+/// Returns whether the operation observes or changes anything.
 fn matters(event: &Operation) -> bool {
     let refused = matches!(event.reply, Reply::Refused(_)) && event.call.file().is_some();
     !(refused || event.call.reads() && event.reply == Reply::Unknown)

@@ -1,28 +1,28 @@
-//! What the clients did and saw: one operation after another with the order of its begin and its end.
-//! [`History`] may be shared by threads: an operation begins before its call is made and ends when it has
-//! returned, so that real time is within what is recorded. In a simulation the order is that in which it
-//! ran; what happens on two machines within one tick cannot influence each other.
+//! The record of the clients' operations, with the order in which they began and ended. Threads may share a
+//! [`History`]. An operation begins before its call is made and ends after the call has returned, so the recorded
+//! interval contains the real one. A simulation records events in the order in which it runs them. Events on two
+//! machines within one tick cannot influence each other.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// One life of a client: its machine and how often it was started.
+/// One run of a client process, from its start to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Life {
     /// Number of the client.
     pub client: u32,
-    /// How often it was started.
+    /// How many times the client has been started.
     pub number: u32,
 }
 
 /// An inode's number.
 pub type Inode = u64;
-/// A value that one write put into a cell; 0: a hole.
+/// The value that one write put into a cell. Zero stands for a hole.
 pub type Value = u32;
 
-/// What was asked.
+/// A file system call. Where a variant's comment names a [`Reply`], that is the reply to a successful call.
 #[allow(missing_docs, reason = "the fields say what they are")]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
@@ -34,7 +34,7 @@ pub enum Call {
     Unlink { directory: Inode, name: String },
     /// rmdir.
     RemoveDirectory { directory: Inode, name: String },
-    /// rename over whatever is there.
+    /// rename, which replaces an existing target.
     Rename { from: (Inode, String), to: (Inode, String) },
     /// link.
     Link { inode: Inode, directory: Inode, name: String },
@@ -48,21 +48,21 @@ pub enum Call {
     Stat { inode: Inode },
     /// chmod of a file.
     ChangeMode { inode: Inode, mode: u32 },
-    /// pwrite: the value into so many cells.
+    /// pwrite of the value to `cells` cells.
     Write { inode: Inode, cell: u32, cells: u32, value: Value },
     /// write with O_APPEND.
     Append { inode: Inode, cells: u32, value: Value },
-    /// ftruncate to so many cells.
+    /// ftruncate to a length of `cells` cells.
     Truncate { inode: Inode, cells: u32 },
-    /// pread of so many cells: `Cells`.
+    /// pread of `cells` cells: `Cells`.
     Read { inode: Inode, cell: u32, cells: u32 },
     /// fstat of a file: `Size`.
     Size { inode: Inode },
     /// fsync.
     Sync { inode: Inode },
-    /// Not a call: what a read saw of one cell. Each has its own moment within the read.
+    /// Not a call: a read's observation of one cell. Each cell is observed at a separate moment during the read.
     Cell { inode: Inode, cell: u32 },
-    /// Not a call: from now on what this life had not made durable may be gone.
+    /// Not a call: from now on, any change that this life has not made durable may be lost.
     Lose,
     /// Not a call: the cluster has revoked this life's lease on a file. Other clients see the file without the writes
     /// that the life has buffered, until those are stored. They may be discarded only if the life has reported a loss.
@@ -71,48 +71,49 @@ pub enum Call {
     Restore { inode: Inode },
 }
 
-/// What came back.
+/// The result of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
-    /// It was done.
+    /// The call succeeded.
     Done,
-    /// A rename was done; or Linux has found both names to be one file, each name at a moment of its own,
-    /// and left them alone.
+    /// A rename succeeded. It may have changed nothing, because Linux looks up the two names at different moments and
+    /// may have found the same file under both.
     DoneOrSame,
     /// An inode.
     Node(Inode),
-    /// Of a directory, without `.` and `..`.
+    /// The entries of a directory, without `.` and `..`.
     Entries(BTreeSet<(String, Inode)>),
-    /// Mode (permission bits) and links of a file.
+    /// A file's permission bits and link count.
     Attributes(u32, u32),
-    /// What was read, up to the end of the file.
+    /// The cells that were read, up to the end of the file.
     Cells(Vec<Value>),
-    /// In cells.
+    /// A file's size in cells.
     Size(u32),
-    /// An error that says that nothing was changed.
+    /// The call failed with an error that guarantees that nothing changed.
     Refused(String),
-    /// It may have happened, may happen later, or never.
+    /// The outcome is unknown. The call may have taken effect, may do so later, or may never do so.
     Unknown,
 }
 
 /// One operation.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// Whose it is.
+    /// The life that made the call.
     pub life: Life,
-    /// What was asked.
+    /// The call.
     pub call: Call,
-    /// What came back.
+    /// The call's result.
     pub reply: Reply,
-    /// When it began: any number that grows with time, no two the same.
+    /// The logical time at which the operation began. Logical times are unique and increase with real time.
     pub begin: u64,
-    /// u64::MAX: it has not ended.
+    /// The logical time at which the operation ended, or `u64::MAX` if it has not ended.
     pub end: u64,
 }
 
 impl Operation {
-    /// Its change was withheld from other clients by a revocation, and has taken effect by `moment`. With `u64::MAX`,
-    /// it may never have. A call that has changed nothing may have seen withheld changes, so it proves nothing.
+    /// Records that a revocation withheld this change from other clients, and that the change took effect by `moment`.
+    /// With `u64::MAX`, it may never take effect. A call that changed nothing is ignored, because it may have seen
+    /// withheld changes.
     pub fn postpone(&mut self, moment: u64) {
         if self.call.reads() || matches!(self.reply, Reply::Refused(_)) {
             (self.call, self.reply, self.end) = (Call::List { directory: 0 }, Reply::Unknown, u64::MAX);
@@ -121,7 +122,7 @@ impl Operation {
     }
 }
 
-/// All operations, and faults of the clients that are no reply of the model.
+/// All operations, and the clients' errors that cannot be expressed as a [`Reply`].
 #[derive(Default)]
 pub struct History {
     state: Mutex<State>,
@@ -136,12 +137,12 @@ struct State {
 }
 
 impl History {
-    /// An empty one.
+    /// Creates an empty history.
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    /// An operation begins; its place.
+    /// Records the start of an operation and returns its index.
     pub fn begin(&self, life: Life, call: Call) -> usize {
         let mut state = self.state.lock();
         state.order += 1;
@@ -158,7 +159,7 @@ impl History {
         state.order - 1
     }
 
-    /// It ends. With `Unknown` it goes on for ever.
+    /// Records an operation's reply. An operation with the reply `Unknown` never ends.
     pub fn end(&self, place: usize, reply: Reply) {
         let mut state = self.state.lock();
         state.order += 1;
@@ -171,13 +172,13 @@ impl History {
         operation.reply = reply;
     }
 
-    /// It was lost with its client before anybody else could see it: it says and does nothing.
+    /// Makes the checker ignore an operation that was lost with its client before another client could see it.
     pub fn retract(&self, place: usize) {
         let operation = &mut self.state.lock().operations[place];
         (operation.call, operation.reply, operation.end) = (Call::List { directory: 0 }, Reply::Unknown, u64::MAX);
     }
 
-    /// It was perhaps lost with its client. If it was not, it has done what its reply says.
+    /// Records that an operation may have been lost with its client. If it was not lost, its reply is accurate.
     pub fn may_be_lost(&self, place: usize) {
         let operation = &mut self.state.lock().operations[place];
         operation.end = u64::MAX;
@@ -186,17 +187,17 @@ impl History {
         }
     }
 
-    /// A client saw what must never be.
+    /// Records that a client observed something that must never happen.
     pub fn broken(&self, what: String) {
         self.state.lock().broken.push(what);
     }
 
-    /// Operations that ended, known or not.
+    /// Returns the number of operations that have returned, including those with an unknown outcome.
     pub fn settled(&self) -> u64 {
         self.state.lock().settled
     }
 
-    /// All operations, and what [`Self::broken`] was told; the history is empty afterwards.
+    /// Removes and returns all operations and all messages passed to [`Self::broken`].
     pub fn take(&self) -> (Vec<Operation>, Vec<String>) {
         let mut state = self.state.lock();
         (std::mem::take(&mut state.operations), std::mem::take(&mut state.broken))
@@ -204,7 +205,7 @@ impl History {
 }
 
 impl Call {
-    /// The file whose bytes it is about.
+    /// Returns the file whose data the call accesses, if any.
     pub fn file(&self) -> Option<Inode> {
         match self {
             Self::Write { inode, .. }
@@ -220,12 +221,12 @@ impl Call {
         }
     }
 
-    /// Whether it puts bytes in memory.
+    /// Returns whether the client may buffer the call's data.
     pub(super) fn is_write(&self) -> bool {
         matches!(self, Self::Write { .. } | Self::Append { .. })
     }
 
-    /// Whether it changes nothing that a program sees.
+    /// Returns whether the call changes nothing that an application can see.
     pub fn reads(&self) -> bool {
         matches!(
             self,
@@ -239,7 +240,7 @@ impl Call {
         )
     }
 
-    /// Its name in statistics.
+    /// Returns the call's name for statistics.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Create { .. } => "create",

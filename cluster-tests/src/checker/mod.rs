@@ -1,18 +1,17 @@
-//! Whether a history of calls could have happened one call after another (linearizability, Herlihy and
-//! Wing), for simulated mounts and for real ones. A program records with [`History`] what its clients
-//! call and what comes back; [`check`] judges. Each object is checked apart, because a history is
-//! linearizable if that of each object is: the names of the whole tree are one object, the bytes of each
-//! file are one.
+//! A linearizability checker (Herlihy and Wing) for simulated and real mounts. It decides whether a history of
+//! concurrent calls could have happened one call at a time. A program records its clients' calls and replies in a
+//! [`History`] and passes them to [`check`]. A history is linearizable if the history of each object is, so each object
+//! is checked separately. The whole namespace is one object, and so is each file's data.
 //!
-//! What to record, so that the models fit:
+//! The models expect a history to be recorded as follows:
 //!
-//! - Directories and files go by their inode numbers (`st_ino`); the root is [`ROOT`]. A call on a path of
-//!   several names is several calls: hold directories open, and use the `*at` calls.
-//! - Files are rows of cells ([`cells`]), and each write puts one value, never used before, into its
-//!   cells. Files are made with mode 0644.
-//! - A call that failed with an error that says that nothing was changed is `Refused`; one that was given
-//!   up, or failed in a way that leaves it open (EIO, ETIMEDOUT, a dead client), is `Unknown`.
-//! - When a client's machine is lost, `Lose` says so: what it had not made durable may be gone.
+//! - Directories and files are identified by their inode numbers (`st_ino`). The root is [`ROOT`]. A call on a path
+//!   with several components counts as several calls, so hold directories open and use the `*at` calls.
+//! - A file is a sequence of [`cells`], and each write fills its cells with a value that was never used before. Files
+//!   are created with mode 0644.
+//! - A call whose error guarantees that nothing changed is `Refused`. A call that was abandoned, or whose failure
+//!   leaves the outcome open (EIO, ETIMEDOUT, a dead client), is `Unknown`.
+//! - `Lose` records the loss of a client's machine. Changes that the client had not made durable may be lost.
 //! - When the cluster revokes a client's lease on a file, `Revoke` and `Restore` enclose the time in which others may
 //!   miss its writes. A change of a name or a mode that is stored late is [postponed](Operation::postpone).
 

@@ -1,10 +1,10 @@
-//! The names of the tree, and the mode and links of files: what POSIX says a call does.
+//! The POSIX model of the namespace, including the mode and link count of each file.
 //!
-//! An inode made by a call without an answer has no number that is known; it gets the one that is
-//! first seen for it.
+//! If the call that created an inode got no reply, the inode's number is unknown. The inode then takes the first number
+//! that a later call observes for it.
 //!
-//! Names are durable when a call has returned. A new mode of a file may be in the client's memory until
-//! its sync, or until another client looks: if the client is lost before, the mode is one of before.
+//! A change of a name is durable when the call returns. A client may buffer a file's new mode until it syncs the file
+//! or another client reads the mode. If the client is lost before then, the file may revert to an earlier mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use std::sync::Arc;
 use super::history::{Call, Inode, Life, Operation, Reply};
 use super::search::Model;
 
-/// Mode of files as they are made.
+/// The mode with which files are created.
 const FILE_MODE: u32 = 0o644;
 /// The root directory.
 pub const ROOT: Inode = 1;
-/// Numbers from here on stand for inodes whose number is not known.
+/// Numbers from this one upward are placeholders for unknown inode numbers.
 const UNKNOWN: Inode = 1 << 60;
 
-/// The tree.
+/// The model of the namespace.
 pub(super) struct Names {
-    /// Lives that are lost at some time; of the others nothing can be missing.
+    /// The lives that are lost at some point in the history. No other life can lose changes.
     pub(super) lost: BTreeSet<Life>,
 }
 
-/// The state of the tree. The search keeps thousands, most of them nearly equal: they share what is the same.
+/// The state of the namespace. The search keeps thousands of nearly equal states, so they share unchanged nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Tree {
     nodes: Arc<BTreeMap<Inode, Arc<Node>>>,
@@ -42,7 +42,7 @@ enum Node {
 struct File {
     mode: u32,
     links: u32,
-    /// Whose newest modes may not be durable, and what the mode was before each.
+    /// The life whose mode changes may not be durable yet, and the mode before each of those changes.
     in_memory: Option<(Life, Vec<u32>)>,
 }
 
@@ -92,7 +92,7 @@ impl Tree {
         matches!(self.node(inode), Some(Node::Directory(_)))
     }
 
-    /// One link less; a file without names is forgotten.
+    /// Decrements a file's link count, and removes the file when the count reaches zero.
     fn unlink(&mut self, inode: Inode) {
         if let Some(Node::File(file)) = self.node_mut(inode) {
             file.links -= 1;
@@ -111,7 +111,7 @@ impl Tree {
         })
     }
 
-    /// The inode that stands there has this number: true, or made true.
+    /// Returns whether the inode `stands` can have this number. If `stands` is a placeholder, the number replaces it.
     fn identify(&mut self, stands: Inode, number: Inode) -> bool {
         if stands == number {
             return true;
@@ -238,7 +238,7 @@ impl Tree {
         Some(next)
     }
 
-    /// The same by a client that is lost later: it may have the mode in memory.
+    /// Changes the mode for a client that is lost later, and may therefore lose the change.
     fn change_mode_in_memory(&self, inode: Inode, new: u32, life: Life) -> Next {
         let mut next = self.clone();
         let Some(Node::File(file)) = next.node_mut(inode) else { return None };
@@ -249,7 +249,8 @@ impl Tree {
         Some(next)
     }
 
-    /// What this client has in memory of a file is durable, if `own`; or what others have.
+    /// Makes a file's buffered mode durable. With `own`, this applies to a mode that `life` has buffered, and otherwise
+    /// to a mode that another life has buffered.
     fn settle(&self, inode: Inode, life: Life, own: bool) -> Self {
         let mut next = self.clone();
         let settles = |file: &File| file.in_memory.as_ref().is_some_and(|(owner, _)| (*owner == life) == own);
@@ -261,7 +262,7 @@ impl Tree {
         next
     }
 
-    /// The trees after a life is lost: with each of the modes that its files may have.
+    /// Returns the possible trees after a life is lost: one for each combination of modes that its files may have.
     fn lose(&self, life: Life) -> Vec<Self> {
         let mut trees = vec![self.clone()];
         for (inode, node) in &*self.nodes {
@@ -276,7 +277,7 @@ impl Tree {
         trees
     }
 
-    /// What a change makes of the tree; None if it is refused.
+    /// Returns the tree after a change, or `None` if the change fails.
     fn change(&self, call: &Call, number: Option<Inode>) -> Next {
         match call {
             Call::Create { directory, name, exclusive } => self.create(*directory, name, *exclusive, number),
@@ -312,7 +313,7 @@ impl Tree {
         Some(next)
     }
 
-    /// The old name was the same file as the new one before it went.
+    /// Returns whether only the new name exists, so that both names may have referred to one file a moment earlier.
     fn was_same(&self, from: &(Inode, String), to: &(Inode, String)) -> bool {
         let has = |(directory, name): &(Inode, String)| {
             self.entries(*directory).is_some_and(|entries| entries.contains_key(name))
@@ -341,11 +342,11 @@ impl Model for Names {
                     (file.mode == *mode && file.links == *links).then(|| state.settle(*inode, life, false))
                 }
                 Some(Node::Directory(_)) => None,
-                // Without a name it may be kept by somebody who has it open.
+                // A file without a name may still be open on a client.
                 None => same(*links == 0),
             },
             (Call::Stat { inode }, Reply::Refused(_)) => same(!state.nodes.contains_key(inode)),
-            // Of a file without names nothing is kept here.
+            // The model does not track files without a name.
             (Call::ChangeMode { inode, .. }, _) if !state.nodes.contains_key(inode) => same(true),
             (Call::ChangeMode { inode, mode }, Reply::Done | Reply::Unknown) if self.lost.contains(&life) => {
                 state.change_mode_in_memory(*inode, *mode, life)

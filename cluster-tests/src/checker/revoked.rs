@@ -33,7 +33,7 @@ struct Withheld {
 }
 
 impl RevocableState {
-    /// Returns the states that a holder can reach by itself: it stores some writes, and may discard the others.
+    /// Returns the states that a holder can reach without a call: it stores some writes, and may discard the others.
     fn progress_of(&self, life: Life) -> Vec<Self> {
         let Withheld { base, changes, may_be_discarded } = &self.withheld[&life];
         let most = if *base == self.file.cells { changes.len() } else { 0 };

@@ -1,51 +1,51 @@
-//! The search of Wing and Gong with Lowe's memory of what was tried: operations are put in an order
-//! one by one; an operation may come next if no other one ended before it began. An operation whose
-//! outcome is unknown never ends: it may come at any later place, or not at all.
+//! The search of Wing and Gong, with Lowe's cache of visited states. The search builds a linear order one operation at
+//! a time. An operation may come next if no other remaining operation ended before it began. An operation with an
+//! unknown outcome never ends, so it may come at any later position, or not at all.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::history::Operation;
 
-/// Steps after which a search gives up, and more for each operation.
+/// A search gives up after this many steps, plus `MAX_STEPS_EACH` for each operation.
 const MAX_STEPS: u64 = 3_000_000;
 const MAX_STEPS_EACH: u64 = 200;
 
-/// What an object does.
+/// The sequential specification of an object.
 pub(super) trait Model {
-    /// Its state.
     type State: Clone + Hash + PartialEq;
-    /// The states in which it may be after a call with this reply; none: the reply is impossible.
+    /// Returns the possible states after an operation. The list is empty if the operation's reply is impossible.
     fn step(&self, state: &Self::State, event: &Operation) -> Vec<Self::State>;
 }
 
-/// What came out.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// There is an order; it took so many steps to find.
+    /// A valid order was found in this many steps.
     Linearizable(u64),
-    /// There is none. The longest order that was found, and what could not come next.
+    /// No valid order exists. The fields hold the length of the longest prefix found and the operations that could not
+    /// follow it.
     Impossible { longest: usize, next: Vec<String> },
-    /// The search was given up.
+    /// The search reached its step limit.
     Undecided,
 }
 
 struct Frame<S> {
     state: S,
-    /// What may come next, and of it the next to try with its next outcome.
+    /// The events that may come next. `candidate` and `outcome` select the event and the outcome to try next.
     candidates: Vec<usize>,
     candidate: usize,
     outcome: usize,
-    /// What was put in place to come here.
+    /// The events that were added to the order to reach this frame.
     placed: Vec<usize>,
 }
 
-/// Events that are not in place yet: a linked list, so that the rest of a long history is found at once.
+/// The events that are not in the order yet. A linked list avoids scanning the ordered part of a long history.
 struct Rest {
-    /// Of each event and, last, of the list itself: its neighbours.
+    /// The links of each event. The last element is the head of the list.
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// Names the set of those in place.
+    /// A hash of the set of events that are already in the order.
     hash: u64,
 }
 
@@ -56,7 +56,7 @@ impl Rest {
         Self { next, previous, hash: 0 }
     }
 
-    /// A number that looks random, of its own for each event (splitmix64).
+    /// Returns a distinct pseudorandom number for each event (splitmix64).
     fn mix(event: usize) -> u64 {
         let mut x = (event as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -90,7 +90,7 @@ struct Search<'a, M: Model> {
     model: &'a M,
     events: &'a [Operation],
     rest: Rest,
-    /// Events in place that have an end.
+    /// The number of events in the order that have ended.
     ended: usize,
     steps: u64,
 }
@@ -108,7 +108,7 @@ impl<M: Model> Search<'_, M> {
         }
     }
 
-    /// What may come next: whatever began before the first of the rest ended.
+    /// Returns the events that may come next: those that began before any remaining event ended.
     fn candidates(&self) -> Vec<usize> {
         let mut first_end = u64::MAX;
         let mut found = Vec::new();
@@ -121,13 +121,13 @@ impl<M: Model> Search<'_, M> {
             found.push(index);
         }
         found.retain(|index| self.events[*index].begin < first_end);
-        // Those that ended first, first; what may never have happened last.
+        // Try the events that ended first, and leave those that may never have happened until last.
         found.sort_by_key(|index| self.events[*index].end);
         found
     }
 
-    /// A place of the search. What only looks, and sees this very state, is put in place at once: that
-    /// forbids nothing later.
+    /// Creates a frame of the search. Read-only events that are consistent with this state are added to the order
+    /// immediately, because that rules out no later choice.
     fn frame(&mut self, state: M::State, placed: Option<usize>) -> Frame<M::State> {
         let mut placed: Vec<usize> = placed.into_iter().collect();
         loop {
@@ -149,7 +149,7 @@ impl<M: Model> Search<'_, M> {
     }
 }
 
-/// Looks for an order. Events are sorted by their begin.
+/// Searches for a valid order. The events must be sorted by `begin`.
 pub(super) fn search<M: Model>(model: &M, initial: M::State, events: &[Operation]) -> Verdict {
     let must = events.iter().filter(|event| event.end != u64::MAX).count();
     let max_steps = MAX_STEPS + MAX_STEPS_EACH * events.len() as u64;
@@ -167,7 +167,7 @@ pub(super) fn search<M: Model>(model: &M, initial: M::State, events: &[Operation
                 let next = frame.candidates.iter().map(|event| format!("{:?}", events[*event])).collect();
                 best = (search.ended, next);
             }
-            // Nothing comes next here.
+            // No candidate is left, so backtrack.
             search.take_back(&frame.placed);
             stack.pop();
             continue;

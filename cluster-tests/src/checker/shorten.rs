@@ -1,13 +1,13 @@
-//! A violation for people: as little of the history as still has no order. Only what looks can be left
-//! out, and what came later: without a change, the calls that have seen it would be wrong, too.
+//! Shrinks a history that is not linearizable, to make the violation readable. Only read-only operations and the
+//! operations after the violation can be removed. Removing a change would invalidate the calls that saw it.
 
 use std::collections::BTreeMap;
 
 use super::check::check;
 use super::history::{Inode, Operation, Reply};
 
-/// For each object that has a violation the shortest part that was found of its history, the shortest of
-/// all first. Operations are sorted by their begin.
+/// Returns a shrunken history for each object with a violation, shortest first. The operations must be sorted by
+/// `begin`.
 pub fn shorten(operations: &[Operation]) -> Vec<Vec<Operation>> {
     let mut objects: Vec<Option<Inode>> = operations.iter().map(|operation| operation.call.file()).collect();
     objects.sort_unstable();
@@ -25,7 +25,7 @@ fn is_wrong(operations: &[Operation]) -> bool {
     !check(operations).violations.is_empty()
 }
 
-/// The shortest beginning that is wrong: what is right stays right in every part of it.
+/// Returns the shortest invalid prefix. Binary search works because every prefix of a valid history is valid.
 fn up_to_the_fault(history: &[Operation]) -> Vec<Operation> {
     let mut ends: Vec<u64> = history.iter().map(|operation| operation.end).collect();
     ends.sort_unstable();
@@ -33,7 +33,7 @@ fn up_to_the_fault(history: &[Operation]) -> Vec<Operation> {
     until(history, ends.get(first_wrong).copied().unwrap_or(u64::MAX))
 }
 
-/// What is known at that moment: of calls that run, only that they were made.
+/// Returns the history as it was known at a moment. Calls that were still running have an unknown outcome.
 fn until(history: &[Operation], moment: u64) -> Vec<Operation> {
     let begun = history.iter().filter(|operation| operation.begin <= moment).cloned();
     begun
@@ -48,7 +48,7 @@ fn until(history: &[Operation], moment: u64) -> Vec<Operation> {
         .collect()
 }
 
-/// The inodes whose numbers a call has told.
+/// Returns the inode numbers in an operation's reply.
 fn told(operation: &Operation) -> Vec<Inode> {
     match &operation.reply {
         Reply::Node(inode) => vec![*inode],
@@ -57,8 +57,9 @@ fn told(operation: &Operation) -> Vec<Inode> {
     }
 }
 
-/// Leaves out what only looks, many at once at first. Who first told an inode's number stays: mkdir tells none, so without
-/// it all calls in that directory would be wrong, and would hide the fault.
+/// Removes read-only operations, in batches of decreasing size. The operation that first revealed an inode's number is
+/// kept. mkdir returns no number, so without that operation all calls in the directory would be invalid and would hide
+/// the real violation.
 fn without_looks(mut history: Vec<Operation>) -> Vec<Operation> {
     let mut first_told = BTreeMap::new();
     for (inode, end) in history.iter().flat_map(|call| told(call).into_iter().map(|inode| (inode, call.end))) {

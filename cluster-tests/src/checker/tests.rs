@@ -1,4 +1,4 @@
-//! Histories that could have happened, and such that could not.
+//! Tests of the checker with valid and invalid histories.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ fn life(client: u32) -> Life {
     Life { client, number: 1 }
 }
 
-/// An operation of a client from `begin` to `end`.
+/// Returns a client's operation that lasts from `begin` to `end`.
 fn at(client: u32, begin: u64, end: u64, call: Call, reply: Reply) -> Operation {
     Operation { life: life(client), call, reply, begin, end }
 }
@@ -110,9 +110,9 @@ fn a_lost_client_takes_the_newest_of_its_writes_and_nothing_else() {
     could_happen(&then(&[5, 6]));
     could_happen(&then(&[5]));
     could_happen(&then(&[]));
-    // The middle is gone.
+    // An earlier write cannot be lost while a later one survives.
     could_not_happen(&then(&[0, 6]));
-    // Without a loss nothing may be gone.
+    // No write may disappear unless its client is lost.
     could_not_happen(&[writes[0].clone(), at(2, 6, 7, read(4), seen(&[]))]);
 }
 
@@ -207,7 +207,7 @@ fn an_inode_of_an_unanswered_creation_gets_the_number_first_seen() {
     could_not_happen(&[unknown, at(2, 2, 3, lookup("a"), Reply::Node(9)), at(3, 4, 5, lookup("a"), Reply::Node(10))]);
 }
 
-/// As many as two real mounts make, with calls that overlap and some without an answer.
+/// The history is as long as one from two real mounts. Its calls overlap, and some get no reply.
 #[test]
 fn a_long_history_is_decided_soon() {
     let history = History::new();
@@ -287,7 +287,8 @@ fn buffered_writes_are_withheld_only_during_a_revocation() {
     could_happen(&after_revocation(false, &late));
     could_not_happen(&after_revocation(false, &[RESTORE, sees(2, &[1])]));
     could_not_happen(&after_revocation(false, &[(1, Call::Sync { inode: FILE }, Reply::Done), sees(2, &[1])]));
-    // The holder sees its own writes. Others see what was synced, and see writes in their order and for good.
+    // The holder sees its own writes. Other clients see the synced data. They see later writes in order, and a write
+    // that they have seen never disappears.
     could_not_happen(&after_revocation(false, &[sees(1, &[1])]));
     could_not_happen(&after_revocation(false, &[sees(2, &[])]));
     could_not_happen(&after_revocation(

@@ -1,4 +1,4 @@
-//! Does the model's steps on a real folder, and compares what is seen there with the model.
+//! Runs the model's steps in a real directory, and compares the directory's contents with the model.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use super::model::{Content, Id, Model, Step};
 
-/// Does a step in the folder `root`; the error is the errno.
+/// Runs a step in the directory `root`. The error is an errno.
 pub fn run(root: &Path, step: &Step) -> Result<(), i32> {
     let open = |options: &mut OpenOptions, path: &str| options.open(root.join(path));
     let outcome = match step {
@@ -47,10 +47,10 @@ pub fn compare(root: &Path, path: &str, model: &Model) -> Result<(), String> {
     compare_inode(path, &full, &metadata, id, model)
 }
 
-/// Compares a file that a handle keeps, whether it has a name or not.
+/// Compares an open file with the model. The file may have been unlinked.
 pub fn compare_handle(file: &File, id: Id, model: &Model) -> Result<(), String> {
     let Content::File(expected) = &model.inode(id).content else { return Err("a handle on a directory".into()) };
-    // The read comes first: it must not need a stat before it to be right.
+    // Read first, because the result of a read must not depend on an earlier stat.
     let mut bytes = vec![0; expected.len()];
     file.read_exact_at(&mut bytes, 0).map_err(|error| format!("read of inode {id}: {error}"))?;
     let metadata = file.metadata().map_err(|error| format!("fstat of inode {id}: {error}"))?;
@@ -84,7 +84,7 @@ fn compare_inode(path: &str, full: &Path, metadata: &fs::Metadata, id: Id, model
             }
         }
     }
-    // The root is the test's own folder.
+    // The test created the root directory, so its mode is not the model's.
     if path.is_empty() { Ok(()) } else { expect(path, "mode", mode, inode.mode) }
 }
 
@@ -111,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    /// The model is right where a local file system is.
+    /// Validates the model against a local file system.
     #[test]
     fn a_local_file_system_agrees_with_the_model() {
         let folder = tempfile::tempdir().expect("folder");

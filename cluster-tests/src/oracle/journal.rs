@@ -1,6 +1,6 @@
-//! Writers that note, outside of the file system under test, what they tried and what fsync
-//! acknowledged; and the check after a crash that all of the acknowledged is there and nothing that
-//! was never written. The judge of P2 and P3.
+//! Writers that check the promises P2 and P3. Each writer records, outside the file system under test, which writes it
+//! attempted and which of them fsync acknowledged. After a crash, it checks that all acknowledged data is present, and
+//! that the files contain nothing that was never written.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,15 +13,15 @@ use rand::rngs::StdRng;
 
 use super::slots::{SLOT_BYTES, Slot};
 
-/// Files of one writer, and what must be in them. A writer has its own folder.
+/// The files of one writer and their expected contents. Each writer has its own directory.
 pub struct Journal {
     folder: PathBuf,
-    /// Slots of files that are written in place, by file.
+    /// The files that are written in place, by file number.
     slotted: BTreeMap<u64, Slotted>,
-    /// Contents of files that are replaced by rename.
+    /// The files that are replaced by rename, by file number.
     replaced: BTreeMap<u64, Replaced>,
     version: u64,
-    /// Calls of fsync, and writes with O_DSYNC, that were acknowledged.
+    /// The number of acknowledged fsync calls and O_DSYNC writes.
     acknowledged: u64,
 }
 
@@ -29,11 +29,11 @@ pub struct Journal {
 #[derive(Default)]
 struct Slotted {
     slots: Vec<History>,
-    /// Slots whose length is acknowledged.
+    /// The acknowledged length of the file, in slots.
     synced_slots: usize,
 }
 
-/// One slot: what fsync acknowledged (0: nothing), and everything tried since, ascending.
+/// The versions of one slot: the acknowledged version (0 if none), and all later attempts in ascending order.
 #[derive(Clone, Debug, Default)]
 struct History {
     synced: u64,
@@ -41,12 +41,12 @@ struct History {
 }
 
 impl History {
-    /// The newest version that was tried.
+    /// Returns the newest attempted version.
     fn newest(&self) -> u64 {
         self.tried.last().copied().unwrap_or(self.synced)
     }
 
-    /// The newest version older than `version`.
+    /// Returns the newest version that is older than `version`.
     fn newest_before(&self, version: u64) -> u64 {
         self.tried.iter().rev().copied().find(|tried| *tried < version).unwrap_or(self.synced)
     }
@@ -56,18 +56,19 @@ impl History {
     }
 }
 
-/// A file that is replaced whole: what a crash may leave. `None` is absence.
+/// A file that is replaced as a whole. Each candidate is a version and a slot count that a crash may leave behind.
+/// `None` means that the file is absent.
 struct Replaced {
     candidates: Vec<Option<(u64, u64)>>,
 }
 
-/// Files of each kind that a writer has.
+/// The number of files of each kind per writer.
 const FILES: u64 = 6;
-/// Most slots of a file; then it is overwritten only.
+/// A file that has reached this many slots is only overwritten.
 const MAX_SLOTS: usize = 400;
 
 impl Journal {
-    /// Makes the writer's folder, durably.
+    /// Creates the writer's directory and makes it durable.
     pub fn new(folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         File::open(folder)?.sync_all()?;
@@ -79,13 +80,12 @@ impl Journal {
         Ok(Self { folder: folder.to_owned(), slotted, replaced, version: 0, acknowledged: 0 })
     }
 
-    /// Calls of fsync that were acknowledged so far.
+    /// Returns the number of acknowledged syncs so far.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// Writes without rest until something fails, as it does when the file system dies; answers
-    /// what failed.
+    /// Writes continuously until a call fails, as happens when the file system dies. Returns the error.
     pub fn write_until_error(&mut self, rng: &mut StdRng) -> io::Error {
         loop {
             let file = rng.random_range(0..FILES);
@@ -101,8 +101,8 @@ impl Journal {
         }
     }
 
-    /// Compares with what is there after a crash; answers faults. What is found becomes the base of
-    /// further writing.
+    /// Checks the files after a crash and returns the violations. The contents found become the baseline for further
+    /// writes.
     pub fn check(&mut self) -> Vec<String> {
         let mut faults = Vec::new();
         let folder = self.folder.clone();
@@ -125,7 +125,7 @@ impl Journal {
         if first >= MAX_SLOTS {
             return self.overwrite(file, rng);
         }
-        // Sometimes more than one block's worth of requests, mostly a record of a log.
+        // Most appends are as small as a log record. Some are large enough to need several requests.
         let count = if rng.random_bool(0.1) { rng.random_range(20..200) } else { rng.random_range(1..6) };
         self.write_slots(file, first, count, rng.random_bool(0.6))
     }
@@ -148,13 +148,13 @@ impl Journal {
         let mut bytes = Vec::with_capacity(count * SLOT_BYTES);
         for index in first..first + count {
             bytes.extend(Slot { file, index: index as u64, version }.encode());
-            // Tried from here on, whatever becomes of it.
+            // From here on, the write counts as attempted, whatever its outcome.
             if index == state.slots.len() {
                 state.slots.push(History::default());
             }
             state.slots[index].tried.push(version);
         }
-        // Every way to ask for stable storage has its turn.
+        // Rotate through all ways of requesting durability.
         let way = version % 4;
         let flags = match way {
             _ if !sync => 0,
@@ -170,7 +170,7 @@ impl Journal {
                 3 => handle.sync_all()?,
                 _ => {}
             }
-            // Cairn then has all that was written to the file before, as after fsync.
+            // As with fsync, Cairn has now stored all earlier writes to the file.
             state.slots.iter_mut().for_each(|slot| slot.settle(slot.newest()));
             state.synced_slots = state.slots.len();
             self.acknowledged += 1;
@@ -256,7 +256,7 @@ fn check_slotted(path: &Path, file: u64, state: &mut Slotted, faults: &mut Vec<S
         }
     }
     if versions.len() == found {
-        // The newest write that left a trace may be there in part; none before it may be missing.
+        // The newest visible write may be incomplete, but no earlier write may be missing.
         let newest = versions.iter().copied().max().unwrap_or(0);
         for (index, history) in state.slots.iter().enumerate() {
             let (has, must) = (versions.get(index).copied().unwrap_or(0), history.newest_before(newest));
@@ -265,7 +265,7 @@ fn check_slotted(path: &Path, file: u64, state: &mut Slotted, faults: &mut Vec<S
             }
         }
     }
-    // What survived a crash was on stable storage, and stays.
+    // Data that survived a crash is on stable storage, so it must survive from now on.
     state.slots.truncate(found);
     for (slot, version) in state.slots.iter_mut().zip(versions) {
         slot.settle(version);
@@ -309,7 +309,7 @@ mod tests {
 
     use super::*;
 
-    /// A journal that wrote for a while.
+    /// Returns a journal after 200 writes.
     fn written(folder: &Path) -> Journal {
         let mut journal = Journal::new(folder).expect("journal");
         let mut rng = StdRng::seed_from_u64(5);

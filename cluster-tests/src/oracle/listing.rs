@@ -1,5 +1,6 @@
-//! A tree of files as text, a line for each path with everything that a file system stores of it: what a
-//! release has kept, for later ones to be compared with. Only what reading changes (atime) is left out.
+//! Lists a directory tree as text, with one line per path that covers everything a file system stores about it. The
+//! listing of data written by one release is compared with what later releases read. Only atime is left out, because
+//! reading changes it.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, Metadata};
@@ -11,12 +12,12 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, SeekFrom, StatxFlags, lgetxattr, llistxattr, seek, statx};
 use rustix::io::Errno;
 
-/// Bytes are read in pieces of this size; a piece of zeros counts like a hole.
+/// Files are read in pieces of this size. A piece of zeros is treated as a hole.
 const PIECE: usize = 64 << 10;
-/// Linux allows no more for a list of names, nor for a value.
+/// Linux's size limit for a list of extended attribute names, and for one value.
 const ATTRIBUTE_BYTES: usize = 64 << 10;
 
-/// A line for each path under `root`, itself first, in the order of their names:
+/// Returns one line for `root` and one for each path below it, sorted by name:
 ///
 /// `path mode inode links owner:group bytes blocks mtime ctime btime content attributes…`
 ///
@@ -37,7 +38,7 @@ pub fn lines(root: &Path) -> io::Result<Vec<String>> {
     Ok(lines)
 }
 
-/// What differs, for people: lines of one listing only. Paths for which `ignored` is true may differ.
+/// Returns the lines that occur in only one of the listings, except for paths for which `ignored` is true.
 pub fn differences(expected: &[String], found: &[String], ignored: impl Fn(&str) -> bool) -> Vec<String> {
     let only_in = |these: &[String], others: &[String], sign: &str| -> Vec<String> {
         let others: std::collections::HashSet<&String> = others.iter().collect();
@@ -85,13 +86,13 @@ fn line(path: &Path, full: &Path, metadata: &Metadata) -> io::Result<String> {
     Ok(line)
 }
 
-/// The bytes and where they are, without what is zero: the same for a file with holes and one without.
+/// Hashes a file's data and offsets, skipping zeros, so that a sparse file and its dense copy have the same hash.
 fn hash(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let (mut hasher, mut piece, mut at) = (blake3::Hasher::new(), vec![0; PIECE], 0);
     loop {
         at = match seek(&file, SeekFrom::Data(at)) {
-            // Pieces begin at multiples of their size, wherever the data does.
+            // Pieces are aligned to their size, regardless of where the data begins.
             Ok(data) => data / PIECE as u64 * PIECE as u64,
             Err(Errno::NXIO) => break,
             Err(error) => return Err(error.into()),
@@ -125,7 +126,7 @@ fn attributes(path: &Path) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     Ok(found)
 }
 
-/// One word without blanks, whatever the bytes are.
+/// Escapes arbitrary bytes as one word without spaces.
 fn escaped(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string().replace(' ', "\\x20")
 }

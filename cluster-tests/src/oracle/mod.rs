@@ -1,5 +1,5 @@
-//! What must be true of a file system, apart from how it is built: the judges of the tests. They
-//! know POSIX and what a test wrote, and nothing of clusters.
+//! Test oracles, which check a file system's behavior independently of its implementation. They know POSIX and what a
+//! test has written, but nothing about clusters.
 
 pub mod driver;
 pub mod journal;

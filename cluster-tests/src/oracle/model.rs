@@ -1,5 +1,5 @@
-//! A file system as POSIX describes it, in memory, small enough to be right by reading it. Two
-//! mounts of one cluster, driven in turn, must agree with it at every step.
+//! An in-memory POSIX file system that is small enough to verify by reading. Two mounts of one cluster, used
+//! alternately, must agree with it at every step.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 /// Number of an inode of the model.
 pub type Id = u32;
 
-/// What an inode is.
+/// The contents of an inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
     /// A file and its bytes.
@@ -21,13 +21,13 @@ pub enum Content {
 /// An inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inode {
-    /// What it is.
+    /// The file's data or the directory's entries.
     pub content: Content,
     /// Permission bits.
     pub mode: u32,
 }
 
-/// A change or a question, by paths from the root.
+/// An operation. Its paths are relative to the root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// open(O_CREAT | O_EXCL), mode 0644.
@@ -52,7 +52,7 @@ pub enum Step {
     ChangeMode(String, u32),
 }
 
-/// The tree.
+/// The modeled directory tree.
 pub struct Model {
     inodes: BTreeMap<Id, Inode>,
     next: Id,
@@ -60,7 +60,7 @@ pub struct Model {
 
 /// The root directory.
 pub const ROOT: Id = 0;
-/// Names that steps use: few, so that they meet.
+/// The names that steps use. There are few, so that steps often collide.
 const NAMES: &[&str] = &["a", "b", "c", "d", "e"];
 /// Largest file, in bytes.
 const MAX_BYTES: u64 = 200_000;
@@ -73,7 +73,7 @@ impl Default for Model {
 }
 
 impl Model {
-    /// A step that often succeeds.
+    /// Returns a random step that is likely to succeed.
     pub fn random_step(&self, rng: &mut StdRng) -> Step {
         let path = |rng: &mut StdRng| self.random_path(rng);
         match rng.random_range(0..100) {
@@ -93,7 +93,7 @@ impl Model {
         }
     }
 
-    /// Does a step; the error is the errno that Linux gives (for root, on ext4).
+    /// Applies a step. The error is the errno that Linux returns to root on ext4.
     pub fn apply(&mut self, step: &Step) -> Result<(), i32> {
         match step {
             Step::Create(path) => self.add(path, Content::File(Vec::new()), 0o644),
@@ -150,7 +150,7 @@ impl Model {
         }
     }
 
-    /// The inode of a path; ENOENT, ENOTDIR.
+    /// Resolves a path to an inode. Fails with ENOENT or ENOTDIR.
     pub fn lookup(&self, path: &str) -> Result<Id, i32> {
         let mut id = ROOT;
         for name in path.split('/').filter(|name| !name.is_empty()) {
@@ -159,12 +159,12 @@ impl Model {
         Ok(id)
     }
 
-    /// An inode.
+    /// Returns the inode with this number.
     pub fn inode(&self, id: Id) -> &Inode {
         &self.inodes[&id]
     }
 
-    /// Names of an inode that is a file.
+    /// Returns a file's link count.
     pub fn links(&self, id: Id) -> u64 {
         let entries = self.inodes.values().filter_map(|inode| match &inode.content {
             Content::Directory(entries) => Some(entries),
@@ -173,14 +173,14 @@ impl Model {
         entries.flat_map(BTreeMap::values).filter(|entry| **entry == id).count() as u64
     }
 
-    /// Writes through a handle, whether the file has a name or not.
+    /// Writes to an open file, which may have been unlinked.
     pub fn write_inode(&mut self, id: Id, offset: u64, bytes: &[u8]) {
         if let Content::File(file) = &mut self.inode_mut(id).content {
             write(file, offset as usize, bytes);
         }
     }
 
-    /// Paths that a step is about, and their parents: where its effects can be seen.
+    /// Returns the paths on which a step's effects are visible: its own paths and their parents.
     pub fn touched(step: &Step) -> Vec<String> {
         let paths = match step {
             Step::Rename(from, to) | Step::Link(from, to) => vec![from, to],
@@ -205,7 +205,7 @@ impl Model {
         path
     }
 
-    /// A file if one is found soon, else any path.
+    /// Returns the path of a file, or an arbitrary path if a few attempts find no file.
     fn random_file(&self, rng: &mut StdRng) -> String {
         for _ in 0..20 {
             let path = self.random_path(rng);

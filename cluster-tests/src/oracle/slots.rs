@@ -1,26 +1,25 @@
-//! Content that says what it is: a file is a row of slots of 512 bytes, each naming file, place and
-//! version and filled with bytes that follow from them. A slot that reads back is one that was
-//! written, or it is recognised as none.
+//! Self-describing file contents. A file is a sequence of 512-byte slots. Each slot names its file, index and version,
+//! and is filled with bytes derived from them. A reader can therefore tell a written slot from any other data.
 
 use std::fmt;
 
-/// Bytes of a slot.
+/// The size of a slot.
 pub const SLOT_BYTES: usize = 512;
 const MAGIC: &[u8; 8] = b"CAIRNSLT";
 const HEADER_BYTES: usize = 32;
 
-/// What a slot says about itself.
+/// The header of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
     /// The file.
     pub file: u64,
-    /// Which slot of the file.
+    /// The slot's position in the file.
     pub index: u64,
-    /// Which write.
+    /// The write that produced the slot.
     pub version: u64,
 }
 
-/// Bytes that are no slot.
+/// The contents of an invalid slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NoSlot {
     /// Only zeros.
@@ -39,7 +38,7 @@ impl fmt::Display for NoSlot {
 }
 
 impl Slot {
-    /// The slot's bytes.
+    /// Returns the slot's bytes.
     pub fn encode(&self) -> [u8; SLOT_BYTES] {
         let mut bytes = [0; SLOT_BYTES];
         bytes[..8].copy_from_slice(MAGIC);
@@ -51,7 +50,7 @@ impl Slot {
         bytes
     }
 
-    /// Reads a slot; every byte of it must be right.
+    /// Decodes a slot and verifies every byte of it.
     pub fn decode(bytes: &[u8]) -> Result<Self, NoSlot> {
         let number = |place: usize| {
             let bytes = bytes.get(8 + place * 8..16 + place * 8)?;

@@ -1,5 +1,5 @@
-//! A tree of files as people have them, and the proof that another tree is the same: `diff -r` for
-//! the bytes, an own comparison for what diff does not look at.
+//! Generates a realistic directory tree, and compares two trees. `diff -r` compares the data, and this module compares
+//! the metadata that diff ignores.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -14,10 +14,10 @@ use std::time::{Duration, SystemTime};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 
-/// Sizes that every tree has, in bytes: around the limits of inlining, pages, verification groups
-/// and blocks.
+/// The file sizes in bytes that every tree contains. They lie around the size limits of inline data, pages,
+/// verification groups and blocks.
 const SIZES: &[usize] = &[0, 1, 511, 4095, 4096, 4097, 16 << 10, (16 << 10) + 1, 300 << 10, 4 << 20, 5 << 20];
-/// Names that every tree has.
+/// The unusual names that every tree contains.
 const NAMES: &[&[u8]] = &[
     b"with space",
     b"-dash",
@@ -32,8 +32,8 @@ const NAMES: &[&[u8]] = &[
     b"\x01\x7f",
 ];
 
-/// Makes a tree of `files` regular files (and symlinks, hard links, sparse files, empty folders) in
-/// the new folder `root`. The same generator makes the same tree.
+/// Creates a tree in the new directory `root`, with `files` regular files, and with symlinks, hard links, sparse files
+/// and empty directories. The same generator state produces the same tree.
 pub fn generate(root: &Path, files: usize, rng: &mut StdRng) -> io::Result<()> {
     fs::create_dir(root)?;
     let mut folders = vec![root.to_owned()];
@@ -57,7 +57,7 @@ pub fn generate(root: &Path, files: usize, rng: &mut StdRng) -> io::Result<()> {
                 fs::hard_link(&made[rng.random_range(0..made.len())], &path)?;
             }
             None if number % 53 == 0 && !made.is_empty() => {
-                // Equal files: their blocks have one name.
+                // Identical files share their blocks.
                 fs::copy(&made[rng.random_range(0..made.len())], &path)?;
             }
             None => {
@@ -85,8 +85,8 @@ pub fn generate(root: &Path, files: usize, rng: &mut StdRng) -> io::Result<()> {
     Ok(())
 }
 
-/// The differences of two trees, for people; empty if they are equal in bytes, kinds, modes, owners,
-/// times, sizes, link targets and hard links.
+/// Describes the differences between two trees in data, file types, modes, owners, times, sizes, link targets and hard
+/// links.
 pub fn differences(left: &Path, right: &Path) -> Vec<String> {
     let diff = Command::new("diff").args(["-r", "--no-dereference"]).args([left, right]).output().expect("diff runs");
     let mut found: Vec<String> =
@@ -112,7 +112,7 @@ pub fn differences(left: &Path, right: &Path) -> Vec<String> {
     found
 }
 
-/// Fails with the differences, if there are any.
+/// Asserts that two trees are equal.
 ///
 /// # Panics
 /// If the trees differ.
@@ -121,7 +121,7 @@ pub fn assert_same(left: &Path, right: &Path, when: &str) {
     assert!(found.is_empty(), "{when}: {} differences:\n{}", found.len(), found[..found.len().min(20)].join("\n"));
 }
 
-/// `cp -a`; answers whether it ended with 0, and what it said.
+/// Runs `cp -a`. Returns whether it succeeded, and its error output.
 pub fn copy(from: &Path, to: &Path) -> (bool, String) {
     let output = Command::new("cp").arg("-a").args([from, to]).output().expect("cp runs");
     (output.status.success(), lossy(&output.stderr))
@@ -135,7 +135,7 @@ struct Traits {
     size: u64,
     modified: (i64, i64),
     target: Option<OsString>,
-    /// The first path of the same inode: equal trees group their hard links equally.
+    /// The first path that refers to the same inode. Equal trees have the same groups of hard links.
     same_as: PathBuf,
     links: u64,
 }

@@ -1,5 +1,5 @@
-//! Runs a model: all of it with its rules whole, or until a property breaks with one taken out.
-//! Prints what was explored, and the path to what was found.
+//! Runs a model, either exhaustively with all rules, or with one rule disabled until a property fails. Prints the size
+//! of the explored state space, and the path to any counterexample.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-/// Whether the bounds are to be the large ones, which take minutes and gigabytes (`docs/testing.md`).
+/// Returns whether to use the large bounds, which take minutes and gigabytes (`docs/testing.md`).
 pub(crate) fn at_full_size() -> bool {
     std::env::var_os("CAIRN_LONG").is_some()
 }
 
-/// Explores everything. Every `always` must hold and every `sometimes` must happen.
+/// Explores all states. Every `always` property must hold, and every `sometimes` property must be reached.
 pub(crate) fn holds<M>(name: &str, model: M)
 where
     M: Model + Send + Sync + 'static,
@@ -35,7 +35,7 @@ where
     }
 }
 
-/// Explores until the property is broken, which it must be.
+/// Searches for a counterexample to the property, and fails if there is none.
 pub(crate) fn breaks<M>(name: &str, model: M, property: &'static str)
 where
     M: Model + Send + Sync + 'static,
@@ -62,7 +62,7 @@ fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// A path in lines: what happened, and how it ended.
+/// Formats a path with one line per step, followed by the final state.
 fn steps<S: Debug, A: Debug>(path: stateright::Path<S, A>) -> String {
     let mut lines = Vec::new();
     let mut last = None;

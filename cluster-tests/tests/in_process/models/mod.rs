@@ -1,7 +1,7 @@
-//! The protocols that have no room for error, as models: stateright tries every order of their
-//! steps, with messages lost, late and doubled, up to stated bounds. The steps call the real rules
-//! where these exist. Each rule that protects something is also taken out, and a counterexample must
-//! be found. What each model says in words: its `mod.rs`. How to run them: `docs/testing.md`.
+//! Models of the safety-critical protocols. stateright explores every order of their steps within stated bounds, with
+//! lost, delayed and duplicated messages. The steps call the production rules where these exist. Each safety rule is
+//! also disabled in turn, and the checker must then find a counterexample. Each model is described in its `mod.rs`, and
+//! `docs/testing.md` explains how to run them.
 
 mod block_gc;
 mod check;

@@ -1,21 +1,23 @@
-//! Garbage collection of one block against writers, deduplication, repair, moves of its partition and programs that
-//! know nothing of it: three owners, quorum two, one metadata state (commands are atomic: that is Raft's part, and a new
-//! leader only forgets what it has sent).
+//! A model of the garbage collection of one block. Collection runs concurrently with writers, deduplication, repair,
+//! moves of the block's partition, and old program versions that do not support it. The block has three owners and a
+//! write quorum of two. There is one metadata state, because Raft makes commands atomic and a new leader only forgets
+//! what the previous one has sent.
 //!
-//! Writers put the block on all owners, or count what they are told is there, and commit a file when two are durable;
-//! their commits and puts may be late by anything. Of an old mount the leader asks the owners. Files are removed. The
-//! leader condemns the block when nothing refers to it, sends deletes (again and again, also late ones), and closes the
-//! record at any time: to wait for the owners' confirmation saves space, not blocks. Replicas rot; repair copies them.
-//! The partition moves to other disks, and back; who has lost it deletes its copy.
+//! A writer puts the block on all owners, or counts the replicas that they already have. It commits a file when two
+//! replicas are durable. Puts and commits may be delayed arbitrarily. For an old client, the leader queries the owners.
+//! Files can be removed. The leader condemns the block when nothing references it, and sends deletes, which may be
+//! repeated or delayed. The leader may close the record of the condemned block at any time, because waiting for the
+//! owners' confirmation matters only for space, not for safety. Replicas become corrupt and are repaired. The partition
+//! moves to other disks and back, and a former owner deletes its replica.
 //!
-//! Always:
-//! - *durable*: a block that a file refers to is whole on a write quorum of its owners, less those
-//!   whose replica rotted after it was counted;
-//! - *accounted*: each owner that lacks it is in the repair queue;
-//! - *no revival by repair*: no copy that repair makes outlives the deletes of a condemned block;
+//! These properties must always hold:
+//! - *durable*: a referenced block is intact on a write quorum of its owners, where a replica that became corrupt after
+//!   it was counted still counts.
+//! - *accounted*: each owner that lacks a referenced block is in the repair queue.
+//! - *no revival by repair*: no replica that repair creates outlives the deletes of a condemned block.
 //!
-//! and it must be possible that the block is collected, put again afterwards, revived while it is
-//! condemned, repaired, and moved.
+//! It must also be possible for the block to be collected, put again afterwards, revived while it is condemned,
+//! repaired, and moved.
 
 mod state;
 mod steps;
@@ -27,52 +29,52 @@ use crate::models::check;
 use state::{Block, Disk, Move, OWNERS};
 use steps::Step;
 
-/// A rule that is taken out.
+/// The rule that a run disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,
-    /// `may_refer`: a commit looks at the record of a condemned block.
+    /// `may_refer`: a commit checks the record of a condemned block.
     Record,
-    /// `may_refer`: a commit looks at the floor when there is no record any more.
+    /// `may_refer`: a commit checks the floor if the record no longer exists.
     Floor,
-    /// `Watermark::condemn`: references are looked at when the command is applied, not before.
+    /// `Watermark::condemn`: references are checked when the command is applied, not earlier.
     CheckAtApply,
-    /// A raised generation is durable before the answer.
+    /// A raised generation is durable before the server responds.
     DurableRaise,
     /// `Replica::delete`: a delete names a generation.
     NamedDelete,
-    /// `Replica::has`: the answer to a put says how old the replica is.
+    /// `Replica::has`: the response to a put includes the replica's generation.
     AgeOfReplica,
-    /// `Replica::has`: a quarantined replica is not there.
+    /// `Replica::has`: a quarantined replica counts as absent.
     Quarantine,
     /// A commit names the owners that it missed.
     Missed,
-    /// A copy is as old as the floor, not new.
+    /// A replica that repair creates gets the floor as its generation, not the current generation.
     CopyIsOld,
-    /// Good bytes that are too old are not repaired.
+    /// An intact replica whose generation is too old does not count as repaired.
     RepairedAge,
-    /// The repair queue says how new a replica must be.
+    /// A repair queue entry specifies the replica's minimum generation.
     WantedAge,
-    /// Replicas from before an update of the server count as new as anything was then.
+    /// Replicas that predate a server's upgrade count as having the generation that was current at the upgrade.
     Base,
-    /// A writer forgets who has the block when the owners change.
+    /// A writer discards its confirmations when the owners change.
     ForgetOwners,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Collection {
     without: Without,
-    /// Mounts, each of which writes a file once and may remove it; at most `WRITERS`.
+    /// The number of clients, at most `WRITERS`. Each writes one file and may remove it.
     writers: usize,
-    /// Times that the block is condemned.
+    /// How many times the block can be condemned.
     condemned: usize,
-    /// Times that others are.
+    /// How many times other blocks can be condemned.
     others: usize,
-    /// Replicas that rot.
+    /// How many replicas can become corrupt.
     rot: u8,
-    /// Moves of the partition.
+    /// How many times the partition can move.
     moves: u8,
-    /// Owners whose program knows no generations.
+    /// The number of owners that run an old version without generations.
     old: usize,
 }
 
@@ -91,7 +93,7 @@ impl Model for Collection {
     fn next_state(&self, state: &Block, step: Step) -> Option<Block> {
         let mut next = state.clone();
         steps::take(self, &mut next, step);
-        // Not where a path is wanted: its steps would change numbers from line to line.
+        // Skip this when a counterexample is expected, because disks and writers would be renumbered between its steps.
         if self.without == Without::Nothing {
             next = next.canonical(self.writers);
         }

@@ -1,23 +1,23 @@
-//! One block: what the metadata state, the disks, the writers and the network have of it. What is the same but for
-//! the numbers of disks and writers is one state.
+//! The state of one block in the metadata, on the disks, at the writers and in the network. States that differ only in
+//! the numbering of disks and writers count as one.
 
 use cairn_chunk::block_gc::Replica;
 use cairn_meta::block_gc::Watermark;
 use cairn_proto::ids::Generation;
 
-/// Disks: three owners, and one that a move makes an owner.
+/// The number of disks: three owners, and one disk that becomes an owner through a move.
 pub(super) const DISKS: usize = 4;
-/// Owners of the block; a write quorum is a majority of them.
+/// The number of owners. A write quorum is a majority of them.
 pub(super) const OWNERS: usize = 3;
-/// Most writers.
+/// The maximum number of writers.
 pub(super) const WRITERS: usize = 2;
 
-/// Where a disk is in the row of the block's partition.
+/// A disk's role in the partition table row of the block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Role {
-    /// It is an owner.
+    /// The disk is an owner.
     pub(super) is_current: bool,
-    /// It will be one when the move ends.
+    /// The disk will be an owner when the move ends.
     pub(super) is_next: bool,
 }
 
@@ -27,21 +27,21 @@ impl Role {
     }
 }
 
-/// What a writer has of the put that it waits for.
+/// A writer's state while it waits for its puts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Put {
-    /// The newest generation that it knew when it began.
+    /// The newest generation that the writer knew when it began.
     pub(super) known: Generation,
-    /// Replicas must be so new: a commit was refused.
+    /// The minimum generation of the replicas, which is set after a rejected commit.
     pub(super) at_least: Generation,
-    /// The table that it goes by, as the number of the last change.
+    /// The version of the partition table that the writer uses.
     pub(super) table: u8,
 }
 
 /// What a writer is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Writer {
-    /// It has not begun, or there is no such writer.
+    /// The writer has not begun, or does not exist.
     #[default]
     Idle,
     /// It has sent its puts.
@@ -52,24 +52,23 @@ pub(super) enum Writer {
     Removed,
 }
 
-/// A disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Disk {
     pub(super) role: Role,
     pub(super) replica: Option<Replica>,
-    /// What would be left of the replica after a loss of power.
+    /// The replica as it would be after a power loss.
     pub(super) durable: Option<Replica>,
-    /// No replica of it counts as older.
+    /// Every replica on this disk counts as having at least this generation.
     pub(super) base: Generation,
-    /// Its program knows no generations and deletes nothing.
+    /// The disk's server runs an old version that has no generations and deletes nothing.
     pub(super) is_old: bool,
-    /// Its entry in the repair queue: generation that its replica must reach.
+    /// The disk's repair queue entry, which holds the generation that the replica must reach.
     pub(super) repair: Option<Generation>,
-    /// A report under way that the replica is whole, and its generation.
+    /// The generation in an in-flight report that the replica is intact.
     pub(super) reported: Option<Generation>,
-    /// For each writer that is putting: the disk has the block, and how old the replica is.
+    /// For each writer that is putting, the generation of the replica that the disk has confirmed.
     pub(super) counted: [Option<Generation>; WRITERS],
-    /// Its replica rotted after somebody had counted it.
+    /// The replica became corrupt after a writer had counted it.
     pub(super) is_excused: bool,
 }
 
@@ -88,12 +87,12 @@ impl Disk {
         }
     }
 
-    /// The replica as its server sees it.
+    /// Returns the replica as its server sees it.
     pub(super) fn seen(&self) -> Option<Replica> {
         self.replica.map(|replica| Replica { generation: replica.generation.max(self.base), ..replica })
     }
 
-    /// It has good bytes.
+    /// Returns whether the disk has an intact replica.
     pub(super) fn is_whole(&self) -> bool {
         Replica::has(self.replica).is_some()
     }
@@ -113,47 +112,47 @@ impl Generations {
     }
 }
 
-/// How far a move of the partition has come.
+/// The progress of a partition move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Move {
-    /// The row is at rest.
+    /// No move is in progress.
     #[default]
     None,
     /// The new owner is in the row.
     Begun,
-    /// What files refer to is in the repair queue for the new owner, or on it.
+    /// A referenced block is on the new owner, or in the repair queue for it.
     Queued,
 }
 
-/// Everything. Puts in flight are not in it: one may arrive anywhere, at any later time, any number of times, or
-/// never, and finds a server that knows any generation that there ever was.
+/// The state of the whole model. In-flight puts are not tracked. A put may arrive at any disk, at any later time, any
+/// number of times or never, and the receiving server may know any generation so far.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Block {
     pub(super) watermark: Watermark,
-    /// The block's record in the state.
+    /// The generation in the block's record, while the block is condemned.
     pub(super) condemned: Option<Generation>,
-    /// Generations that ever condemned it: their deletes may arrive anywhere, at any later time.
+    /// The generations at which the block was condemned. Their deletes may arrive at any disk at any later time.
     pub(super) deletes: Generations,
-    /// The leader has seen the block without references (where it looks too early).
+    /// The leader has seen the block unreferenced. Only `Without::CheckAtApply` uses this.
     pub(super) is_nominated: bool,
     pub(super) disks: [Disk; DISKS],
     pub(super) writers: [Writer; WRITERS],
-    /// Anybody has ever sent it.
+    /// A writer has sent the block at least once.
     pub(super) is_sent: bool,
-    /// Replicas that rotted.
+    /// The number of replicas that have become corrupt.
     pub(super) rotted: u8,
     pub(super) rebalance: Move,
-    /// Moves that have begun.
+    /// The number of moves that have begun.
     pub(super) moves: u8,
-    /// Changes of the row so far; the last one that brought an owner.
+    /// The number of changes to the row so far. `since` is the last change that added an owner.
     pub(super) table: u8,
     pub(super) since: u8,
-    /// Repair has made a replica that the deletes of an open record do not touch.
+    /// Repair has created a replica that the deletes of an open record do not remove.
     pub(super) is_revived: bool,
 }
 
 impl Block {
-    /// Nobody has it.
+    /// Creates a state in which no disk has the block.
     pub(super) fn new(old: usize) -> Self {
         Self {
             watermark: Watermark { generation: Generation(1), floor: Generation(1) },
@@ -176,7 +175,7 @@ impl Block {
         self.writers.contains(&Writer::Referring)
     }
 
-    /// A majority of the owners, and of the next ones, is among these disks.
+    /// Returns whether `has` holds for a majority of the owners and, during a move, of the next owners.
     pub(super) fn is_quorum(&self, has: impl Fn(&Disk) -> bool) -> bool {
         let count = |is_owner: fn(&Disk) -> bool| self.disks.iter().filter(|disk| is_owner(disk) && has(disk)).count();
         let is_majority = |count: usize| count > OWNERS / 2;
@@ -184,17 +183,17 @@ impl Block {
             && (self.rebalance == Move::None || is_majority(count(|disk| disk.role.is_next)))
     }
 
-    /// Below this generation replicas may be deleted, or may have been.
+    /// Returns the generation below which replicas may be deleted, or may have been deleted already.
     pub(super) fn oldest_that_stays(&self) -> Generation {
         self.condemned.unwrap_or_default().max(self.watermark.floor)
     }
 
-    /// It was condemned, it is gone everywhere, and so is the record.
+    /// Returns whether the block was condemned, all replicas are deleted, and the record is closed.
     pub(super) fn is_collected(&self) -> bool {
         self.condemned.is_none() && self.watermark.floor.0 > 1 && self.disks.iter().all(|disk| disk.replica.is_none())
     }
 
-    /// The same state under the smallest numbering of disks and of writers, of whom there are `writers`.
+    /// Returns the smallest equivalent state that renumbering the disks and the first `writers` writers produces.
     pub(super) fn canonical(&self, writers: usize) -> Self {
         const ORDERS: [[usize; WRITERS]; 2] = [[0, 1], [1, 0]];
         let renumbered = |order: &[usize; WRITERS]| {

@@ -1,4 +1,4 @@
-//! What can happen next, and what it does. The judgements are the real rules'.
+//! The steps of the model and their effects. The production rules make the decisions.
 
 use cairn_chunk::block_gc::{Replica, Step as Change};
 use cairn_meta::block_gc::{Verdict, may_refer};
@@ -7,59 +7,58 @@ use cairn_proto::ids::Generation;
 use super::state::{Block, Disk, Move, Put, Role, Writer};
 use super::{Collection, Without};
 
-/// One step of one party.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// A writer sends its puts to all owners.
     Begin { writer: usize },
     /// A writer learns of the newest table.
     Refresh { writer: usize },
-    /// A put arrives whose writer waits for it, at a server that knows this generation.
+    /// A put arrives while its writer waits for it. The server knows the generation `known`.
     PutArrives { writer: usize, disk: usize, known: Generation },
-    /// A writer asks an owner whether it has the block already. Of an old mount the leader asks, and has old replicas
-    /// raised.
+    /// A writer asks an owner whether it already has the block. For an old client, the leader asks instead, and has the
+    /// generation of old replicas raised.
     Ask { writer: usize, disk: usize, raise: bool },
     /// A writer's commit is applied.
     Commit { writer: usize },
-    /// The same of an old mount whose replicas the leader could not ask for.
+    /// An old client's commit is applied, although the leader could not query the replicas.
     CommitBlindly { writer: usize },
     /// A file is removed.
     Remove { writer: usize },
     /// The leader sees that nothing refers to the block.
     Nominate,
-    /// The leader's command to condemn it is applied.
+    /// The leader's command to condemn the block is applied.
     Condemn,
-    /// The record is forgotten.
+    /// The record of the condemned block is removed.
     Close,
-    /// Another block is condemned, and forgotten if no older record is open.
+    /// Another block is condemned. Its record is closed unless an older record is open.
     CondemnAnother,
-    /// A put arrives whose writer has gone on, or that arrived before.
+    /// A put arrives that is a duplicate, or whose writer no longer waits for it.
     LatePutArrives { disk: usize, known: Generation },
     /// A delete arrives.
     DeleteArrives { disk: usize, condemned: Generation },
-    /// A copy that repair has read arrives.
+    /// A replica that repair has copied arrives.
     CopyArrives { disk: usize },
-    /// A server reports that a replica which repair asks for is whole.
+    /// A server reports that a replica in the repair queue is intact.
     Report { disk: usize },
     /// The report is applied.
     RecordRepaired { disk: usize },
-    /// A replica is found to be rotten.
+    /// A replica is found to be corrupt.
     Rot { disk: usize },
-    /// A server loses power and comes back.
+    /// A server loses power and restarts.
     PowerLoss { disk: usize },
-    /// A server gets today's program.
+    /// A server is upgraded to the current version.
     Update { disk: usize },
-    /// The partition begins to move: this owner leaves, the disk that is none takes its place.
+    /// A partition move begins, in which the spare disk replaces the owner `leaves`.
     BeginMove { leaves: usize },
-    /// What files refer to is queued for the new owner.
+    /// If the block is referenced, it is queued for the new owner.
     QueueMove,
-    /// The new owner lacks nothing.
+    /// The move ends, because the new owner lacks nothing.
     EndMove,
-    /// A disk deletes its copy because others own the partition.
+    /// A former owner deletes its replica.
     DropCopy { disk: usize },
 }
 
-/// All steps that can be taken.
+/// Lists all enabled steps.
 pub(super) fn possible(model: &Collection, block: &Block, steps: &mut Vec<Step>) {
     for (writer, doing) in block.writers[..model.writers].iter().enumerate() {
         match doing {
@@ -110,7 +109,7 @@ fn putting(block: &Block, writer: usize, put: Put, steps: &mut Vec<Step>) {
     }
 }
 
-/// What a server may know.
+/// Returns the generations that a server may know.
 fn generations(block: &Block) -> impl Iterator<Item = Generation> + use<> {
     (1..=block.watermark.generation.0).map(Generation)
 }
@@ -151,7 +150,7 @@ fn moving(model: &Collection, block: &Block, steps: &mut Vec<Step>) {
     }
 }
 
-/// Takes one.
+/// Applies a step.
 pub(super) fn take(model: &Collection, block: &mut Block, step: Step) {
     match step {
         Step::Begin { writer } => begin(block, writer, Generation(0)),
@@ -217,7 +216,7 @@ pub(super) fn take(model: &Collection, block: &mut Block, step: Step) {
     }
 }
 
-/// Puts may wait in the network, so the writer may have heard of a generation long before they arrive.
+/// Starts a writer's puts. They may be delayed, so the generation that the writer knows may be stale on arrival.
 fn begin(block: &mut Block, writer: usize, at_least: Generation) {
     let put = Put { known: block.watermark.generation, at_least, table: block.table };
     block.writers[writer] = Writer::Putting(put);
@@ -264,7 +263,7 @@ fn ask(model: &Collection, block: &mut Block, writer: usize, disk: usize, raise:
 fn commit(model: &Collection, block: &mut Block, writer: usize, is_blind: bool) {
     let Writer::Putting(sent) = block.writers[writer] else { return };
     if sent.table < block.since {
-        // Its owners are others' by now.
+        // The owners have changed since the writer sent its puts.
         return begin(block, writer, sent.at_least);
     }
     let owners = block.disks.iter().filter(|disk| disk.role.owns());
@@ -292,7 +291,7 @@ fn commit(model: &Collection, block: &mut Block, writer: usize, is_blind: bool) 
     }
 }
 
-/// How new a replica must be that repair is asked for now.
+/// Returns the minimum generation for a repair that is requested now.
 fn wanted(model: &Collection, block: &Block) -> Generation {
     if model.without == Without::WantedAge { Generation(0) } else { block.oldest_that_stays() }
 }
@@ -310,7 +309,7 @@ fn condemn(model: &Collection, block: &mut Block) {
     if let Some(condemned) = block.watermark.condemn(is_referenced) {
         block.condemned = Some(condemned);
         block.deletes.insert(condemned);
-        // Nobody needs a replica of it.
+        // A condemned block needs no replicas.
         block.disks.iter_mut().for_each(|disk| (disk.repair, disk.is_excused) = (None, false));
     }
 }
@@ -322,7 +321,7 @@ fn rot(block: &mut Block, disk: usize) {
     disk.durable = disk.replica;
     disk.is_excused = is_referenced || disk.counted.iter().any(Option::is_some);
     disk.reported = None;
-    // Reported whether anything refers to the block or not: somebody may be about to.
+    // Corruption is reported even for an unreferenced block, because a writer may be about to reference it.
     if disk.role.owns() {
         disk.repair = disk.repair.max(Some(wanted));
     }
@@ -337,10 +336,10 @@ fn begin_move(block: &mut Block, leaves: usize) {
     block.since = block.table;
 }
 
-/// A server that knows this generation stores the bytes, unless it has them.
+/// Stores the block on a server that knows the generation `known`, unless the server already has it.
 fn put(model: &Collection, disk: &mut Disk, known: Generation, at_least: Generation) {
     let change = match Replica::put(disk.seen(), at_least) {
-        // An old one writes its only generation.
+        // An old server always writes generation 1.
         Change::Write(_) if disk.is_old => Change::Write(Generation(1)),
         Change::Write(generation) => Change::Write(generation.max(known)),
         Change::Raise(_) if disk.is_old => Change::Nothing,
@@ -365,10 +364,10 @@ fn copy(model: &Collection, block: &mut Block, disk: usize) {
     };
     let (is_referenced, condemned) = (block.is_referenced(), block.condemned);
     let disk = &mut block.disks[disk];
-    // Not by the disk's base: the inventory finds what stays for that reason.
+    // This ignores the disk's base generation. The inventory finds the replicas that survive because of it.
     let is_spared =
         |disk: &Disk| condemned.zip(disk.replica).is_some_and(|(condemned, replica)| replica.generation >= condemned);
-    // A replica that was put since keeps its generation, also when its bytes have rotted.
+    // A replica that was put after the block was condemned keeps its generation, even if it is corrupt.
     let was_spared = is_spared(disk);
     put(model, disk, known, Generation(0));
     block.is_revived |= !was_spared && !is_referenced && is_spared(disk);

@@ -1,4 +1,4 @@
-//! What the leader and the state machine do: the real table, with the service around it.
+//! The steps of the leader and the state machine: the production lease table, and a model of the service around it.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) fn failover(model: &Leases, cluster: &mut Cluster) {
     }
     cluster.evicting.fill(None);
     for mount in &mut cluster.mounts {
-        // What the old leader was at is asked of the new one. What it has answered is on its way.
+        // Unanswered requests are sent again to the new leader. The old leader's responses are still in flight.
         if let Some(query) = &mut mount.query
             && !matches!(query.stage, QueryStage::Answered { .. })
         {
@@ -35,7 +35,8 @@ pub(super) fn failover(model: &Leases, cluster: &mut Cluster) {
     }
 }
 
-/// Whoever is to be evicted gets nothing more, and is ended when it acts on nothing any more.
+/// Starts the evictions that the lease table requests. An evicted session gets no more leases, and ends once it can no
+/// longer use any.
 pub(super) fn note_evictions(model: &Leases, cluster: &mut Cluster) {
     for output in cluster.table.drain() {
         if let Output::Evict(evicted) = output {
@@ -48,7 +49,7 @@ pub(super) fn note_evictions(model: &Leases, cluster: &mut Cluster) {
     cluster.table.drain();
 }
 
-/// `leader/sessions/session_end.rs`: fences the session, at once.
+/// Fences the session immediately, as `leader/sessions/session_end.rs` does.
 pub(super) fn evict(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let Some(until) = cluster.table.fence(session(mount)) else { return };
     let at_once = LeaseExpiry { shared: Duration::ZERO, exclusive: Duration::ZERO };
@@ -56,7 +57,7 @@ pub(super) fn evict(model: &Leases, cluster: &mut Cluster, mount: usize) {
     cluster.evicting[mount] = Some(Eviction { until, is_due: false });
 }
 
-/// When it uses no shared lease any more, the leader looks whether it holds anything exclusively.
+/// Marks an eviction as due once the session's shared leases and any exclusive lease that it holds have expired.
 pub(super) fn find_due(cluster: &mut Cluster, mount: usize) {
     let (now, holds) = (cluster.now(), cluster.holder == Some(mount));
     if let Some(eviction) = &mut cluster.evicting[mount] {
@@ -75,14 +76,14 @@ pub(super) fn answer_keep_alive(cluster: &mut Cluster, mount: usize) {
     let Some(KeepAlive::Sent { carried, at }) = cluster.mounts[mount].keep_alive else { return };
     let now = cluster.now();
     let renewal = cluster.table.keep_alive(session(mount), carried, now, now);
-    // Not answered before the recall is, or later.
+    // While a recall is overdue, the leader delays its response to the keep-alive.
     if !matches!(renewal, Renewal::Overdue { .. }) {
         cluster.mounts[mount].keep_alive = Some(KeepAlive::Answered { carried, at, renewal });
     }
 }
 
-/// The leader's poll and the mount's taking in are one step: what is under way could as well not have
-/// been handed out yet.
+/// Delivers recalls. Sending and receiving are one step, because a recall in flight is equivalent to one that has not
+/// been sent yet.
 pub(super) fn hand_out(cluster: &mut Cluster, mount: usize) {
     let now = cluster.now();
     for SessionEvent::Recall { inode, ticket, exclusive, .. } in cluster.table.take_recalls(session(mount), now) {
@@ -138,7 +139,7 @@ pub(super) fn read_query(model: &Leases, cluster: &mut Cluster, mount: usize) {
         return;
     }
     let (value, sequence) = read.unwrap_or((cluster.values[number], CommitSequence(cluster.sequence)));
-    // A session that the leader does not know is told nothing.
+    // The leader does not respond to an unknown session.
     let Some(generation) = cluster.table.epoch(session(mount)) else { return };
     query.stage = QueryStage::Answered { value, sequence, refused, generation };
 }
@@ -155,8 +156,7 @@ pub(super) fn look_again(cluster: &mut Cluster, mount: usize) {
 
 // --- Changes.
 
-/// What a command touches, as the state is now: inodes that change, and whether the exclusive lease is
-/// asked for.
+/// Returns the inodes that a command affects in the current state, and whether it requests the exclusive lease.
 fn touches(cluster: &Cluster, command: Command) -> (Vec<InodeId>, bool) {
     match command {
         Command::Change(_) => (vec![inode(cluster.name)], false),
@@ -166,7 +166,7 @@ fn touches(cluster: &Cluster, command: Command) -> (Vec<InodeId>, bool) {
     }
 }
 
-/// `service/mutations.rs`, `enter`.
+/// Models `enter` in `service/mutations.rs`.
 fn enter(cluster: &mut Cluster, change: MutationId, command: Command, more: &[InodeId]) -> Vec<InodeId> {
     let now = cluster.now();
     let (mut inodes, takes) = touches(cluster, command);
@@ -187,7 +187,7 @@ fn enter(cluster: &mut Cluster, change: MutationId, command: Command, more: &[In
             change: pins,
             exclusive: cluster.holder.filter(|_| touched == inode(0)).map(session),
             last_name: false,
-            // Mounts know of the first file only.
+            // Clients know only the first file.
             suspended: touched == inode(0),
             open: false,
         });
@@ -233,7 +233,7 @@ pub(super) fn look(model: &Leases, cluster: &mut Cluster, mount: usize, lane: La
     }
 }
 
-/// The state machine.
+/// Applies a command to the state machine.
 pub(super) fn apply(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lane) {
     let Some(Work { command, stage: Stage::Proposed { change, pinned }, outcome, .. }) = work(cluster, mount, lane)
     else {
@@ -244,7 +244,7 @@ pub(super) fn apply(model: &Leases, cluster: &mut Cluster, mount: usize, lane: L
         return set_stage(cluster, mount, lane, Stage::Fenced);
     }
     if outcome.is_some() {
-        // The slot remembers.
+        // This is a retry, and the session's slot has the result.
         return set_stage(cluster, mount, lane, Stage::Applied { change });
     }
     let (touched, takes) = touches(cluster, command);
@@ -285,7 +285,7 @@ pub(super) fn apply(model: &Leases, cluster: &mut Cluster, mount: usize, lane: L
     }
 }
 
-/// Writes the sender down as a holder of what it changed, then reads that.
+/// Records the sender as a lease holder of the inodes that it changed, and then reads them for the response.
 pub(super) fn answer(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lane) {
     let now = cluster.now();
     let Some(Work { command, stage: Stage::Applied { change }, outcome, .. }) = work(cluster, mount, lane) else {

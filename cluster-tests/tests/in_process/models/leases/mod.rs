@@ -1,19 +1,19 @@
-//! Leases on a file or two: the real rules of the leader (`metadata-server/src/lease`) and of the mount
-//! (`common/client/src/lease`), with what lies between them: messages that are late, lost (never taken
-//! in) and asked for again, mounts that stop (take no step while time goes on), another leader. The
-//! state machine and the service around the rules are the model's own, after `namespace/affected_inodes.rs`,
-//! `namespace/ops/{mutate,opens}.rs`, `service/{mutations,queries}.rs`, `filesystem/recalls/`.
+//! A model of the leases on one or two files. It runs the production rules of the leader (`metadata-server/src/lease`)
+//! and of the client (`common/client/src/lease`). Messages can be delayed, or lost and sent again. A client can pause,
+//! which means that it takes no step while time passes. The leader can change. The model has its own state machine and
+//! service, which follow `namespace/affected_inodes.rs`, `namespace/ops/{mutate,opens}.rs`,
+//! `service/{mutations,queries}.rs` and `filesystem/recalls/`.
 //!
-//! Time goes in ticks; a shared lease is two, an exclusive one three, as the leader counts them one
-//! more. Clocks do not drift: that is what the leader's count allows for.
+//! Time passes in ticks. A shared lease lasts two ticks and an exclusive lease three, and the leader counts one more
+//! for each. Clocks do not drift, because the leader's extra margin covers drift.
 //!
-//! Always:
-//! - *memory is true*: what a mount may answer from memory now is what the last applied change made
-//!   (stronger than linearizable: also before that change is answered);
-//! - *one actor*: who may act on an exclusive lease has it in the state, and then nobody else may
-//!   answer anything about the file from memory;
-//! - *no late flush*: bytes that were written under an exclusive lease are applied under it or not at all;
-//! - *no circle*: a change that waits knows until when, or waits for an eviction that is under way.
+//! These properties must always hold:
+//! - *memory is true*: any value that a client may serve from its cache is the result of the last applied change. This
+//!   is stronger than linearizability, because it also holds before the change is answered.
+//! - *one actor*: a client that may use an exclusive lease is its holder in the replicated state, and no other client
+//!   may then serve the file from its cache.
+//! - *no late flush*: data that was written under an exclusive lease is applied under that lease or not at all.
+//! - *no circle*: a waiting change has a deadline, or waits for an eviction that is in progress.
 
 mod leader;
 mod mount;
@@ -26,52 +26,51 @@ use crate::models::check;
 use state::{Cluster, INODES};
 use steps::Step;
 
-/// A rule that is taken out.
+/// The rule that a run disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,
-    /// What a change touches stays pinned until the change is applied.
+    /// The inodes that a change affects stay pinned until the change is applied.
     Pins,
-    /// A query is granted its lease first and read second.
+    /// The leader grants a query's lease before it reads the result.
     GrantFirst,
     /// A new leader waits for mounts that have not checked in.
     FailoverWait,
-    /// An expiry counts from the sending of the keep-alive (kernel caches: no TTL beyond it).
+    /// A lease's expiry counts from when the keep-alive was sent. No kernel cache TTL extends beyond it.
     HorizonFromSending,
-    /// An answer that was asked before a recall installs nothing.
+    /// The response to a request that was sent before a recall is not cached.
     RecallStamp,
-    /// What an own change touches is busy.
+    /// A client suspends the cache entries that its own in-flight change affects.
     Busy,
-    /// Grants of another generation install nothing.
+    /// A response with a grant from another lease epoch is not cached.
     Generation,
-    /// A change that touches more than is pinned is refused.
+    /// A change that affects an unpinned inode is rejected.
     NotPinned,
-    /// The lease that the sender of a change gets with the answer is given back if another has taken the
-    /// exclusive one since.
+    /// The response to a change grants no lease if another client has acquired the exclusive lease in the meantime.
     ExclusiveInAnswer,
-    /// What is dirty is flushed before the lease is given up and the recall answered.
+    /// A client flushes dirty data before it releases the lease and acknowledges the recall.
     FlushBeforeAnswer,
-    /// A session is ended only when it acts on nothing any more.
+    /// A session ends only after it can no longer use any lease.
     EvictLate,
-    /// A session that was ended changes nothing.
+    /// A session that has ended cannot change anything.
     Fence,
 }
 
-/// Bounds.
+/// The bounds of a run.
 #[derive(Clone, Debug)]
 struct Leases {
     without: Without,
     mounts: usize,
     ticks: u64,
-    /// Changes of leader.
+    /// The number of leader changes.
     failovers: u8,
     /// What each mount may do: queries, changes, exclusive leases, buffered writes.
     budgets: &'static [state::Budget],
-    /// Queries are about the second file, and changes go to whichever a name leads to, which changes.
+    /// Queries read the second file. Changes go through a name, which can move from the first file to the second.
     renames: bool,
     /// The first mount begins with the exclusive lease.
     held: bool,
-    /// Evictions by an administrator.
+    /// The number of evictions by an administrator.
     evictions: u8,
     /// Changes and requests for the exclusive lease wait for their turn. The leader's queue and the holder's turn need
     /// no steps of their own, because any message may be late.
@@ -143,7 +142,7 @@ fn shared(without: Without) -> Leases {
     }
 }
 
-/// The same with another leader.
+/// Like `shared`, with a leader change.
 fn failover(without: Without) -> Leases {
     Leases { failovers: 1, ..shared(without) }
 }
@@ -153,18 +152,18 @@ fn own(without: Without) -> Leases {
     Leases { budgets: &[Budget { changes: 1, ..READER }, WRITER], ..shared(without) }
 }
 
-/// A name leads from one file to another while a change goes through it.
+/// A name moves from one file to another while a change through that name is in progress.
 fn renamed(without: Without) -> Leases {
     Leases { budgets: &[READER, WRITER], renames: true, ..shared(without) }
 }
 
-/// A mount with an exclusive lease, that keeps alive and does not obey, another changes.
+/// One mount holds an exclusive lease and sends keep-alives, but ignores recalls. Another mount changes the file.
 fn stuck(without: Without) -> Leases {
     let budgets = &[Budget { keep_alives: 1, ..READER }, WRITER];
     Leases { budgets, held: true, ticks: 4, ..shared(without) }
 }
 
-/// A mount asks for an exclusive lease while it is evicted, another changes.
+/// One mount requests an exclusive lease while it is being evicted. Another mount changes the file.
 fn evicted(without: Without) -> Leases {
     let budgets = &[Budget { acquires: 1, ..IDLE }, WRITER];
     Leases { budgets, evictions: 1, ..shared(without) }

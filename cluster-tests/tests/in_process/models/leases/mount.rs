@@ -1,4 +1,4 @@
-//! What a mount does: the real cache and the real exclusive lease, with the file system around them.
+//! The steps of a client: the production cache and exclusive lease, and a model of the file system around them.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, Nod
 use super::state::{Cluster, Command, KeepAlive, Lane, Mount, Query, QueryStage, Stage, Work, inode, rules};
 use super::{Leases, Without, leader};
 
-/// The length is the value.
+/// Returns attributes that encode the value as the file size.
 fn attributes(inode: InodeId, value: u8) -> Attributes {
     let time = Timestamp::default();
     Attributes {
@@ -54,7 +54,7 @@ pub(super) fn take_keep_alive(model: &Leases, cluster: &mut Cluster, mount: usiz
                 mount.exclusive_expiry = mount.exclusive_expiry.max(from + exclusive);
             }
         }
-        // All at once: it has no kernel to talk to and no open files to reclaim.
+        // This is a single step, because the model has no kernel caches and no open files to reclaim.
         Renewal::Changed { epoch } => {
             mount.shared_expiry = Duration::ZERO;
             let _ = mount.cache.adopt(epoch, now);
@@ -66,7 +66,7 @@ pub(super) fn take_keep_alive(model: &Leases, cluster: &mut Cluster, mount: usiz
     }
 }
 
-/// The mount learns that its session is over: what is dirty is lost, and reported.
+/// Handles the end of the client's session. Dirty data is lost, and the loss is reported.
 fn end(mount: &mut Mount) {
     mount.is_over = true;
     mount.shared_expiry = Duration::ZERO;
@@ -92,7 +92,7 @@ pub(super) fn take_answer(model: &Leases, cluster: &mut Cluster, mount: usize) {
         return;
     };
     match model.without {
-        // As if it had been asked just now.
+        // Treat the request as if it had just been sent.
         Without::RecallStamp => {
             mount.cache.abandoned(request);
             request = mount.cache.begin_request();
@@ -147,7 +147,7 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
     let mount = &mut cluster.mounts[number];
     let Some(work) = mount.work[lane as usize].take() else { return };
     let Stage::Answered { sequence, held, generation, exclusive } = work.stage else {
-        // Fenced.
+        // The session was fenced.
         if let Some(own) = work.own {
             mount.cache.mutation_refused(own);
         }
@@ -189,7 +189,7 @@ fn made(
 
 // --- Recalls.
 
-/// A recall arrives. Whether it can be answered at once.
+/// Delivers a recall, and returns whether the client can acknowledge it immediately.
 pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, ticket: u64, exclusive: bool) -> bool {
     let now = cluster.now();
     let mount = &mut cluster.mounts[mount];
@@ -201,13 +201,13 @@ pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, t
     !exclusive
 }
 
-/// Flushes, then gives the lease up; the recall is answered when that is done.
+/// Flushes dirty data, or releases the lease if there is none. The recall is acknowledged after the release.
 pub(super) fn obey(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let mount = &mut cluster.mounts[mount];
     let dirty = mount.dirty.filter(|_| model.without != Without::FlushBeforeAnswer || mount.obeying.is_none());
     match dirty {
         Some(value) => send(model, mount, Lane::Recall, Command::Flush(value)),
-        // Where the order is wrong, the flush comes behind.
+        // With `Without::FlushBeforeAnswer`, the flush follows the release.
         None => send(model, mount, Lane::Recall, Command::GiveUp),
     }
 }

@@ -1,5 +1,4 @@
-//! Everything that the state machine, the leader and the mounts know, and what is under way between
-//! them.
+//! The state of the state machine, the leader and the clients, and the messages in flight between them.
 
 use std::time::Duration;
 
@@ -10,14 +9,14 @@ use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
 
 use super::Leases;
 
-/// Files.
+/// The number of files.
 pub(super) const INODES: usize = 2;
 const TICK: Duration = Duration::from_millis(20);
 
 /// What a mount may still do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Budget {
-    /// Keep-alives, after the one at the beginning.
+    /// The number of keep-alives after the initial one.
     pub(super) keep_alives: u8,
     pub(super) queries: u8,
     pub(super) changes: u8,
@@ -33,7 +32,7 @@ pub(super) fn rules() -> LeaseRules {
         release: 3 * TICK,
         recall_timeout: TICK,
         redeliver: 100 * TICK,
-        // Contention is about speed.
+        // Contention affects only performance, so this threshold is never reached.
         hot_recalls: 100,
         hot_window: Duration::ZERO,
         max_leases: 100,
@@ -48,23 +47,23 @@ pub(super) fn inode(number: usize) -> InodeId {
     InodeId(number as u64 + 1)
 }
 
-/// A keep-alive under way.
+/// An in-flight keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum KeepAlive {
     Sent { carried: LeaseGeneration, at: Duration },
     Answered { carried: LeaseGeneration, at: Duration, renewal: Renewal },
 }
 
-/// A session that is to be ended.
+/// A session that is being evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Eviction {
-    /// When it uses nothing any more.
+    /// The time at which the session's leases expire.
     pub(super) until: LeaseExpiry,
-    /// The leader has seen that it is over.
+    /// The leader has seen that the leases have expired.
     pub(super) is_due: bool,
 }
 
-/// A query under way.
+/// An in-flight query.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Query {
     pub(super) request: InFlightRequest,
@@ -75,12 +74,12 @@ pub(super) struct Query {
 pub(super) enum QueryStage {
     /// Sent, or lost and sent again.
     Sent,
-    /// The lease is granted (where the order is wrong: what was read).
+    /// The lease is granted. With `Without::GrantFirst`, `read` holds the value that was read before the grant.
     Granted {
         refused: bool,
         read: Option<(u8, CommitSequence)>,
     },
-    /// Waits for what another mount holds exclusively.
+    /// The query waits for the recall of another client's exclusive lease.
     Recalling(MutationId),
     Answered {
         value: u8,
@@ -90,7 +89,6 @@ pub(super) enum QueryStage {
     },
 }
 
-/// What a command does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Command {
     Change(u8),
@@ -99,15 +97,15 @@ pub(super) enum Command {
     GiveUp,
 }
 
-/// A command under way.
+/// An in-flight command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Work {
     pub(super) command: Command,
     pub(super) own: Option<LocalMutation>,
-    /// Of one that may bring an exclusive lease.
+    /// The cache's record of the request, if the command may acquire an exclusive lease.
     pub(super) request: Option<InFlightRequest>,
     pub(super) stage: Stage,
-    /// Applied; what it changed.
+    /// The inodes that the command changed, once it is applied.
     pub(super) outcome: Option<Vec<InodeId>>,
 }
 
@@ -120,7 +118,7 @@ pub(super) enum Stage {
         change: MutationId,
         pinned: Vec<InodeId>,
     },
-    /// In the log.
+    /// The command is in the Raft log.
     Proposed {
         change: MutationId,
         pinned: Vec<InodeId>,
@@ -139,14 +137,13 @@ pub(super) enum Stage {
     Fenced,
 }
 
-/// Which of a mount's two commands under way: its own, or the one that a recall asks for.
+/// A client can have two commands in flight: its own, and one that handles a recall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Lane {
     Own = 0,
     Recall = 1,
 }
 
-/// One mount.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Mount {
     pub(super) budget: Budget,
@@ -158,31 +155,31 @@ pub(super) struct Mount {
     pub(super) keep_alive: Option<KeepAlive>,
     pub(super) query: Option<Query>,
     pub(super) work: [Option<Work>; 2],
-    /// The exclusive recall that it obeys.
+    /// The ticket of the exclusive recall that the client is handling.
     pub(super) obeying: Option<u64>,
-    /// The cluster thinks that it has an exclusive lease that a recall has overtaken.
+    /// A recall overtook the grant of an exclusive lease, so the client still has to release that lease.
     pub(super) owes_give_up: bool,
     pub(super) exclusive: ExclusiveLease,
     pub(super) dirty: Option<u8>,
-    /// It knows that its session is over.
+    /// The client knows that its session has ended.
     pub(super) is_over: bool,
 }
 
-/// Everything.
+/// The state of the whole model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Cluster {
     pub(super) ticks: u64,
-    /// The state machine: what each file has, which one the name leads to, who holds the first one
-    /// exclusively, whose session was ended.
+    /// The state machine: each file's value, the file that the name refers to, the exclusive holder of the first file,
+    /// and the sessions that have ended.
     pub(super) values: [u8; INODES],
     pub(super) name: usize,
     pub(super) sequence: u64,
     pub(super) holder: Option<usize>,
     pub(super) ended: Vec<bool>,
-    /// The leader.
+    /// The leader's term and lease table.
     pub(super) term: u64,
     pub(super) table: LeaseTable,
-    /// Sessions that are to be ended.
+    /// The sessions that are being evicted.
     pub(super) evicting: Vec<Option<Eviction>>,
     /// Evictions that an administrator may still ask for.
     pub(super) evictions: u8,
@@ -191,7 +188,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Every mount has just sent its first keep-alive and been answered.
+    /// Creates a state in which every client has just received the response to its first keep-alive.
     pub(super) fn new(model: &Leases) -> Self {
         let mut table = LeaseTable::new(rules(), 1, Duration::ZERO, []);
         let mounts = (0..model.mounts).map(|mount| {
@@ -247,18 +244,18 @@ impl Cluster {
         LeaseTime { generation: adopted, shared_expiry, exclusive_expiry, now: self.now() }
     }
 
-    /// What a mount may answer from memory now.
+    /// Returns the value that a client may serve from its cache now.
     pub(super) fn told(&self, mount: usize, number: usize) -> Option<u8> {
         let mut cache = self.mounts[mount].cache.clone();
         cache.attributes(inode(number), &self.time(mount)).map(|attributes| attributes.size as u8)
     }
 
-    /// Whether a mount may act on its exclusive lease now.
+    /// Returns whether a client may use its exclusive lease now.
     pub(super) fn may_buffer(&self, mount: usize) -> bool {
         self.mounts[mount].exclusive.may_buffer(&self.time(mount))
     }
 
-    /// Whoever waits knows until when, or for whose eviction.
+    /// Returns whether every waiting request has a deadline or waits for an eviction.
     pub(super) fn nobody_waits_for_ever(&self) -> bool {
         let works = self.mounts.iter().flat_map(|mount| mount.work.iter().flatten());
         let changes = works.filter_map(|work| match work.stage {

@@ -1,36 +1,35 @@
-//! What can happen next.
+//! The steps of the lease model.
 
 use super::state::{Cluster, KeepAlive, Lane, QueryStage, Stage, session};
 use super::{Leases, leader, mount};
 
-/// One step of one party.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Time goes on.
+    /// Time advances.
     Tick,
-    /// The name leads to the other file.
+    /// The name moves to the other file.
     Rename,
     /// Another leader takes over.
     Failover,
     /// An administrator evicts a mount.
     Evict { mount: usize },
-    /// The leader looks whether an evicted session acts on anything.
+    /// The leader checks whether an evicted session can still use a lease.
     FindDue { mount: usize },
     /// A session is ended.
     EndSession { mount: usize },
     /// A mount sends a keep-alive.
     SendKeepAlive { mount: usize },
-    /// The leader answers it.
+    /// The leader answers the keep-alive.
     AnswerKeepAlive { mount: usize },
     /// The answer arrives.
     TakeKeepAlive { mount: usize },
     /// A mount sends a query.
     SendQuery { mount: usize },
-    /// The leader grants (and reads, where that is the wrong way round).
+    /// The leader grants the query's lease. With `Without::GrantFirst`, it reads the value first.
     GrantQuery { mount: usize },
     /// The leader reads, or recalls an exclusive lease.
     ReadQuery { mount: usize },
-    /// The leader sees whether it was given up.
+    /// The leader checks whether the recalled lease was released.
     LookAgainQuery { mount: usize },
     /// The answer arrives.
     TakeAnswer { mount: usize },
@@ -40,23 +39,23 @@ pub(super) enum Step {
     SendAcquire { mount: usize },
     /// A mount writes under its exclusive lease.
     Buffer { mount: usize },
-    /// A mount goes on with what an exclusive recall asks for.
+    /// A mount takes the next step in handling an exclusive recall.
     Obey { mount: usize },
-    /// The leader pins and recalls for a command.
+    /// The leader pins a command's inodes and recalls their leases.
     Pin { mount: usize, lane: Lane },
-    /// The leader looks whether it may be proposed.
+    /// The leader checks whether the command may be proposed.
     Look { mount: usize, lane: Lane },
-    /// It is applied.
+    /// The command is applied.
     Apply { mount: usize, lane: Lane },
-    /// The leader answers it.
+    /// The leader answers the command.
     Answer { mount: usize, lane: Lane },
     /// The answer arrives.
     TakeDone { mount: usize, lane: Lane },
-    /// Recalls arrive; the answer to shared ones goes back at once.
+    /// Recalls arrive. Those of shared leases are acknowledged immediately.
     TakeMail { mount: usize },
 }
 
-/// All steps that can be taken. One that changes nothing is dropped by the caller.
+/// Lists all enabled steps. The caller discards steps that change nothing.
 pub(super) fn possible(model: &Leases, cluster: &Cluster, steps: &mut Vec<Step>) {
     if cluster.ticks < model.ticks {
         steps.push(Step::Tick);
@@ -136,13 +135,13 @@ fn at_mount(cluster: &Cluster, mount: usize, steps: &mut Vec<Step>) {
             steps.push(Step::TakeDone { mount, lane });
         }
     }
-    // One exclusive recall after another.
+    // A client handles one exclusive recall at a time.
     if state.obeying.is_none() && cluster.table.session(session(mount)).is_some_and(|session| session.recalls > 0) {
         steps.push(Step::TakeMail { mount });
     }
 }
 
-/// Takes one.
+/// Applies a step.
 pub(super) fn take(model: &Leases, cluster: &mut Cluster, step: Step) {
     match step {
         Step::Tick => cluster.ticks += 1,

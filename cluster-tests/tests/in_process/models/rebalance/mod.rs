@@ -1,23 +1,23 @@
-//! The move of one partition between two sets of owners, with one block in it: what is built in
+//! A model of moving a partition with one block between two sets of owners. It follows
 //! `metadata-server/src/leader/replication/{rebalance,backfill,repair}.rs`, `namespace/ops/{commit,repair}.rs` and
-//! `common/client/src/cluster/block_write.rs`, without any assumption about time, and with the deletion of
-//! replicas by ex-owners, which is not built.
+//! `common/client/src/cluster/block_write.rs`, and makes no timing assumptions. It also covers the deletion of replicas
+//! by former owners, which that code does not implement.
 //!
-//! Writers place the block by the table that they know, count confirmations, and commit; puts and
-//! commits may be late by anything. The leader starts, cancels and finishes moves; its memory of a move
-//! is lost with it. Replicas are lost and repaired. A disk may fail for good: the row loses it at once. A chunk
-//! server needs no table to take a put.
+//! Writers place the block according to the partition table that they know, count confirmations, and commit. Puts and
+//! commits may be delayed arbitrarily. The leader starts, cancels and finishes moves, and a failover loses its
+//! progress. Replicas are lost and repaired. A disk may fail permanently, and is then removed from the row in one step.
+//! A chunk server needs no table to accept a put.
 //!
-//! Always, for a block that a file refers to:
-//! - *durable*: it is on a write quorum of the current owners, less replicas that were lost;
-//! - *accounted*: each current owner has it or is in the repair queue;
+//! These properties must always hold for a referenced block:
+//! - *durable*: the block is on a write quorum of the current owners, where lost replicas still count.
+//! - *accounted*: each current owner has the block or is in the repair queue.
 //!
-//! or, where a disk fails for good, instead of the first:
-//! - *alive*: somebody has it;
-//! - *thick*: when its commit was applied, a quorum of the owners had it that were not known to have failed;
+//! If a disk can fail permanently, these properties replace *durable*:
+//! - *alive*: at least one disk has the block.
+//! - *thick*: when the commit was applied, the block was on a quorum of the owners that were not known to have failed.
 //!
-//! and it must be possible that a move is finished and cancelled under a block, that a commit is told
-//! to put again, and that an ex-owner deletes.
+//! It must also be possible for a move to finish or be cancelled while the block is referenced, for a writer to be told
+//! to put again, and for a former owner to delete its replica.
 
 mod state;
 mod steps;
@@ -28,24 +28,23 @@ use crate::models::check;
 use state::{Disks, Partition, row};
 use steps::Step;
 
-/// A rule that is taken out.
+/// The rule that a run disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,
-    /// A commit is refused if the row has got owners since the epoch that its puts were placed by.
+    /// A commit is rejected if the row has gained owners since the epoch that its puts used.
     CommitEpoch,
     /// A commit names the owners that it missed.
     Missed,
     /// During a move a put needs a quorum of both sets.
     BothQuorums,
-    /// What files refer to is queued for the new owners.
+    /// Referenced blocks are queued for the new owners.
     Filling,
     /// A move is finished only when the new owners lack nothing.
     WaitForQueue,
-    /// What an ex-owner wanted to delete it keeps when it has heard of a newer table, by a put or a
-    /// repair, too.
+    /// A former owner cancels a pending deletion when it learns of a newer table, including through a put or a repair.
     NewerTable,
-    /// Confirmations do not outlive the table that they were given under.
+    /// Confirmations are valid only for the table under which they were given.
     FreshConfirmations,
     /// An ex-owner asks the owners before it deletes.
     Asking,
@@ -56,14 +55,14 @@ enum Without {
 #[derive(Clone, Debug)]
 struct Movement {
     without: Without,
-    /// The two sets of disks.
+    /// The two sets of owners.
     sets: [&'static [u32]; 2],
     writers: usize,
-    /// Changes of the row.
+    /// The maximum number of changes to the row.
     changes: usize,
-    /// Replicas that are lost.
+    /// How many replicas can be lost.
     losses: u8,
-    /// Disks that fail for good, with what they have.
+    /// How many disks can fail permanently and lose their data.
     failures: u32,
     /// Whether ex-owners delete.
     ex_owners_delete: bool,
@@ -124,12 +123,12 @@ const ONE: Sets = [&[0], &[1]];
 const TWO: Sets = [&[0, 1], &[2, 3]];
 const THREE: Sets = [&[0, 1, 2], &[0, 3, 4]];
 
-/// Today's code, with the epoch in commits.
+/// Returns a model of the implemented protocol, in which commits carry the epoch.
 fn built(without: Without, writers: usize, changes: usize, losses: u8) -> Movement {
     Movement { without, sets: THREE, writers, changes, losses, failures: 0, ex_owners_delete: false }
 }
 
-/// With deletion by ex-owners.
+/// Returns a model in which former owners delete their replicas.
 fn deleting(without: Without, sets: Sets, writers: usize, changes: usize) -> Movement {
     Movement { without, sets, writers, changes, losses: 0, failures: 0, ex_owners_delete: true }
 }
@@ -151,7 +150,7 @@ fn a_move_loses_nothing() {
     }
 }
 
-/// A disk fails for good: its rows lose it at once, and get others.
+/// A disk fails permanently. Its rows drop it immediately and get other owners.
 #[test]
 fn a_failed_disk_loses_nothing() {
     let failing = |without, writers, changes| Movement { failures: 1, ..built(without, writers, changes, 0) };
@@ -163,8 +162,8 @@ fn a_failed_disk_loses_nothing() {
     check::breaks("EpochOfFailure", failing(Without::EpochOfFailure, 1, 2), "thick");
 }
 
-/// To ask the owners is a second line: alone it does not suffice (`NewerTable`), and without it nothing
-/// is lost either as long as the first holds.
+/// Asking the owners is a second line of defense. It is not sufficient without `NewerTable`, and with that rule nothing
+/// is lost even if the owners are not asked.
 #[test]
 fn asking_before_deleting_is_a_second_line() {
     check::holds("rebalance, ex-owners do not ask", deleting(Without::Asking, ONE, 2, 4));

@@ -1,12 +1,11 @@
-//! One partition and one block in it: what the metadata state, the leader, the disks and the writers
-//! know and have.
+//! The state of one partition with one block, in the metadata, at the leader, on the disks and at the writers.
 
 use cairn_proto::ids::DiskId;
 use cairn_proto::partition_table::PartitionRow;
 
 use super::Movement;
 
-/// Most disks.
+/// The maximum number of disks.
 pub(super) const DISKS: usize = 5;
 
 /// A set of disks.
@@ -51,13 +50,13 @@ impl Disks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Row {
     pub(super) current: usize,
-    /// To the other set.
+    /// The partition is moving to the other set.
     pub(super) is_moving: bool,
     /// Disks that were known to have failed.
     pub(super) without: Disks,
 }
 
-/// The row as the code has it.
+/// Converts a row to the production type.
 pub(super) fn row(model: &Movement, row: Row) -> PartitionRow {
     let lives = |disk: &u32| !row.without.contains(*disk);
     let disks = |set: usize| model.sets[set].iter().copied().filter(lives).map(DiskId).collect();
@@ -69,7 +68,7 @@ pub(super) fn row(model: &Movement, row: Row) -> PartitionRow {
 pub(super) enum Writer {
     #[default]
     Idle,
-    /// Its puts are placed by the row of this epoch.
+    /// The writer has placed its puts according to the row of this epoch.
     Putting {
         epoch: usize,
         confirmed: Disks,
@@ -78,32 +77,32 @@ pub(super) enum Writer {
     Removed,
 }
 
-/// How far this leader is with the move.
+/// The current leader's progress with the backfill.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Filling {
     #[default]
     Nothing,
-    /// Everything that files refer to is queued for the new owners.
+    /// All referenced blocks are queued for the new owners.
     Queued,
-    /// The new owners lacked nothing when it looked.
+    /// The new owners lacked nothing when the leader checked.
     Complete,
 }
 
 /// An ex-owner that wants to delete its replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Drop {
-    /// Table by which it owns nothing.
+    /// The epoch of the table in which the disk is not an owner.
     pub(super) epoch: usize,
-    /// Owners by that table that have the block.
+    /// The owners in that table that have confirmed the block.
     pub(super) confirmed: Disks,
 }
 
-/// Everything.
+/// The state of the whole model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Partition {
-    /// The row at each epoch; the last is in force.
+    /// The row at each epoch. The last one is current.
     pub(super) rows: Vec<Row>,
-    /// Puts that were placed at this epoch or later make a quorum of the row in force.
+    /// A quorum of puts from this epoch or a later one is also a quorum of the current row.
     pub(super) since: usize,
     pub(super) queue: Disks,
     pub(super) filling: Filling,
@@ -111,22 +110,22 @@ pub(super) struct Partition {
     /// Disks that lost their replica.
     pub(super) excused: Disks,
     pub(super) losses: u8,
-    /// Disks that have failed for good.
+    /// Disks that have failed permanently.
     pub(super) failed: Disks,
-    /// Disks that some put was sent to: it may arrive at any later time, and more than once.
+    /// Disks to which a put was sent. The put may arrive at any later time, and more than once.
     pub(super) sent: Disks,
     pub(super) writers: Vec<Writer>,
-    /// For each disk the newest epoch that it has heard of (where ex-owners delete).
+    /// The newest epoch that each disk knows. It is tracked only if former owners delete.
     pub(super) heard: [usize; DISKS],
     pub(super) drops: [Option<Drop>; DISKS],
     pub(super) was_refused: bool,
     pub(super) was_dropped: bool,
-    /// A commit was applied to a block that no quorum of the owners had, although no failure was unknown.
+    /// A commit was applied while the block was not on a quorum of the owners, although all failures were known.
     pub(super) was_thin: bool,
 }
 
 impl Partition {
-    /// Nobody has the block.
+    /// Creates a state in which no disk has the block.
     pub(super) fn new(writers: usize) -> Self {
         Self {
             rows: vec![Row { current: 0, is_moving: false, without: Disks::default() }],
@@ -147,12 +146,12 @@ impl Partition {
         }
     }
 
-    /// The epoch in force.
+    /// Returns the current epoch.
     pub(super) fn epoch(&self) -> usize {
         self.rows.len() - 1
     }
 
-    /// The row in force.
+    /// Returns the current row.
     pub(super) fn now(&self) -> Row {
         self.rows[self.epoch()]
     }
@@ -167,7 +166,7 @@ impl Partition {
         current.is_quorum(|disk| disks.contains(disk.0))
     }
 
-    /// The last change ended a move where it began.
+    /// Returns whether the last change cancelled a move.
     pub(super) fn was_cancelled(&self) -> bool {
         let [.., before, now] = self.rows[..] else { return false };
         before.is_moving && !now.is_moving && before.current == now.current

@@ -1,56 +1,55 @@
-//! What can happen next, and what it does.
+//! The steps of the rebalance model and their effects.
 
 use cairn_proto::ids::DiskId;
 
 use super::state::{Disks, Drop, Filling, Partition, Row, Writer, row};
 use super::{Movement, Without};
 
-/// One step of one party.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// A writer sends its puts.
     Begin { writer: usize },
-    /// A put arrives, and its confirmation.
+    /// A put arrives, and the writer receives the confirmation.
     PutArrives { writer: usize, disk: u32 },
-    /// A put arrives whose writer does not hear of it.
+    /// A put arrives, but the writer receives no confirmation.
     LatePutArrives { disk: u32 },
-    /// A writer without a quorum goes on by the newest table.
+    /// A writer without a quorum switches to the newest table.
     Refresh { writer: usize },
     /// A writer's commit is applied.
     Commit { writer: usize },
     /// A file is removed.
     Remove { writer: usize },
-    /// The row gets other owners to be.
+    /// The row gets a set of next owners.
     StartMove,
-    /// The row stays with its owners.
+    /// The move is cancelled, and the row keeps its owners.
     CancelMove,
-    /// What files refer to is queued for the new owners.
+    /// If the block is referenced, it is queued for the new owners.
     Queue,
     /// The leader sees that the new owners lack nothing.
     LookComplete,
-    /// The new owners are the owners.
+    /// The next owners become the current owners.
     FinishMove,
-    /// Another leader.
+    /// A new leader takes over.
     Failover,
-    /// A replica is made, and the queue's entry removed.
+    /// A replica is created, and its repair queue entry is removed.
     Repair { disk: u32 },
-    /// An entry of the queue that no row asks for is removed.
+    /// The repair queue entry of a disk that is no longer an owner is removed.
     Tidy { disk: u32 },
     /// A replica is lost.
     Lose { disk: u32 },
-    /// A disk fails for good, with what it has.
+    /// A disk fails permanently and loses its data.
     Fail { disk: u32 },
-    /// The row loses it.
+    /// The failed disk is removed from the row.
     TakeOut,
-    /// A disk learns of a table by which it owns nothing, and wants to delete.
+    /// A disk learns of a table in which it is not an owner, and prepares to delete its replica.
     StartDrop { disk: u32, epoch: usize },
-    /// An owner by that table has the block.
+    /// An owner in that table confirms that it has the block.
     ConfirmDrop { disk: u32, owner: u32 },
     /// The ex-owner deletes.
     FinishDrop { disk: u32 },
 }
 
-/// All steps that can be taken.
+/// Lists all enabled steps.
 pub(super) fn possible(model: &Movement, state: &Partition, steps: &mut Vec<Step>) {
     for (writer, doing) in state.writers.iter().enumerate() {
         match doing {
@@ -102,7 +101,7 @@ pub(super) fn possible(model: &Movement, state: &Partition, steps: &mut Vec<Step
         let owners = Disks::of(&now.write_set());
         match now.owns(DiskId(disk)) {
             false => steps.push(Step::Tidy { disk }),
-            // It has it already, or an owner has it.
+            // Repair needs a replica on this disk or on another owner.
             true if owners.and(state.holders).0 != 0 => steps.push(Step::Repair { disk }),
             true => {}
         }
@@ -111,7 +110,7 @@ pub(super) fn possible(model: &Movement, state: &Partition, steps: &mut Vec<Step
         steps.extend(state.holders.iter().map(|disk| Step::Lose { disk }));
     }
     if state.failed.iter().count() < model.failures as usize {
-        // One that both sets have, and one that only the first has.
+        // The candidates are one disk that is in both sets, and one that is only in the first.
         steps.extend(model.sets[0].iter().take(2).map(|disk| Step::Fail { disk: *disk }));
     }
     if model.ex_owners_delete {
@@ -145,7 +144,7 @@ fn is_quorum(model: &Movement, at: Row, confirmed: Disks) -> bool {
     row(model, at).is_quorum(|disk| confirmed.contains(disk.0))
 }
 
-/// Takes one.
+/// Applies a step.
 pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
     match step {
         Step::Begin { writer } => put_by(model, state, writer, Disks::default()),
@@ -160,7 +159,7 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
         Step::LatePutArrives { disk } => hold(state, disk),
         Step::Refresh { writer } => {
             let kept = match state.writers[writer] {
-                // `block_write.rs` keeps them, which is right as long as nobody deletes.
+                // `block_write.rs` keeps the confirmations, which is safe as long as former owners do not delete.
                 Writer::Putting { confirmed, .. }
                     if !model.ex_owners_delete || model.without == Without::FreshConfirmations =>
                 {
@@ -175,7 +174,7 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
         Step::StartMove => {
             let row = Row { is_moving: true, ..state.now() };
             change(state, row);
-            // It has got owners.
+            // The row has gained owners.
             state.since = state.epoch();
         }
         Step::CancelMove => {
@@ -234,14 +233,14 @@ fn hold(state: &mut Partition, disk: u32) {
     state.excused.remove(disk);
 }
 
-/// Places puts by the newest row.
+/// Sends a writer's puts to the owners in the current row.
 fn put_by(model: &Movement, state: &mut Partition, writer: usize, confirmed: Disks) {
     let owners = Disks::of(&row(model, state.now()).write_set());
     state.sent = state.sent.or(owners);
     state.writers[writer] = Writer::Putting { epoch: state.epoch(), confirmed: confirmed.and(owners) };
 }
 
-/// `namespace/ops/commit.rs`.
+/// Models `namespace/ops/commit.rs`.
 fn commit(model: &Movement, state: &mut Partition, writer: usize) {
     let Writer::Putting { epoch, confirmed } = state.writers[writer] else { return };
     if epoch < state.since && model.without != Without::CommitEpoch {
@@ -281,7 +280,7 @@ fn lose(model: &Movement, state: &mut Partition, disk: u32) {
     }
 }
 
-/// The disk's server hears of a table, by fetching it or from a request that was placed by it.
+/// Lets a disk's server learn of a table, either by fetching it or from a request that used it.
 fn hear(model: &Movement, state: &mut Partition, disk: u32, epoch: usize) {
     if !model.ex_owners_delete || epoch <= state.heard[disk as usize] {
         return;
@@ -292,7 +291,7 @@ fn hear(model: &Movement, state: &mut Partition, disk: u32, epoch: usize) {
     }
 }
 
-/// An owner answers by the newest table that it has heard of, that of the question at least.
+/// Lets an owner answer according to the newest table that it knows, which is at least as new as the request's.
 fn confirm(model: &Movement, state: &mut Partition, disk: u32, owner: u32) {
     let Some(mut drop) = state.drops[disk as usize] else { return };
     hear(model, state, owner, drop.epoch);

@@ -19,7 +19,7 @@ use crate::models::check;
 use state::{Cluster, Operation};
 use steps::Step;
 
-/// A rule that is taken out.
+/// The rule that a run disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Without {
     Nothing,

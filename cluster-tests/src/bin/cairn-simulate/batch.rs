@@ -1,4 +1,4 @@
-//! Many seeds, each in a process of its own (a crash or a hang is then one seed's), several at once.
+//! Runs many seeds in parallel. Each seed has its own process, so that a crash or a hang affects only that seed.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -13,31 +13,31 @@ use crate::planted::Planted;
 use crate::report::{Report, Sum};
 use crate::story::kind::Story;
 
-/// Most violations of one seed that are printed.
+/// The maximum number of violations printed for one seed.
 const SHOWN: usize = 6;
 
-/// Which seeds, and how.
+/// The options of a batch of seeds.
 #[derive(Args)]
 pub(crate) struct Batch {
-    /// How many seeds.
+    /// The number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first seed; random without it.
+    /// The first seed. The default is random.
     #[arg(long)]
     first: Option<u64>,
-    /// Seeds that run at once; as many as there are processors without it.
+    /// The number of seeds that run in parallel. The default is the number of processors.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Starts no further seed after so many seconds.
+    /// Starts no more seeds after this many seconds.
     #[arg(long)]
     seconds: Option<u64>,
-    /// With this bug planted: ends at the first seed that finds it, and fails if none does.
+    /// Plants this bug. The batch ends at the first seed that finds the bug, and fails if none does.
     #[arg(long)]
     planted: Option<Planted>,
-    /// With this story in every seed, instead of what the seeds draw.
+    /// Uses this story for every seed, instead of the story that the seed selects.
     #[arg(long)]
     story: Option<Story>,
-    /// Runs so many of the seeds twice and compares their traces.
+    /// Runs this many of the seeds twice and compares their traces.
     #[arg(long, default_value_t = 3)]
     twice: u64,
 }
@@ -48,7 +48,7 @@ pub(crate) fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Prints one run.
+/// Prints the report of one run.
 pub(crate) fn tell_one(report: &Report) {
     let Report { seed, story, trace, events, operations, simulated_ms, .. } = report;
     say(&format!(
@@ -113,7 +113,7 @@ impl Batch {
         }
     }
 
-    /// Runs the seeds; reports come as they end.
+    /// Runs the seeds. Reports arrive in the order in which the runs end.
     fn reports(&self, first: u64, jobs: usize) -> Receiver<Report> {
         let twice = if self.planted.is_some() { 0 } else { self.twice.min(self.seeds) };
         let mut seeds: Vec<u64> = (first..first + twice).chain(first..first + self.seeds).collect();
@@ -145,7 +145,7 @@ impl Batch {
     }
 }
 
-/// One seed in a process of its own.
+/// Runs one seed in a child process.
 fn run_one(seed: u64, planted: Option<Planted>, story: Option<Story>) -> Report {
     let broken = |reason: String| Report { seed, violations: vec![reason], ..Report::default() };
     let program = match std::env::current_exe() {

@@ -1,5 +1,5 @@
-//! What a chunk server's machine keeps over crashes, and how the server is started on it: the real
-//! service, block store, reporter and repair over a disk in memory.
+//! The machine of a simulated chunk server: the state that survives crashes, and the server's startup. The production
+//! service, block store, reporter and repair run on an in-memory disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,34 +28,34 @@ use crate::planted::Planted;
 use crate::planted_collection::{self, PlantedCollection};
 use crate::sim_index::SimIndex;
 
-/// Small, so that there are several.
+/// Segments are small, so that a run fills several.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// Size of a disk, in bytes: all are equal.
+/// The size of every disk.
 pub(crate) const DISK_BYTES: u64 = 1 << 40;
 
-/// One machine.
+/// The machine of one chunk server.
 pub(crate) struct ChunkHost {
     node: Node,
-    /// Whose identity it has: its own number, unless it was copied from another machine.
+    /// The machine whose identity this one has. It differs from `node` only for a cloned machine.
     identity: Node,
     pub(crate) disk: SimDisk,
     pub(crate) index: SimIndex,
     uuid: DiskUuid,
-    /// Disks that the data folder knows and that are not there.
+    /// Disks that the data directory lists but that are absent.
     missing: Vec<DiskUuid>,
-    /// Its own disk is not found at a start.
+    /// Whether the server fails to find its own disk at startup.
     pub(crate) is_unplugged: bool,
     planted: Option<Planted>,
     dice: Arc<Mutex<StdRng>>,
-    /// The disks as the process has them open.
+    /// The disks that the running process has open.
     running: Arc<Mutex<Option<Arc<DiskSet>>>>,
-    /// The first thing that was seen here and must never be.
+    /// The first invariant violation seen on this machine.
     pub(crate) violation: Arc<Mutex<Option<String>>>,
 }
 
 impl ChunkHost {
-    /// A machine with an empty disk, and the identity of the machine `identity`.
+    /// Creates a machine with an empty disk and the identity of the machine `identity`.
     pub(crate) fn new(node: Node, identity: Node, dice: StdRng, planted: Option<Planted>) -> Self {
         let disk = SimDisk::default();
         match planted {
@@ -78,8 +78,7 @@ impl ChunkHost {
         }
     }
 
-    /// An administrator puts an empty disk in the place of the disk, while no process runs. The data folder still
-    /// knows the old one.
+    /// Replaces the disk with an empty one while the server is down. The data directory still lists the old disk.
     pub(crate) fn replace_disk(&mut self) {
         if self.planted != Some(Planted::EmptyDiskBelieved) {
             self.missing.push(self.uuid);
@@ -90,13 +89,13 @@ impl ChunkHost {
         self.is_unplugged = false;
     }
 
-    /// Copies data folder and disk to a machine with the same identity.
+    /// Copies the data directory and the disk to a machine with the same identity.
     pub(crate) fn copy_to(&self, other: &mut Self) {
         (other.uuid, other.missing) = (self.uuid, self.missing.clone());
         self.disk.copy_to(&other.disk);
     }
 
-    /// The disks as a start finds them.
+    /// Returns a function that opens the disks at startup.
     fn open_disks(&self) -> impl FnOnce() -> DiskSet + Send + 'static {
         let (disk, index, uuid) = (self.disk.open(), self.index.open(), self.uuid);
         let (missing, is_unplugged) = (self.missing.clone(), self.is_unplugged);
@@ -120,13 +119,13 @@ impl ChunkHost {
         }
     }
 
-    /// The store of its disk, while it runs and the disk works.
+    /// Returns the disk's block store, if the server is running and the disk works.
     pub(crate) fn store(&self) -> Option<Arc<DiskStore>> {
         let running = self.running.lock();
         running.as_ref()?.slots().iter().find_map(|slot| slot.store())
     }
 
-    /// The process is about to end: nothing that it still does reaches the disk.
+    /// Detaches a process that is about to end, so that its remaining writes do not reach the disk.
     pub(crate) fn detach(&self) {
         let disks = self.running.lock().take();
         drop(disks);
@@ -134,12 +133,12 @@ impl ChunkHost {
         self.index.crash();
     }
 
-    /// Power loss, after the process is gone.
+    /// Simulates a power loss after the process has ended.
     pub(crate) fn lose_power(&self, dice: &mut StdRng) {
         self.disk.lose_power(dice);
     }
 
-    /// The server's task: it runs until its runtime is dropped. The metadata servers are the machines
+    /// Returns the server's task, which runs until its runtime is dropped. The metadata servers are the machines
     /// `0..metadata`.
     pub(crate) fn start(
         &self,
@@ -188,12 +187,12 @@ impl ChunkHost {
     }
 }
 
-/// The name of the chunk server with this identity.
+/// Returns the name of the chunk server with this identity.
 pub(crate) fn name_of(identity: Node) -> String {
     format!("chunk{identity}")
 }
 
-/// A disk takes its time: requests wait before they are carried out, and before they are answered.
+/// Simulates disk latency by delaying each request before it is handled and before it is answered.
 struct SlowDisk {
     service: Arc<dyn RequestHandler>,
     dice: Arc<Mutex<StdRng>>,

@@ -1,5 +1,5 @@
-//! A client: the real core of a mount (`Filesystem`) with the real clients of both services, and
-//! programs that use it, through what a kernel believes or (every third mount) directly. Every fourth commits late.
+//! A simulated client: the production `Filesystem` with the production clients of both services, and the programs that
+//! use it. Programs go through a simulated kernel cache, except on one mount in three. One mount in four commits late.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,22 +29,22 @@ use crate::successor::Client;
 use crate::worker::Worker;
 use crate::workload::{CALL_TIMEOUT, Workload};
 
-/// How much longer than it was told a kernel believes, if that is planted.
+/// How long the kernel caches entries beyond their TTL with `Planted::TtlLongerThanLease`.
 const TOO_LONG: Duration = Duration::from_secs(3);
 
-/// What is wrong with the clients of a run.
+/// The flaws of the clients in a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flaws {
     /// How many clients always commit late.
     pub(crate) late_clients: u32,
-    /// Whether one in four of the other clients does.
+    /// Whether one in four of the other clients commits late.
     pub(crate) has_late_commits: bool,
     /// Whether invalidations of pages never return.
     pub(crate) has_locked_pages: bool,
 }
 
-/// The client's task: opens a session, runs its programs, keeps the session until its runtime is
-/// dropped. The metadata servers are the machines `0..metadata`.
+/// The client's task. It opens a session, runs the programs, and keeps the session until its runtime is dropped. The
+/// metadata servers are the machines `0..metadata`.
 pub(crate) async fn run(
     transport: Arc<dyn Transport>,
     life: Life,
@@ -82,7 +82,7 @@ pub(crate) async fn run(
         keep_serving(&client, &mount, filesystem, chance).await;
     }
     client.workload.fenced(life);
-    // Its programs wait until somebody starts it anew.
+    // The programs wait until the run restarts the client.
     std::future::pending::<()>().await;
 }
 

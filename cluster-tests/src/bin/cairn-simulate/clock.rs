@@ -6,7 +6,7 @@ use cairn_proto::clock::{Clock, Timestamp};
 
 use crate::process;
 
-/// Shows the time of whichever machine runs now.
+/// Shows the time of the machine that is currently running.
 pub(crate) struct MachineClock;
 
 impl Clock for MachineClock {

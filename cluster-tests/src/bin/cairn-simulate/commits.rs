@@ -1,8 +1,8 @@
-//! Where commits are in what mounts send: alone, or among the changes that a mount has made by itself.
+//! Finds the commits in a client's mutation, which may be a single mutation or a batch of delegated ones.
 
 use cairn_proto::protocol::metadata::{LoggedOperation, Mutation};
 
-/// The changes that a change consists of, in their order.
+/// Returns the mutations of a batch in order, or the mutation itself if it is not a batch.
 pub(crate) fn singles(mutation: &Mutation) -> Vec<&Mutation> {
     match mutation {
         Mutation::Batch { operations } => operations.iter().map(|LoggedOperation { mutation, .. }| mutation).collect(),
@@ -10,7 +10,7 @@ pub(crate) fn singles(mutation: &Mutation) -> Vec<&Mutation> {
     }
 }
 
-/// Whether files refer to new blocks with one of its changes.
+/// Returns whether a mutation is or contains a commit.
 pub(crate) fn has_commits(mutation: &Mutation) -> bool {
     let is_commit = |single: &Mutation| matches!(single, Mutation::Commit { .. } | Mutation::CommitStored { .. });
     singles(mutation).into_iter().any(is_commit)

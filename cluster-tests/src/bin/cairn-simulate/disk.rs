@@ -1,6 +1,6 @@
-//! A chunk server's disk in memory: what was not synced may be lost, in any part, when the power
-//! fails. A sync that fails leaves pages that are clean and nowhere but in the cache, as on Linux. It
-//! knows which blocks are durable, so that an invariant can ask.
+//! A chunk server's in-memory disk. A power loss may destroy any part of the unsynced data. As on Linux, a failed sync
+//! marks pages as clean although they exist only in the page cache. The disk tracks which blocks are durable, so that
+//! invariants can query it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// Bytes that the kernel writes at once.
+/// The unit in which the kernel writes data back.
 const PAGE_BYTES: usize = 4096;
-/// No name is smaller.
+/// The smallest possible block ID.
 const FIRST_BLOCK: BlockId = BlockId { pool: PoolId(0), hash: BlockHash([0; 32]) };
 
-/// What a machine's disk holds. Clones share it.
+/// A machine's disk. Clones share the contents.
 #[derive(Clone, Default)]
 pub(crate) struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -28,15 +28,15 @@ pub(crate) struct SimDisk {
 #[derive(Default)]
 struct State {
     files: BTreeMap<SegmentId, FileState>,
-    /// What the disks held that were here before this one.
+    /// The contents of the disks that this one has replaced.
     former: Vec<BTreeMap<SegmentId, FileState>>,
-    /// Processes before this one can do nothing any more.
+    /// The number of the current process. Calls from earlier processes fail.
     life: u64,
-    /// Planted: an fdatasync that says yes at once and is carried out with the next one.
+    /// Planted bug: fdatasync returns immediately, and takes effect only with the next write.
     lazy_sync: bool,
-    /// Planted: what is in the cache is taken for what is on the disk.
+    /// Planted bug: the page cache is assumed to match the disk.
     trusts_cache: bool,
-    /// The next fdatasync fails, and none after it.
+    /// Only the next fdatasync fails.
     fails_once: bool,
     /// Every call fails.
     is_dead: bool,
@@ -46,12 +46,12 @@ struct State {
 struct FileState {
     is_listed: bool,
     durable: Vec<u8>,
-    /// With what is in the cache.
+    /// The contents including the page cache.
     now: Vec<u8>,
     unsynced: Vec<Change>,
-    /// Where records of blocks begin that were written; they need not be whole.
+    /// The offsets at which block records were written. The records may be torn.
     blocks: BTreeSet<(BlockId, u64)>,
-    /// Those of them that were looked at and are whole.
+    /// The records that were checked and found intact.
     whole: BTreeSet<(u64, BlockId)>,
     unsynced_blocks: Vec<(BlockId, u64)>,
 }
@@ -62,39 +62,39 @@ enum Change {
 }
 
 impl SimDisk {
-    /// The disk as a new process opens it.
+    /// Opens the disk for a new process.
     pub(crate) fn open(&self) -> Arc<dyn Disk> {
         let life = self.state.lock().life;
         Arc::new(Life { disk: self.clone(), life })
     }
 
-    /// fdatasync answers before it is done, from now on.
+    /// Makes fdatasync return before the data is durable.
     pub(crate) fn sync_lazily(&self) {
         self.state.lock().lazy_sync = true;
     }
 
-    /// Nobody looks at the disk past the cache, from now on.
+    /// Makes the server trust the page cache instead of rereading the disk.
     pub(crate) fn trust_cache(&self) {
         self.state.lock().trusts_cache = true;
     }
 
-    /// The next fdatasync fails as Linux has it: an error once; its pages are clean, so that no later one writes
-    /// them; they are read from the cache until they are evicted or the power fails.
+    /// Makes the next fdatasync fail as it does on Linux. The error is reported once, and the pages are marked clean,
+    /// so no later sync writes them. Reads return the cached pages until they are evicted or the power fails.
     pub(crate) fn fail_next_sync(&self) {
         self.state.lock().fails_once = true;
     }
 
-    /// Whether a failure was ordered and has not happened.
+    /// Returns whether an injected failure is still pending.
     pub(crate) fn is_about_to_fail(&self) -> bool {
         self.state.lock().fails_once
     }
 
-    /// The disk fails for good, with all that is on it.
+    /// Fails the disk permanently, with all its data.
     pub(crate) fn die(&self) {
         self.state.lock().is_dead = true;
     }
 
-    /// An empty disk is in its place, and nobody has it open.
+    /// Replaces the disk with an empty one that no process has open.
     pub(crate) fn replace(&self) {
         let mut state = self.state.lock();
         let State { files, mut former, life, lazy_sync, trusts_cache, .. } = std::mem::take(&mut *state);
@@ -102,13 +102,13 @@ impl SimDisk {
         *state = State { former, life: life + 1, lazy_sync, trusts_cache, ..State::default() };
     }
 
-    /// A copy of all that is on it, for another machine.
+    /// Copies all contents to another machine's disk.
     pub(crate) fn copy_to(&self, other: &Self) {
         let files = self.state.lock().files.iter().map(|(id, file)| (*id, file.copy())).collect();
         other.state.lock().files = files;
     }
 
-    /// Clean pages leave the cache, as they may at any time.
+    /// Evicts clean pages from the cache, as the kernel may do at any time.
     pub(crate) fn evict(&self) {
         for file in self.state.lock().files.values_mut() {
             file.now.clone_from(&file.durable);
@@ -116,12 +116,12 @@ impl SimDisk {
         }
     }
 
-    /// The process is gone; what it wrote is there.
+    /// Detaches the current process. Its earlier writes remain.
     pub(crate) fn detach(&self) {
         self.state.lock().life += 1;
     }
 
-    /// Power loss: of what was not synced, some is lost, in pieces.
+    /// Simulates a power loss, which destroys random parts of the unsynced data.
     pub(crate) fn lose_power(&self, dice: &mut StdRng) {
         let mut state = self.state.lock();
         state.files.retain(|_, file| file.is_listed || dice.random_bool(0.5));
@@ -139,13 +139,13 @@ impl SimDisk {
         }
     }
 
-    /// Whether a power loss now would leave the block whole.
+    /// Returns whether the block would survive a power loss now.
     pub(crate) fn has_durably(&self, block: &BlockId) -> bool {
         let mut state = self.state.lock();
         !state.is_dead && have_durably(&mut state.files, block)
     }
 
-    /// The same, or it was so when this disk or one before it failed.
+    /// Like `has_durably`, but also counts blocks that were durable when this disk or a replaced one failed.
     pub(crate) fn had_durably(&self, block: &BlockId) -> bool {
         let State { files, former, .. } = &mut *self.state.lock();
         std::iter::once(files).chain(former).any(|files| have_durably(files, block))
@@ -156,7 +156,7 @@ fn have_durably(files: &mut BTreeMap<SegmentId, FileState>, block: &BlockId) -> 
     files.values_mut().any(|file| file.is_listed && file.has_durably(block))
 }
 
-/// Applies none, some or all of a change that was not synced. A disk writes sectors.
+/// Applies none, some or all of an unsynced change. Sectors can survive independently.
 fn lose_some(content: &mut Vec<u8>, change: Change, dice: &mut StdRng) {
     match change {
         Change::Truncate(length) => {
@@ -187,7 +187,7 @@ fn write(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     content[offset as usize..end].copy_from_slice(bytes);
 }
 
-/// The records of a run of bytes that begins with one: where each begins, and its header.
+/// Returns the offset and header of each record in `bytes`, which must start with a record.
 fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, RecordHeader)> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -198,7 +198,7 @@ fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, RecordHeader)> + '_ {
     })
 }
 
-/// Whether the record of a block that began there is whole: a torn one elsewhere does not matter.
+/// Returns whether the block's record at this offset is intact. Torn records elsewhere do not matter.
 fn is_whole(content: &[u8], block: &BlockId, at: u64) -> bool {
     let Some((_, header)) = content.get(at as usize..).and_then(|rest| records(rest).next()) else { return false };
     let from = at as usize + HEADER_BYTES + groups_bytes(header.stored_bytes);
@@ -206,7 +206,7 @@ fn is_whole(content: &[u8], block: &BlockId, at: u64) -> bool {
     header.block == *block && payload.is_some_and(|payload| BlockHash::of(payload) == header.stored_hash)
 }
 
-/// Records that begin there, and the one before, may not be whole any more.
+/// Marks the records that begin in this range, and the preceding one, as unchecked.
 fn invalidate(whole: &mut BTreeSet<(u64, BlockId)>, from: u64, to: u64) {
     let mut behind = whole.split_off(&(from, FIRST_BLOCK));
     whole.pop_last();
@@ -225,7 +225,7 @@ impl FileState {
         false
     }
 
-    /// Writes what is dirty, in whole pages.
+    /// Writes the dirty data back in whole pages.
     fn sync(&mut self) {
         for change in self.unsynced.drain(..) {
             let (offset, bytes) = match change {
@@ -246,7 +246,7 @@ impl FileState {
         self.set_length();
     }
 
-    /// Fails to: nothing but the length is written, and nothing is left to write.
+    /// Simulates a failed sync. Only the length becomes durable, and the dirty pages are marked clean.
     fn sync_badly(&mut self) {
         self.unsynced.clear();
         self.whole.clear();
@@ -273,7 +273,7 @@ impl Change {
     }
 }
 
-/// The disk of one process.
+/// One process's handle to the disk.
 struct Life {
     disk: SimDisk,
     life: u64,
@@ -286,7 +286,7 @@ struct Segment {
 }
 
 impl State {
-    /// Whether a process of this life can use the disk.
+    /// Fails unless the process with this number can use the disk.
     fn check(&self, life: u64) -> io::Result<()> {
         match self.is_dead {
             _ if self.life != life => Err(io::Error::other("the power is off")),
@@ -365,7 +365,7 @@ impl SegmentFile for Segment {
         pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
         self.with(|file, lazy| {
             if lazy {
-                // The sync that was answered before.
+                // Perform the sync that was acknowledged earlier.
                 file.sync();
             }
             write(&mut file.now, offset, &bytes);
@@ -383,7 +383,7 @@ impl SegmentFile for Segment {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // One error is told once, however many files are open.
+        // The error is reported once, regardless of how many files are open.
         if std::mem::take(&mut self.disk.state.lock().fails_once) {
             self.with(|file, _| file.sync_badly())?;
             return Err(io::Error::other("Input/output error"));

@@ -1,4 +1,4 @@
-//! What goes wrong in a run, and when: drawn from the seed before it begins.
+//! The faults of a run and their times. They are drawn from the seed before the run begins.
 
 use std::collections::BTreeMap;
 
@@ -11,44 +11,43 @@ use crate::network::Node;
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// A fault.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Fault {
-    /// A server's process dies; with `power` what it had not synced is lost.
+    /// A server's process dies. With `power`, its unsynced data is lost.
     Crash { node: Node, power: bool },
-    /// The process of whichever metadata server leads dies; with `power` what it had not synced is lost.
+    /// The leader's process dies. With `power`, its unsynced data is lost.
     CrashLeader { power: bool },
     /// The power of all servers fails at once.
     Blackout,
-    /// A mount dies with what it holds.
+    /// A client dies and loses its buffered changes.
     LoseClient { node: Node },
-    /// A supervised client dies. Its successor starts when the fault is mended.
+    /// A supervised client dies. Its successor starts when the fault ends.
     KillSupervised { node: Node },
     /// A process does not run for a while (SIGSTOP).
     Stop { node: Node },
-    /// Nothing goes from one machine to the other.
+    /// All messages from one machine to another are dropped.
     Cut { from: Node, to: Node },
-    /// A machine reaches nobody, or nobody reaches it.
+    /// A machine's outgoing messages, incoming messages, or both are dropped.
     Isolate { node: Node, outward: bool, inward: bool },
-    /// Many messages are lost, doubled, late.
+    /// Many messages are lost, duplicated or delayed.
     Storm,
-    /// A machine's link carries so few bytes a second.
+    /// A machine's bandwidth is limited.
     ThinLink { node: Node, bytes_per_second: u64 },
-    /// A wall clock jumps by so many nanoseconds.
+    /// A wall clock jumps by this many nanoseconds.
     ClockJump { node: Node, by: i64 },
 }
 
-/// A fault with its time.
+/// A scheduled fault.
 #[derive(Clone, Debug)]
 pub(crate) struct Planned {
     pub(crate) at: u64,
-    /// When it is mended; for crashes, when the process starts again.
+    /// When the fault ends. For a crash, this is when the process restarts.
     pub(crate) until: u64,
     pub(crate) fault: Fault,
 }
 
 impl Fault {
-    /// Its name in statistics.
+    /// Returns the fault's name for statistics.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Crash { power: true, .. } => "power loss",
@@ -67,8 +66,8 @@ impl Fault {
     }
 }
 
-/// Draws the faults of a run: six to ten between `from` and `to`, of at least three kinds, one of them a
-/// loss of power that drops unsynced writes.
+/// Draws the faults of a run: six to ten between `from` and `to`, of at least three kinds. One of them is a power loss
+/// that drops unsynced writes.
 pub(crate) fn plan(layout: Layout, from: u64, to: u64, dice: &mut StdRng) -> Vec<Planned> {
     let count = dice.random_range(6..=10);
     let first = loop {
@@ -91,7 +90,7 @@ pub(crate) fn plan(layout: Layout, from: u64, to: u64, dice: &mut StdRng) -> Vec
                 Fault::Isolate { .. } | Fault::Cut { .. } => 6 * SECOND,
                 _ => 4 * SECOND,
             };
-            // Mostly short ones.
+            // Most faults are short.
             let most = if dice.random_bool(0.3) { longest } else { longest / 4 };
             let until = at + dice.random_range(20 * MILLISECOND..most);
             Planned { at, until, fault }

@@ -1,4 +1,4 @@
-//! Replaces the `Filesystem` of a client again and again by a planned handover, in the steps that `cairn-mount` takes.
+//! Repeatedly replaces the `Filesystem` of a client by a planned handover, in the steps that `cairn-mount` takes.
 //! The client's life continues, so the history allows no loss, and the reader's open files must stay readable.
 
 use std::sync::Arc;

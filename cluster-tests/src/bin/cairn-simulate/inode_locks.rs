@@ -1,6 +1,6 @@
-//! The locks of the kernel's VFS that decide which calls of one mount may run at the same time: changes
-//! of one file exclude each other, changes of one directory exclude each other and what is asked of it.
-//! Without them programs would do what no kernel lets them do.
+//! The VFS inode locks, which determine which calls of one mount may run concurrently. Changes to one file exclude each
+//! other. Changes to one directory exclude each other, and also lookups and listings of that directory. Without these
+//! locks, programs would make concurrent calls that no kernel allows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,17 +18,17 @@ impl InodeLocks {
         self.0.lock().entry(inode).or_default().clone()
     }
 
-    /// Whether a change of it is under way.
+    /// Returns whether a change to the inode is in progress.
     pub(crate) fn is_changing(&self, inode: InodeId) -> bool {
         self.of(inode).try_read().is_err()
     }
 
-    /// For a question.
+    /// Locks an inode for reading.
     pub(crate) async fn shared(&self, inode: InodeId) -> OwnedRwLockReadGuard<()> {
         self.of(inode).read_owned().await
     }
 
-    /// For a change of these.
+    /// Locks inodes for a change.
     pub(crate) async fn exclusive<const N: usize>(&self, mut inodes: [InodeId; N]) -> Vec<OwnedRwLockWriteGuard<()>> {
         inodes.sort_unstable();
         let mut guards = Vec::with_capacity(N);

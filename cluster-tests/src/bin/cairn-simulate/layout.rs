@@ -1,4 +1,4 @@
-//! The simulated cluster: its name and numbers, and which machine is what.
+//! The constants of the simulated cluster, and the role of each machine.
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::ClusterId;
@@ -6,13 +6,13 @@ use cairn_proto::tunables::Tunables;
 
 use crate::network::Node;
 
-/// The cluster of every simulation.
+/// The cluster ID of every simulation.
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xca1e_0001);
-/// Few, so that tables travel fast.
+/// There are few partitions, so that partition tables are small.
 pub(crate) const PARTITIONS: u32 = 16;
-/// Copies of a block.
+/// The default replication factor.
 pub(crate) const REPLICAS: u8 = 3;
-/// Programs of a client.
+/// The number of workers on each client.
 pub(crate) const WORKERS: u32 = 2;
 
 /// The small limits of a seed. The checker compares whole cells, so blocks and inline extents end where cells do, and a
@@ -29,23 +29,23 @@ pub(crate) fn small_limits(seed: u64, cell_bytes: usize) -> Tunables {
     limits
 }
 
-/// Those that the pool of a block asks for.
+/// Returns the replication factor of a block's pool.
 pub(crate) fn replicas(block: &BlockId) -> usize {
     block.pool.replicas().unwrap_or(REPLICAS).into()
 }
 
-/// So many of them are there before a commit refers to the block.
+/// Returns the number of replicas that must exist before a commit references the block.
 pub(crate) fn quorum(block: &BlockId) -> usize {
     replicas(block) / 2 + 1
 }
 
-/// Which machines there are: metadata servers, chunk servers, clients, in this order.
+/// The machines of a run. They are numbered in this order: metadata servers, chunk servers, clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Layout {
     pub(crate) metadata: usize,
     pub(crate) chunk: usize,
     pub(crate) clients: usize,
-    /// The last chunk server is a copy of the first one's machine, and off at first.
+    /// Whether the last chunk server is a clone of the first one's machine. The clone is initially off.
     pub(crate) has_twin: bool,
 }
 
@@ -62,12 +62,12 @@ impl Layout {
         self.servers()
     }
 
-    /// The machine of which this one has the identity: itself, but for the twin.
+    /// Returns the machine whose identity this one has. Only the twin has another machine's identity.
     pub(crate) fn identity(self, node: Node) -> Node {
         if Some(node) == self.twin() { self.metadata } else { node }
     }
 
-    /// The machine with another one's identity.
+    /// Returns the cloned machine, if there is one.
     pub(crate) fn twin(self) -> Option<Node> {
         self.has_twin.then(|| self.servers() - 1)
     }

@@ -1,6 +1,6 @@
-//! One simulated machine: a runtime of its own with paused time, stepped by the world. A crash drops
-//! the runtime with all its tasks; a stopped machine (SIGSTOP) is not stepped, and finds its clock far
-//! ahead afterwards; a machine may run faster or slower than the others.
+//! One simulated machine. It has its own runtime with paused time, which the world advances. A crash drops the runtime
+//! with all its tasks. A stopped machine (SIGSTOP) is not advanced, and its clock jumps ahead when it resumes. A
+//! machine's clock may run faster or slower than the others.
 
 use std::future::poll_fn;
 use std::mem::ManuallyDrop;
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use crate::process;
 
-/// Parts per million.
+/// Drift is measured in parts per million.
 const MILLION: u64 = 1_000_000;
 
 /// A machine and the process on it.
 pub(crate) struct Machine {
     process: Option<Process>,
-    /// How much faster than true its clock runs, in parts per million.
+    /// How much faster its clock runs than true time, in parts per million.
     drift_ppm: i64,
     /// How far its wall clock is off, in nanoseconds.
     pub(crate) wall_offset: i64,
@@ -38,7 +38,7 @@ impl Machine {
         Self { process: None, drift_ppm, wall_offset, stopped: false }
     }
 
-    /// The machine's time, in nanoseconds. Enough for some hours.
+    /// Converts the world's time to the machine's time, in nanoseconds. This overflows only after several hours.
     fn local(&self, world: u64) -> u64 {
         world * MILLION.saturating_add_signed(self.drift_ppm) / MILLION
     }
@@ -48,7 +48,7 @@ impl Machine {
         let born = self.local(world);
         self.stopped = false;
         process::set_time(born, self.wall_offset);
-        // Fails only if the operating system refuses it memory.
+        // This fails only if the system is out of memory.
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -104,8 +104,7 @@ impl Machine {
         process::set_time(until, wall_offset);
     }
 
-    /// Lets a stopped process go on: its clock jumps to now, and all its timers of the time between
-    /// fire at once.
+    /// Resumes a stopped process. Its clock jumps to the present, and all timers that expired meanwhile fire at once.
     pub(crate) fn resume(&mut self, world: u64) {
         self.stopped = false;
         let now = self.local(world);

@@ -1,6 +1,6 @@
-//! `cairn-simulate`: the whole cluster in one process and on one thread, with simulated network, clocks
-//! and disks, from a seed. `run` runs many seeds, a process each; `replay` runs one again, event by
-//! event. See `docs/testing.md`.
+//! `cairn-simulate` runs a whole cluster deterministically from a seed, in one process and on one thread, with a
+//! simulated network, clocks and disks. `run` runs many seeds, each in its own process. `replay` repeats one seed event
+//! by event. See `docs/testing.md`.
 
 mod batch;
 mod chunk_host;
@@ -59,11 +59,11 @@ use crate::planted::Planted;
 use crate::simulation::Options;
 use crate::story::kind::Story;
 
-/// A tenth less time a seed.
+/// mimalloc makes each seed about 10% faster.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Simulates clusters from seeds and checks what must hold.
+/// Simulates clusters from seeds and checks their invariants.
 #[derive(Parser)]
 #[command(name = "cairn-simulate")]
 struct Arguments {
@@ -75,20 +75,20 @@ struct Arguments {
 enum Command {
     /// Runs many seeds.
     Run(Batch),
-    /// Runs one seed again and says what comes out; the same as in `run`.
+    /// Repeats one seed and prints the result, which is the same as in `run`.
     Replay {
         /// The seed.
         seed: u64,
-        /// With this bug.
+        /// Plants this bug.
         #[arg(long)]
         planted: Option<Planted>,
-        /// With this story, instead of the seed's.
+        /// Uses this story instead of the story that the seed selects.
         #[arg(long)]
         story: Option<Story>,
-        /// Tells every event on standard error.
+        /// Prints every event to standard error.
         #[arg(long)]
         tell: bool,
-        /// Prints one line of JSON instead.
+        /// Prints the report as one line of JSON.
         #[arg(long)]
         json: bool,
     },
@@ -106,7 +106,7 @@ fn replay(options: Options, json: bool) -> ExitCode {
     let report = simulation::run(options);
     let failed = !report.violations.is_empty();
     if json {
-        // Maps of strings and numbers.
+        // A report contains only strings, numbers and collections of them.
         batch::say(&serde_json::to_string(&report).expect("a report can be written"));
     } else {
         batch::tell_one(&report);

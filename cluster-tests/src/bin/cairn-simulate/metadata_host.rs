@@ -1,5 +1,5 @@
-//! What a metadata server's machine keeps over crashes, and how the server is started on it: the real
-//! group, service and namespace over a log and a state in memory that lose what was not synced.
+//! The machine of a simulated metadata server: the state that survives crashes, and the server's startup. The
+//! production Raft group, service and namespace run on an in-memory log and state that lose unsynced data.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -29,18 +29,18 @@ use crate::planted_past::Forgetful;
 use crate::planted_service::PlantedService;
 use crate::state_disk::StateDisk;
 
-/// Between two tries to raise the feature level.
+/// The pause between two attempts to raise the feature level.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One machine.
+/// The machine of one metadata server.
 pub(crate) struct MetadataHost {
     node: Node,
     data: PathBuf,
     pub(crate) state: StateDisk,
     pub(crate) log: Arc<LogDisk>,
-    /// Who it is, as its data folder says.
+    /// The server's identity, as its data directory records it.
     member: MetadataMember,
-    /// The first members of the group; none for a server that joins one.
+    /// The initial members of the group. The list is empty for a server that joins an existing group.
     first_members: Vec<MetadataMember>,
     /// All machines with metadata servers.
     servers: Vec<SocketAddr>,
@@ -49,15 +49,15 @@ pub(crate) struct MetadataHost {
     timings: ServiceTimings,
 }
 
-/// What is known of the process.
+/// The state of the running process.
 #[derive(Default)]
 struct Running {
     group: Mutex<Option<Arc<MetadataGroup>>>,
-    /// Why the program has ended by itself.
+    /// The reason why the server has exited on its own.
     exit: Mutex<Option<String>>,
 }
 
-/// The members of the group; the machines `0..count`.
+/// Returns the members of the group, which are the machines `0..count`.
 pub(crate) fn members(count: usize) -> Vec<MetadataMember> {
     (0..count)
         .map(|node| MetadataMember {
@@ -70,7 +70,7 @@ pub(crate) fn members(count: usize) -> Vec<MetadataMember> {
 }
 
 impl MetadataHost {
-    /// An empty machine, one of `count`; snapshots live in files below `folder`.
+    /// Creates one of `count` empty machines. Raft snapshots are stored in files below `folder`.
     pub(crate) fn new(
         node: Node,
         count: usize,
@@ -104,28 +104,27 @@ impl MetadataHost {
         }
     }
 
-    /// The group, while it runs.
+    /// Returns the Raft group, if the server is running.
     pub(crate) fn group(&self) -> Option<Arc<MetadataGroup>> {
         self.running.group.lock().clone()
     }
 
-    /// Why the program has ended by itself, if it has since it was last asked.
+    /// Returns the reason if the server has exited on its own since the last call.
     pub(crate) fn exit(&self) -> Option<String> {
         self.running.exit.lock().take()
     }
 
-    /// Who it is.
     pub(crate) fn member(&self) -> &MetadataMember {
         &self.member
     }
 
-    /// The process is about to end: nothing that it still does reaches the log.
+    /// Detaches a process that is about to end, so that its remaining writes do not reach the log.
     pub(crate) fn detach(&self) {
         self.log.detach();
     }
 
-    /// The process is gone. With `power` what was not synced is lost, but for some of the log; without
-    /// it the log is whole, and the state, which has no log of its own, falls back to its last flush.
+    /// Simulates a crash. The state has no write-ahead log of its own, so it reverts to its last flush. The Raft log
+    /// stays complete, except that with `power` some or all of its unsynced entries are lost.
     pub(crate) fn crash(&mut self, power: bool, dice: &mut StdRng) {
         match power {
             false => self.log.restart(),
@@ -135,18 +134,18 @@ impl MetadataHost {
         self.state.crash();
     }
 
-    /// The process ends; what it holds is let go.
+    /// Drops the reference to the ending process's Raft group.
     pub(crate) fn forget_process(&self) {
         let group = self.running.group.lock().take();
         drop(group);
     }
 
-    /// Everything that was on its disks is gone, while no process runs, and the data folder is formatted again:
-    /// with the command of before, or as a new member that joins the group.
+    /// Wipes the disks of a stopped server and formats its data directory again, either with the original command or as
+    /// the member `new`, which joins the group.
     pub(crate) fn format(&mut self, new: Option<MetadataMember>) {
         self.log.wipe();
         self.state.wipe();
-        // Absent if the server never ran.
+        // The directory does not exist if the server never ran.
         drop(std::fs::remove_dir_all(&self.data));
         if let Some(new) = new {
             self.member = new;
@@ -154,7 +153,7 @@ impl MetadataHost {
         }
     }
 
-    /// The server's task: it runs until its runtime is dropped, or the program ends by itself.
+    /// Returns the server's task, which runs until its runtime is dropped or the server exits.
     pub(crate) fn start(
         &self,
         network: Arc<Network>,
@@ -217,7 +216,7 @@ impl MetadataHost {
     }
 }
 
-/// Deleted blocks are collected in every simulation, also while no release offers that.
+/// Raises the feature level far enough for garbage collection, so that every simulation collects deleted blocks.
 async fn collect_blocks(group: Arc<MetadataGroup>) {
     let mut leadership = group.leadership();
     while leadership.wait_for(Option::is_some).await.is_ok() {
@@ -226,7 +225,7 @@ async fn collect_blocks(group: Arc<MetadataGroup>) {
             return;
         }
         if cluster.is_some() {
-            // It is tried again.
+            // The loop retries after a failure.
             drop(
                 group.propose(RequestId::random(), Action::RaiseFeatureLevel { level: Feature::BlockGc.level() }).await,
             );
@@ -235,11 +234,11 @@ async fn collect_blocks(group: Arc<MetadataGroup>) {
     }
 }
 
-/// As in production, but snapshots soon and often.
+/// Returns the production timings, but with early and frequent Raft snapshots.
 fn group_timings(planted: Option<Planted>) -> GroupTimings {
     let mut timings = GroupTimings::default();
     if planted == Some(Planted::NoWaitAfterFailover) {
-        // The wait is for elections that are faster than leases end.
+        // The wait after a failover matters only if an election finishes before the leases expire.
         let [heartbeat, election_min, election_max] = [40, 120, 200].map(Duration::from_millis);
         timings = GroupTimings { heartbeat, election_min, election_max, ..timings };
     }
@@ -253,8 +252,8 @@ fn group_timings(planted: Option<Planted>) -> GroupTimings {
     }
 }
 
-/// As in production, but sessions that are silent, or hold something exclusively and do nothing, end
-/// sooner, and so does the patience with chunk servers. With `is_patient`, sessions and leases last as in production.
+/// Returns the production timings, but with shorter timeouts for silent sessions, idle exclusive leases and silent
+/// chunk servers. With `is_patient`, sessions and exclusive leases last as long as in production.
 pub(crate) fn service_timings(shared: Duration, is_patient: bool, defrag_delay: Duration) -> ServiceTimings {
     let (session_timeout, exclusive) = match is_patient {
         true => (SESSION_TIMEOUT, EXCLUSIVE_LEASE),

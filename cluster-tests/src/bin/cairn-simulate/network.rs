@@ -1,6 +1,6 @@
-//! The network between the machines: requests and answers that travel for a random time, so that they
-//! overtake each other, and may be lost, doubled, cut off in one direction, or held by a stopped
-//! machine. Time goes in ticks; a message arrives no earlier than in the next one.
+//! The simulated network. Requests and responses have random latencies, so they overtake each other. They may be lost,
+//! duplicated, blocked in one direction, or held by a stopped machine. Time passes in ticks, and a message arrives in
+//! the next tick at the earliest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -27,24 +27,24 @@ pub(crate) type Node = usize;
 
 /// A connection to a machine without a server fails after this, in nanoseconds.
 const REFUSED_NANOS: u64 = 1_000_000;
-/// A connection that is cut, or whose other end does not run, is given up after this (the idle timeout
-/// of the real transport), in nanoseconds.
+/// The time after which a connection fails if it is cut or its peer is stopped. This is the idle timeout of the real
+/// transport.
 const IDLE_NANOS: u64 = 2_000_000_000;
 
-/// How the network treats messages.
+/// The network's latency and error rates.
 #[derive(Clone, Debug)]
 pub(crate) struct Weather {
-    /// Shortest and longest usual time of travel, in nanoseconds.
+    /// The minimum and maximum normal latency, in nanoseconds.
     pub(crate) travel: (u64, u64),
-    /// Part of the messages that take much longer, and how long at most.
+    /// The fraction of messages that are much slower, and their maximum latency.
     pub(crate) slow: (f64, u64),
-    /// Part of the messages that are lost.
+    /// The fraction of messages that are lost.
     pub(crate) loss: f64,
-    /// Part of the requests that arrive twice.
+    /// The fraction of requests that arrive twice.
     pub(crate) doubled: f64,
 }
 
-/// Counts what the network did.
+/// Message statistics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) messages: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Counts {
     pub(crate) overtaken: u64,
 }
 
-/// The network; one a simulation.
+/// The network of a simulation.
 pub(crate) struct Network {
     state: Mutex<State>,
 }
@@ -73,14 +73,14 @@ struct State {
     trace: Trace,
 }
 
-/// A call that has no answer.
+/// A call that has no response yet.
 struct Pending {
     from: Node,
     to: Node,
     waiting: oneshot::Sender<Result<Answer, TransportError>>,
 }
 
-/// One machine's end.
+/// One machine's endpoint.
 struct End {
     peer: Arc<PeerIdentity>,
     life: u64,
@@ -120,7 +120,7 @@ impl Ord for Flying {
 struct Message {
     from: Node,
     to: Node,
-    /// Life of the receiver; None: whichever is there.
+    /// The life of the receiving process. With `None`, any process on the machine receives the message.
     life: Option<u64>,
     call: u64,
     body: Body,
@@ -133,7 +133,7 @@ enum Body {
 }
 
 impl Body {
-    /// Its length on a link.
+    /// Returns the message's size on a link.
     fn bytes(&self) -> u64 {
         let bytes = match self {
             Self::Request(incoming) => incoming.header.len() + incoming.payload.len(),
@@ -179,7 +179,7 @@ impl Network {
         })
     }
 
-    /// A process starts: messages for an earlier one no longer reach it.
+    /// Registers a new process. Messages for an earlier process do not reach it.
     pub(crate) fn boot(self: &Arc<Self>, node: Node, handle: Handle) -> (Arc<dyn Transport>, u64) {
         let mut state = self.state.lock();
         let end = &mut state.ends[node];
@@ -188,7 +188,7 @@ impl Network {
         (Arc::new(Link { network: self.clone(), node, life: end.life }), end.life)
     }
 
-    /// The process of this life answers requests from now on.
+    /// Routes requests to the handler of this life's process.
     pub(crate) fn serve(&self, node: Node, life: u64, handler: Arc<dyn RequestHandler>) {
         let mut state = self.state.lock();
         let end = &mut state.ends[node];
@@ -197,7 +197,7 @@ impl Network {
         }
     }
 
-    /// The process ends.
+    /// Unregisters a process that has ended.
     pub(crate) fn kill(&self, node: Node) {
         let handler = {
             let mut state = self.state.lock();
@@ -213,7 +213,7 @@ impl Network {
         drop(handler);
     }
 
-    /// The process stops or goes on: what arrives meanwhile is held.
+    /// Stops or resumes a process. Messages that arrive while it is stopped are held.
     pub(crate) fn set_stopped(&self, node: Node, stopped: bool) {
         let mut state = self.state.lock();
         state.ends[node].stopped = stopped;
@@ -226,7 +226,7 @@ impl Network {
         }
     }
 
-    /// Cuts one direction, or mends it.
+    /// Cuts or restores one direction of a link.
     pub(crate) fn cut(&self, from: Node, to: Node, cut: bool) {
         let mut state = self.state.lock();
         if cut {
@@ -236,7 +236,7 @@ impl Network {
         }
     }
 
-    /// Makes a machine's link as thin as this, in bytes a second, or wide again.
+    /// Limits a machine's bandwidth, or removes the limit.
     pub(crate) fn set_thin(&self, node: Node, bytes_per_second: Option<u64>) {
         self.state.lock().thin.set(node, bytes_per_second);
     }
@@ -249,33 +249,33 @@ impl Network {
         self.state.lock().counts.clone()
     }
 
-    /// Takes an event of the simulation into the trace.
+    /// Adds a simulation event to the trace.
     pub(crate) fn note(&self, what: &str, numbers: &[u64], bytes: &[u8]) {
         let mut state = self.state.lock();
         let now = state.now;
         state.trace.event(what, &[&[now], numbers].concat(), bytes);
     }
 
-    /// Hash of the trace so far, and number of events.
+    /// Returns the trace's hash and number of events so far.
     pub(crate) fn trace(&self) -> (u64, u64) {
         let state = self.state.lock();
         (state.trace.hash(), state.trace.events())
     }
 
-    /// Asks a machine's server something in the place where it runs: nothing travels, and nothing is lost.
+    /// Passes a request directly to a machine's server, without latency or loss.
     pub(crate) fn ask_at(&self, node: Node, peer: PeerIdentity, incoming: Incoming) -> Asked {
         let (told, answer) = oneshot::channel();
         let state = self.state.lock();
         let end = &state.ends[node];
         if let (Some(handle), Some(handler)) = (end.handle.clone(), end.handler.clone()) {
             drop(state);
-            // Who has asked may be gone.
+            // The caller may be gone.
             handle.spawn(async move { drop(told.send(handler.handle(Arc::new(peer), incoming).await)) });
         }
         answer
     }
 
-    /// Hands out what has arrived by now.
+    /// Delivers the messages that have arrived by now.
     pub(crate) fn deliver(self: &Arc<Self>, now: u64) {
         let mut newest = 0;
         loop {
@@ -386,7 +386,7 @@ impl Network {
             return (number, answer);
         }
         if state.ends[from].life != life {
-            // A process that is gone; nobody waits for the answer.
+            // The calling process has ended, so nothing waits for the response.
             return (number, answer);
         }
         state.calls.insert(number, Pending { from, to, waiting });
@@ -407,7 +407,7 @@ impl Network {
             payload,
         };
         let message = Message { from, to, life: None, call: number, body: Body::Request(incoming) };
-        // A second session would be made, which a mount never sees: the transport itself doubles nothing.
+        // The real transport duplicates nothing. A duplicate could open a second session that the client never sees.
         let may_double = matches!(service, Service::Metadata | Service::Raft | Service::Chunk);
         if may_double && {
             let doubled = state.weather.doubled;
@@ -422,11 +422,11 @@ impl Network {
 }
 
 type Waiting = oneshot::Receiver<Result<Answer, TransportError>>;
-/// The answer to [`Network::ask_at`]; closed if the server is gone.
+/// The response to [`Network::ask_at`]. The channel closes if the server is gone.
 pub(crate) type Asked = oneshot::Receiver<Result<Answer, ServiceError>>;
 
 impl State {
-    /// Sends a message, whatever becomes of it.
+    /// Sends a message, which may be delayed or lost.
     fn send(&mut self, message: Message) {
         self.counts.messages += 1;
         let (shortest, longest) = self.weather.travel;
@@ -446,7 +446,7 @@ impl State {
         } else {
             self.counts.lost += 1;
         }
-        // The connection broke: the caller finds out at once, or when it was idle for too long.
+        // The connection broke. The caller notices either immediately or after the idle timeout.
         let found_out = if self.dice.random_bool(0.5) && !is_cut { travel } else { IDLE_NANOS };
         let (caller, other) = match message.body {
             Body::Request(_) => (message.from, message.to),
@@ -455,13 +455,13 @@ impl State {
         self.fail(caller, other, message.call, found_out);
     }
 
-    /// Has a call of `caller` to `other` fail after a time, unless it is answered before.
+    /// Fails a call from `caller` to `other` after a delay, unless the response arrives first.
     fn fail(&mut self, caller: Node, other: Node, call: u64, after: u64) {
         let error = TransportError::NoAnswer { address: address_of(other), reason: "the connection broke".into() };
         self.fly(after, Message { from: other, to: caller, life: None, call, body: Body::Answer(Err(error)) });
     }
 
-    /// A process is gone or does not run: calls to it fail after at least this time.
+    /// Fails all calls to a dead or stopped process, after at least this delay.
     fn abandon(&mut self, node: Node, at_least: u64) {
         let calls: Vec<(u64, Node)> =
             self.calls.iter().filter(|(_, call)| call.to == node).map(|(number, call)| (*number, call.from)).collect();
@@ -473,7 +473,7 @@ impl State {
 
     fn fly(&mut self, travel: u64, message: Message) {
         self.sequence += 1;
-        // Sent within a tick, it arrives after the tick.
+        // A message never arrives in the tick in which it was sent.
         let flying = Flying { at: self.now + travel.max(1), sequence: self.sequence, message };
         self.queue.push(Reverse(flying));
     }
@@ -486,7 +486,7 @@ struct Link {
     life: u64,
 }
 
-/// Forgets a call that nobody waits for any more.
+/// Removes a pending call when its caller stops waiting.
 struct Forget<'a>(&'a Network, u64);
 
 impl Drop for Forget<'_> {

@@ -1,6 +1,5 @@
-//! Watches what the metadata servers apply, wherever and however often: the hook of the invariants
-//! that are about commands. It stands between Raft and the namespace and changes nothing, unless a bug
-//! is planted.
+//! Observes every command that a metadata server applies, and runs the invariants about commands. The observer sits
+//! between Raft and the namespace, and changes nothing unless a bug is planted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub(crate) struct Observer {
     planted: Option<Planted>,
 }
 
-/// The logic of one server.
+/// The state machine logic of one server.
 pub(crate) struct Observed {
     node: usize,
     observer: Arc<Observer>,
@@ -62,12 +61,12 @@ impl Observer {
         })
     }
 
-    /// The logic for one machine; what it keeps stays over crashes.
+    /// Returns the logic for one machine. Its state survives crashes.
     pub(crate) fn logic(self: &Arc<Self>, node: usize) -> Arc<Observed> {
         Arc::new(Observed { node, observer: self.clone(), reopened: Arc::default() })
     }
 
-    /// What was seen that must never be.
+    /// Returns the violations found so far.
     pub(crate) fn violations(&self) -> Vec<String> {
         self.violations.lock().clone()
     }
@@ -176,7 +175,7 @@ impl StateMachineLogic for Observed {
     }
 }
 
-/// What a rename is about to rename.
+/// Returns the inode that a rename command is about to rename.
 fn renamed(view: &dyn ReadView, command: &Command) -> Option<InodeId> {
     let Action::Mutate { mutation: Mutation::Rename { parent, name, .. }, .. } = &command.action else { return None };
     match namespace::answer(view, &Query::Lookup { parent: *parent, name: name.clone() }) {

@@ -1,5 +1,5 @@
-//! Bugs that a simulation can have planted, to show that it would find them. Each is a decorator around
-//! a seam: the product's code has no trace of them, but for the Raft log in memory, which only
+//! Bugs that can be planted in a simulation, to show that the simulation detects them. Each is a decorator around an
+//! interface, so the production code contains none of them. The exception is the in-memory Raft log, which only
 //! simulations use.
 
 use clap::ValueEnum;
@@ -9,52 +9,52 @@ use crate::story::kind::Story;
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Planted {
-    /// A chunk server's disk says that an fdatasync is done and does it with the next write.
+    /// A chunk server's disk acknowledges an fdatasync, but performs it only with the next write.
     AckBeforeSync,
-    /// A metadata server says that entries of its log are durable before they are.
+    /// A metadata server acknowledges log entries before they are durable.
     LogAckBeforeSync,
-    /// A snapshot that a follower installs has no slots: it has forgotten which changes were made.
+    /// A follower installs a Raft snapshot without the slots, so it forgets which mutations were applied.
     SnapshotWithoutSlots,
-    /// A commit of a session that was ended is carried out all the same.
+    /// A commit is applied although its session has ended.
     FencedFlushAccepted,
-    /// The leader grants a shared lease on what a change under way has pinned.
+    /// The leader grants a shared lease on an inode that an in-flight mutation has pinned.
     GrantBetweenCheckAndApply,
-    /// A new leader changes things while mounts have leases of the leader before.
+    /// A new leader applies mutations while clients still hold leases from the previous leader.
     NoWaitAfterFailover,
-    /// The kernel believes what it was told for longer than the lease lasts.
+    /// The kernel caches names and attributes for longer than the lease lasts.
     TtlLongerThanLease,
-    /// A mount answers a recall before it has flushed.
+    /// A client acknowledges a recall before it has flushed.
     RecallAnsweredEarly,
-    /// The leader forgets the lease of the sender of a change that it does not grant it again, without a
-    /// recall (fixed in `LeaseTable::finish`).
+    /// If the leader does not renew the lease of a mutation's sender, it drops the lease without a recall.
+    /// `LeaseTable::finish` prevents this.
     LeaseEndsSilently,
-    /// After a failed writeback a metadata server goes on with the log that it reads from the page cache.
+    /// After a failed writeback, a metadata server continues with the log that it reads from the page cache.
     LogTrustsCache,
-    /// The same of a chunk server with its segments.
+    /// After a failed writeback, a chunk server continues with the segments that it reads from the page cache.
     DiskTrustsCache,
-    /// An empty disk that replaces another one has its identity, and is believed to hold what that held.
+    /// An empty replacement disk takes the old disk's identity, and is assumed to hold its blocks.
     EmptyDiskBelieved,
-    /// No metadata server is remembered by the others: one that was wiped takes part again.
+    /// Metadata servers do not remember each other, so a wiped server rejoins under its old identity.
     PastForgotten,
     /// Metadata servers do not compare their clocks.
     ClocksNotCompared,
     /// Chunk servers delete every replica of a condemned block, also those that were put since.
     DeleteWithoutGeneration,
-    /// A chunk server says of a condemned replica that it is as new as was asked for, and does not make it so.
+    /// A chunk server reports that a condemned replica has the requested generation, but does not raise it.
     CondemnedIsHeld,
-    /// A commit is carried out however old the replicas are that it counts.
+    /// A commit is applied regardless of how old its replicas are.
     CommitSkipsFloor,
-    /// Space is given back before the index has durably forgotten the block.
+    /// Space is reclaimed before the block's removal from the index is durable.
     SpaceBeforeIndex,
-    /// Copies that repair makes are as new as what writers put, so that deletes spare them.
+    /// Repair gives its replicas the current generation, so deletes spare them.
     RepairRevives,
-    /// A leader that gives its leadership away answers reads for as long as its lease would have lasted.
+    /// A leader that transfers its leadership keeps answering reads until its lease would have expired.
     HandoverKeepsLease,
-    /// A mount tells of its own changes in another order than it has made them in.
+    /// A client sends its delegated mutations in the wrong order.
     NamesBeforeCreates,
-    /// A batch of changes that a mount has made by itself is carried out twice.
+    /// A batch of delegated mutations is applied twice.
     BatchTwice,
-    /// A mount gives inodes numbers that it has used already.
+    /// A client reuses inode numbers.
     NumbersGivenTwice,
     /// A directory is removed without a recall of the leases on it and on its parent.
     RemovedUnderHolder,
@@ -65,12 +65,12 @@ pub(crate) enum Planted {
 }
 
 impl Planted {
-    /// Whether it is in what a mount tells of its own changes.
+    /// Returns whether the bug is in a client's operation log.
     pub(crate) fn is_in_log(self) -> bool {
         matches!(self, Self::NamesBeforeCreates | Self::BatchTwice | Self::NumbersGivenTwice)
     }
 
-    /// The story that shows it.
+    /// Returns the story that exposes the bug.
     pub(crate) fn story(self) -> Story {
         match self {
             Self::LogTrustsCache | Self::DiskTrustsCache => Story::FailedWriteback,

@@ -1,5 +1,5 @@
-//! Planted bugs of the collection of blocks: a decorator around a chunk server's service that changes what the
-//! leader and mounts ask of it, and what it answers.
+//! Planted bugs of garbage collection. A decorator around a chunk server's service alters requests from the leader and
+//! the clients, and the responses to them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) struct PlantedCollection {
 }
 
 impl PlantedCollection {
-    /// The request as the bug has it, and the generations that the answer pretends.
+    /// Returns the altered request, and the generations that the response will falsely report.
     fn change(&self, request: ChunkRequest) -> (ChunkRequest, Vec<Generation>) {
         match (self.planted, request) {
             (Planted::DeleteWithoutGeneration, ChunkRequest::Collect { run, newest, floor, mut deletes }) => {
@@ -44,7 +44,7 @@ impl PlantedCollection {
     }
 }
 
-/// A command whose commit counts the newest replicas that there can be.
+/// Returns a copy of the command whose commits claim the highest possible generation for their replicas.
 pub(crate) fn newest(command: &Command) -> Command {
     let mut command = command.clone();
     let forge = |mutation: &mut Mutation| {
@@ -62,7 +62,7 @@ pub(crate) fn newest(command: &Command) -> Command {
     command
 }
 
-/// Generations by which repair stamps its copies as if they were new bytes.
+/// Returns generations whose floor follows the newest generation, so that repair stamps its replicas as new.
 pub(crate) fn newest_as_floor(real: Arc<Generations>) -> Arc<Generations> {
     let forged = Arc::new(Generations::default());
     let following = forged.clone();

@@ -1,5 +1,5 @@
-//! The planted bug of a fenced flush that is accepted: what an end of a session removes is kept, and
-//! put back while one of its commits is carried out.
+//! The planted bug that accepts a flush from a fenced session. The records that the end of a session removes are saved,
+//! and are restored while a commit of that session is applied.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use cairn_proto::ids::SessionId;
 
 use crate::commits::has_commits;
 
-/// First bytes of the keys of sessions and of their slots.
+/// The key prefixes of sessions and of their slots.
 const SESSION_TABLES: [u8; 2] = [0x30, 0x31];
 
-/// What ended sessions were.
+/// The saved records of ended sessions.
 #[derive(Default)]
 pub(crate) struct Reopened(BTreeMap<SessionId, BTreeMap<Bytes, Bytes>>);
 

@@ -1,5 +1,5 @@
-//! Planted bugs of the operation log: a decorator around a mount's transport that tells the cluster of the mount's own
-//! changes as it must not.
+//! Planted bugs of the operation log. A decorator around a client's transport reorders or repeats delegated mutations,
+//! or makes the client reuse inode numbers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use parking_lot::Mutex;
 
 use crate::planted::Planted;
 
-/// When a batch comes again.
+/// The delay before a batch is repeated.
 const AGAIN_AFTER: Duration = Duration::from_millis(300);
 
-/// Numbers of inodes that a mount gets at once if it gets them again.
+/// The size of a range of inode numbers that is handed out repeatedly.
 const FEW: u32 = 8;
 
 /// The transport of a mount with such a bug.
 pub(crate) struct PlantedLog {
     transport: Arc<dyn Transport>,
     planted: Planted,
-    /// Batches that came again: they have a slot of their own, which a mount with few programs never gets to.
+    /// The number of repeated batches. They use the last slot, which a client with few programs never reaches.
     repeated: Mutex<u64>,
-    /// The first number that the mount was given.
+    /// The first inode number that the client was given.
     first: Mutex<Option<InodeId>>,
 }
 
@@ -38,7 +38,7 @@ impl PlantedLog {
         Self { transport, planted, repeated: Mutex::default(), first: Mutex::default() }
     }
 
-    /// The first numbers once more, few enough to be used up.
+    /// Alters a response to hand out the first inode numbers again. The range is small, so the client soon uses it up.
     fn given_again(&self, answer: &Answer) -> Option<Answer> {
         let mut reply = codec::decode(&answer.header).ok()?;
         let MetadataReply::Mutated { result: Ok(MutationResult::InodeNumbers { first, count }), .. } = &mut reply
@@ -62,13 +62,13 @@ impl PlantedLog {
         let transport = self.transport.clone();
         tokio::spawn(async move {
             tokio::time::sleep(AGAIN_AFTER).await;
-            // If it is lost, this batch has come once.
+            // If this call is lost, the batch is simply applied once.
             let _ = transport.call(address, again).await;
         });
     }
 }
 
-/// A message with a batch; nothing of it is cached.
+/// Encodes a request with a batch that names no cached inodes.
 fn encoded(stamp: Stamp, mutation: Mutation) -> Bytes {
     let request = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
     codec::encode(&request).expect("it came with as many bytes").into()

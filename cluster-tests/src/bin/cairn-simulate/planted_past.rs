@@ -1,5 +1,5 @@
-//! The planted bug of a forgotten past: whoever starts is told by everybody, also by those that are off, that
-//! the group is new. So a server that was wiped takes part again under its old number.
+//! The planted bug `PastForgotten`. Every metadata server, even one that is off, appears to tell a starting server that
+//! the group is new. A wiped server therefore rejoins under its old node ID.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use cairn_proto::codec;
 use cairn_proto::protocol::Service;
 use cairn_proto::protocol::admin::MetadataMember;
 
-/// Answers in the place of other metadata servers what they know of this one: nothing.
+/// Answers on behalf of the other metadata servers that they know nothing about this one.
 pub(crate) struct Forgetful {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) members: Vec<MetadataMember>,

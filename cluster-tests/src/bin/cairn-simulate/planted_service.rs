@@ -1,5 +1,5 @@
-//! Planted bugs of the leader: a decorator around a metadata server's service that does what the rules
-//! forbid, with messages that the service takes from anybody.
+//! Planted bugs of the leader. A decorator around a metadata server's service breaks the rules, using only messages
+//! that the service accepts from any client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use crate::commits::has_commits;
 use crate::layout::CLUSTER;
 use crate::planted::Planted;
 
-/// How much later than from the new leader itself a mount hears of it, with the bug that needs this.
+/// With `NoWaitAfterFailover`, the extra delay before a client learns of a new leader.
 const HEARS_LATE: Duration = Duration::from_millis(400);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a leader's lease for reads lasts where it counts at a tenth of the speed, as such servers run.
+/// How long the leader's read lease lasts on a slow server, which counts time at a tenth of the normal speed.
 const LEASE: Duration = Duration::from_millis(2_500);
-/// A new leader is asked again until it leads, at most so often, with this pause.
+/// How many times a request is sent to a new leader until it is ready. `PAUSE` separates the attempts.
 const ATTEMPTS: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -42,11 +42,11 @@ pub(crate) struct PlantedService {
     planted: Planted,
     returns: AtomicU64,
     pinned: Mutex<Pinned>,
-    /// When this server stopped to lead.
+    /// When this server stopped leading.
     led_until: Mutex<Option<Instant>>,
 }
 
-/// What changes under way have pinned, and who was granted leases on it.
+/// The inodes that in-flight mutations have pinned, and the sessions that were granted leases on them.
 #[derive(Default)]
 struct Pinned {
     changes: BTreeMap<InodeId, u32>,
@@ -56,7 +56,7 @@ struct Pinned {
 
 impl PlantedService {
     pub(crate) fn start(service: Arc<dyn RequestHandler>, group: Arc<MetadataGroup>, planted: Planted) -> Arc<Self> {
-        // Above all that mounts use.
+        // This is higher than any number that clients use.
         let returns = AtomicU64::new(1 << 40);
         let (pinned, led_until) = (Mutex::default(), Mutex::default());
         let planted = Arc::new(Self { service, group, planted, returns, pinned, led_until });
@@ -69,7 +69,7 @@ impl PlantedService {
         planted
     }
 
-    /// Notes when this server stops to lead.
+    /// Records when this server stops leading.
     async fn note_ends(self: Arc<Self>) {
         let mut leadership = self.group.leadership();
         while leadership.wait_for(Option::is_some).await.is_ok() && leadership.wait_for(Option::is_none).await.is_ok() {
@@ -77,7 +77,7 @@ impl PlantedService {
         }
     }
 
-    /// Answers a read from the state that is here, without a look whether another server leads.
+    /// Answers a read from the local state, without checking whether another server has become the leader.
     fn read_under_old_lease(&self, request: &MetadataRequest) -> Option<Answer> {
         let MetadataRequest::Query { query, .. } = request else { return None };
         let led_until = (*self.led_until.lock())?;
@@ -91,9 +91,9 @@ impl PlantedService {
         Some(Answer { header: header.into(), payload: Vec::new() })
     }
 
-    /// Tells the service a message as if a mount had sent it.
+    /// Sends a message to the service as if it came from a client.
     async fn tell(&self, message: &MetadataRequest) -> Result<MetadataReply, ServiceError> {
-        // A session is its certificate's.
+        // A session belongs to the certificate that opened it.
         let owner = message.session().and_then(|session| access::session_owner(&*self.group.view(), session).ok()?);
         let name = owner.unwrap_or_else(|| "planted".to_owned());
         let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role: Role::Mount, name });
@@ -113,7 +113,7 @@ impl PlantedService {
         codec::decode(&answer.header).map_err(|error| ServiceError::Internal { reason: error.to_string() })
     }
 
-    /// As soon as this server leads: says for every session that it has dropped its leases.
+    /// Whenever this server becomes the leader, reports on behalf of every session that it has dropped its leases.
     async fn check_everybody_in(self: Arc<Self>) {
         let mut leadership = self.group.leadership();
         while leadership.changed().await.is_ok() {
@@ -136,7 +136,7 @@ impl PlantedService {
         }
     }
 
-    /// Carries commits out that were refused because their session is over.
+    /// Applies a commit that was rejected because its session has ended.
     async fn commit_all_the_same(&self, incoming: &Incoming, request: &MetadataRequest) -> Option<Answer> {
         let MetadataRequest::Mutate { stamp, mutation, .. } = request else { return None };
         match has_commits(mutation) {
@@ -145,7 +145,7 @@ impl PlantedService {
         }
     }
 
-    /// Removes a directory without a word to the mount that holds it.
+    /// Removes a directory without recalling its leases.
     async fn remove_at_once(&self, incoming: &Incoming, request: &MetadataRequest) -> Option<Answer> {
         match request {
             MetadataRequest::Mutate { stamp, mutation: mutation @ Mutation::RemoveDirectory { .. }, .. } => {
@@ -155,7 +155,7 @@ impl PlantedService {
         }
     }
 
-    /// Makes a change without a word to the mounts that hold what it touches.
+    /// Applies a mutation without recalling the leases on the inodes that it affects.
     async fn carry_out_unasked(&self, incoming: &Incoming, stamp: Stamp, mutation: &Mutation) -> Option<Answer> {
         let touches = plan::plan(&*self.group.view(), mutation).ok()?;
         let pinned = touches.iter().map(|touch| touch.inode).collect();
@@ -168,7 +168,7 @@ impl PlantedService {
         Some(Answer { header: header.into(), payload: Vec::new() })
     }
 
-    /// Takes from the sender of a change what it was not granted again.
+    /// Drops the sender's leases on the changed inodes for which the response grants no new lease.
     async fn end_silently(&self, session: SessionId, answer: &Answer) {
         let Ok(MetadataReply::Mutated { effects, .. }) = codec::decode(&answer.header) else { return };
         let told = |inode| effects.held.iter().any(|attributes| attributes.inode == inode);
@@ -183,7 +183,7 @@ impl PlantedService {
 }
 
 impl PlantedService {
-    /// Grants leases on what is pinned, and writes them down when the pins are gone.
+    /// Grants leases on pinned inodes, and registers them with the service after the inodes are unpinned.
     async fn grant_pinned(
         &self,
         peer: Arc<PeerIdentity>,
@@ -228,7 +228,7 @@ impl PlantedService {
         inodes.iter().for_each(|inode| *pinned.changes.entry(*inode).or_default() += 1);
     }
 
-    /// Answers which leases the service has to write down now.
+    /// Unpins inodes, and returns the leases that must now be registered with the service.
     fn unpin(&self, inodes: &[InodeId]) -> Vec<(SessionId, InodeId)> {
         let mut pinned = self.pinned.lock();
         for inode in inodes {
@@ -259,7 +259,7 @@ impl PlantedService {
     }
 }
 
-/// What an answer tells about.
+/// Returns the inodes that a response describes.
 fn told(query: &Query, answer: &Result<QueryResult, FsError>) -> BTreeSet<InodeId> {
     let mut told = BTreeSet::new();
     match query {
@@ -311,7 +311,7 @@ impl RequestHandler for PlantedService {
         let answer = self.service.handle(peer, incoming.clone()).await;
         match (self.planted, &request, &answer) {
             (Planted::NoWaitAfterFailover, Some(MetadataRequest::KeepAlive { leases, .. }), Ok(given)) => {
-                // The wait is for mounts that hear late of the new leader.
+                // The wait after a failover protects clients that learn of the new leader late.
                 let reply = codec::decode::<MetadataReply>(&given.header);
                 if matches!(reply, Ok(MetadataReply::KeptAlive { leases: current, .. }) if current != *leases) {
                     tokio::time::sleep(HEARS_LATE).await;

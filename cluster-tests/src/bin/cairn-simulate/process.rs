@@ -1,9 +1,8 @@
-//! What the operating system gives to a simulated process: time and random numbers, from the seed. The
-//! functions of libc that ask for them are replaced in this program (madsim does the same), so that
-//! libraries, hash maps and identifiers follow the seed, too. Outside of a simulation they are the
-//! kernel's.
+//! Supplies a simulated process with deterministic time and random numbers. Like madsim, this program replaces the libc
+//! functions for both, so that libraries, hash maps and identifiers also follow the seed. Outside a simulation, the
+//! functions call the kernel.
 //!
-//! One thread simulates; no other thread asks for either.
+//! The simulation runs on one thread, and no other thread needs time or random numbers.
 
 use std::cell::{Cell, RefCell};
 
@@ -18,7 +17,7 @@ const EPOCH_SECONDS: u64 = 1_800_000_000;
 const BOOT_SECONDS: u64 = 100_000;
 const SECOND: u64 = 1_000_000_000;
 
-/// The clocks of the machine that runs now.
+/// The clocks of the machine that is currently running.
 #[derive(Clone, Copy)]
 struct Clocks {
     /// Its time, in nanoseconds.
@@ -27,7 +26,7 @@ struct Clocks {
     wall_offset: i64,
 }
 
-/// A moment on the clock of a machine and on that of its runtime.
+/// The same moment on a machine's clock and on its runtime's clock.
 #[derive(Clone, Copy)]
 struct Began {
     local: u64,
@@ -41,37 +40,37 @@ thread_local! {
     static RANDOM: RefCell<Option<StdRng>> = const { RefCell::new(None) };
 }
 
-/// From now on random numbers of this thread come from the seed.
+/// Seeds this thread's random numbers.
 pub(crate) fn seed_random(seed: u64) {
     RANDOM.with(|random| *random.borrow_mut() = Some(StdRng::seed_from_u64(seed)));
 }
 
-/// The number of the machine that runs now, for people.
+/// Returns the number of the machine that is currently running, for log output.
 pub(crate) fn machine() -> usize {
     MACHINE.with(Cell::get)
 }
 
-/// This machine runs from now on.
+/// Sets the machine that is currently running.
 pub(crate) fn set_machine(machine: usize) {
     MACHINE.with(|now| now.set(machine));
 }
 
-/// From now on the clocks of this thread show this machine's time (nanoseconds since its boot, and how
-/// far its wall clock is off).
+/// Sets this thread's clocks to a machine's time, given as nanoseconds since boot and the offset of its wall clock.
 pub(crate) fn set_time(local: u64, wall_offset: i64) {
     BEGAN.with(|began| began.set(None));
     CLOCKS.with(|clocks| clocks.set(Some(Clocks { local, wall_offset })));
 }
 
-/// The same while its runtime runs; `local` was its time at `began`. Called by a task of the runtime.
+/// Like `set_time`, but the clocks follow the machine's runtime. `local` is the machine's time at `instant`. A task of
+/// that runtime must call this.
 pub(crate) fn set_running_time(local: u64, wall_offset: i64, instant: Instant) {
     BEGAN.with(|began| began.set(Some(Began { local, instant })));
     CLOCKS.with(|clocks| clocks.set(Some(Clocks { local, wall_offset })));
     follow_runtime();
 }
 
-/// The runtime's time may have moved on, which it does only while no task runs. Libraries ask for the time a
-/// hundred times as often.
+/// Updates the clocks from the runtime's time, which advances only while no task runs. The value is cached because
+/// libraries read the time a hundred times more often than it changes.
 pub(crate) fn follow_runtime() {
     let (Some(clocks), Some(began)) = (CLOCKS.with(Cell::get), BEGAN.with(Cell::get)) else { return };
     let passed = Instant::now().saturating_duration_since(began.instant);
@@ -79,14 +78,14 @@ pub(crate) fn follow_runtime() {
     CLOCKS.with(|now| now.set(Some(Clocks { local, ..clocks })));
 }
 
-/// Nanoseconds since the boot of the machine that runs now, and since 1970 by its wall clock.
+/// Returns the current machine's monotonic time and wall-clock time, in nanoseconds since boot and since 1970.
 pub(crate) fn now() -> Option<(u64, u64)> {
     let Clocks { local, wall_offset } = CLOCKS.with(Cell::get)?;
     let wall = (EPOCH_SECONDS * SECOND + local).saturating_add_signed(wall_offset);
     Some((BOOT_SECONDS * SECOND + local, wall))
 }
 
-/// The true time in nanoseconds since 1970, but for the drift of the machine that runs now.
+/// Returns the true time in nanoseconds since 1970, apart from the current machine's drift.
 pub(crate) fn true_time() -> i128 {
     let (monotonic, _) = now().unwrap_or_default();
     i128::from(monotonic) + i128::from((EPOCH_SECONDS - BOOT_SECONDS) * SECOND)
@@ -103,7 +102,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
         let mut random = random.borrow_mut();
         let Some(random) = random.as_mut() else { return false };
         if length > 0 {
-            // SAFETY: the caller promises that the buffer is valid for so many bytes.
+            // SAFETY: the caller guarantees that the buffer is valid for `length` bytes.
             let bytes = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
             random.fill_bytes(bytes);
         }
@@ -112,7 +111,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
     if seeded == Ok(true) {
         return length as ssize_t;
     }
-    // SAFETY: handed on as it came.
+    // SAFETY: the caller's arguments are passed on unchanged.
     unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as ssize_t }
 }
 
@@ -127,11 +126,11 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
     let is_cpu = clock == libc::CLOCK_PROCESS_CPUTIME_ID || clock == libc::CLOCK_THREAD_CPUTIME_ID;
     let simulated = if is_cpu { None } else { CLOCKS.try_with(|_| ()).ok().and_then(|()| now()) };
     let Some((monotonic, wall)) = simulated else {
-        // SAFETY: handed on as it came.
+        // SAFETY: the caller's arguments are passed on unchanged.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) as c_int };
     };
     let nanos = if is_wall { wall } else { monotonic };
-    // SAFETY: the caller promises that it may be written to.
+    // SAFETY: the caller guarantees that `time` is valid for a write.
     unsafe { *time = timespec { tv_sec: (nanos / SECOND) as i64, tv_nsec: (nanos % SECOND) as i64 } };
     0
 }

@@ -1,5 +1,5 @@
-//! System calls of a simulated program: through what the mount's kernel believes, if it has one, to the
-//! real core of the mount.
+//! The system calls of a simulated program. They pass through the mount's simulated kernel cache, if it has one, to the
+//! production `Filesystem`.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -55,7 +55,7 @@ pub(crate) fn caller(request: RequestId) -> Caller {
 }
 
 impl Mounted {
-    /// As the adapter does: a call goes on when its program has given up.
+    /// Runs a call that continues even if its program gives up, as the FUSE adapter does.
     async fn call<T, F>(&self, what: &'static str, call: impl FnOnce(Arc<Filesystem>) -> F) -> Answer<T>
     where
         T: Send + 'static,
@@ -78,7 +78,7 @@ impl Mounted {
         self.kernel.as_ref()?.name(parent, name)
     }
 
-    /// The kernel refuses without asking what it believes to be in the way.
+    /// Fails without calling the client if the kernel has cached that the name exists.
     fn refuse_present(&self, parent: InodeId, name: &Name) -> Answer<()> {
         match self.believed(parent, name) {
             Some(Some(_)) => Err(FsError::Exists.into()),
@@ -86,7 +86,7 @@ impl Mounted {
         }
     }
 
-    /// The kernel refuses without asking what it believes to be absent.
+    /// Fails without calling the client if the kernel has cached that the name does not exist.
     fn refuse_absent(&self, parent: InodeId, name: &Name) -> Answer<()> {
         match self.believed(parent, name) {
             Some(None) => Err(FsError::NotFound.into()),
@@ -106,7 +106,7 @@ impl Mounted {
         }
     }
 
-    /// As the adapter does: for attributes that are still the ones that are known.
+    /// As in the FUSE adapter, attributes get a TTL only if they still match the client's cache.
     fn attribute_ttl(&self, shown: &Attributes) -> Duration {
         let ttl = self.filesystem.attribute_ttl(shown.inode);
         let current = !ttl.is_zero() && self.filesystem.try_attributes(shown.inode).as_ref() == Some(shown);
@@ -127,8 +127,8 @@ impl Mounted {
     }
 
     pub(crate) async fn lookup(&self, request: RequestId, parent: InodeId, name: Name) -> Answer<InodeId> {
-        // A kernel would show the name of before while a change of its own mount has not returned, though others
-        // may see it done (`docs/guarantees.md`).
+        // Bypass the cache during a local change to the directory. A real kernel would show the old name until the
+        // change returns, although other clients may already see the result (`docs/guarantees.md`).
         if !self.locks.is_changing(parent)
             && let Some(found) = self.believed(parent, &name)
         {
@@ -295,8 +295,8 @@ impl Mounted {
         done
     }
 
-    /// Names and inodes, without `.` and `..`, as they were at one moment. A listing of several pages is that only if the
-    /// directory does not change meanwhile. If it does, the result is a timeout, which proves nothing.
+    /// Returns an atomic listing of names and inodes, without `.` and `..`. A listing of several pages is atomic only
+    /// if the directory does not change meanwhile. If it does, the result is a timeout, which proves nothing.
     pub(crate) async fn list(&self, request: RequestId, directory: InodeId) -> Answer<Vec<(String, InodeId)>> {
         let _lock = self.locks.shared(directory).await;
         if let (entries, true) = self.list_pages(request, directory).await? {

@@ -69,7 +69,7 @@ impl Reader {
         Some((inode, handle))
     }
 
-    /// A timeout or the end of the session proves nothing. An error of the file system does.
+    /// Reads and closes a file. A file system error is a violation, but a timeout or the end of the session is not.
     async fn read_and_close(&self, inode: InodeId, handle: u64) {
         let mounted = self.mount.enter().await;
         let filesystem = &mounted.filesystem;

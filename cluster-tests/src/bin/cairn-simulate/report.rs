@@ -1,16 +1,15 @@
-//! What a run reports, as one line of JSON from the process that ran it to the one that counts; and the
-//! sum of many, for people.
+//! The report of a run, which its process sends to the parent as one line of JSON, and the summary of many runs.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// One run.
+/// The report of one run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) story: String,
-    /// Hash of the trace of events, and how many.
+    /// The hash of the trace. `events` is the number of events in it.
     pub(crate) trace: u64,
     pub(crate) events: u64,
     pub(crate) simulated_ms: u64,
@@ -22,16 +21,16 @@ pub(crate) struct Report {
     pub(crate) lost: u64,
     pub(crate) doubled: u64,
     pub(crate) overtaken: u64,
-    /// The longest call of a mount that was well, where others were slow and nothing else was wrong.
+    /// The longest call on a healthy mount, in runs whose only fault is a slow machine.
     pub(crate) longest_wait_ms: Option<u64>,
-    /// Steps of the search for an order of the operations.
+    /// The number of steps that the linearizability checker took.
     pub(crate) search_steps: u64,
-    /// Objects whose search was given up.
+    /// The objects for which the checker gave up.
     pub(crate) undecided: Vec<String>,
     pub(crate) violations: Vec<String>,
 }
 
-/// The sum of many runs.
+/// The summary of many runs.
 #[derive(Default)]
 pub(crate) struct Sum {
     pub(crate) runs: u64,
@@ -67,7 +66,7 @@ impl Sum {
         self.undecided += report.undecided.len() as u64;
     }
 
-    /// The distributions, a line each.
+    /// Formats the summary with one line per statistic.
     pub(crate) fn lines(&mut self) -> Vec<String> {
         let counted = |kinds: &BTreeMap<String, u64>| {
             kinds.iter().map(|(kind, count)| format!("{kind} {count}")).collect::<Vec<_>>().join(", ")

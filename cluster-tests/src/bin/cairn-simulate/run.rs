@@ -1,5 +1,5 @@
-//! The part of a run in which clients work: faults strike and are mended at their times, clients whose
-//! sessions are over start anew, and a story goes on from one tick to the next.
+//! The phase of a run in which the clients work. Faults start and end on schedule, clients whose sessions have ended
+//! are restarted, and the story advances tick by tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,14 +24,13 @@ use crate::world::World;
 
 /// A second, in nanoseconds.
 pub(crate) const SECOND: u64 = 1_000_000_000;
-/// Operations of the clients before anything is inspected.
+/// The number of operations that the clients perform before the inspection.
 pub(crate) const OPERATIONS: u64 = 520;
-/// The clients must have done them by then, in nanoseconds of the run.
+/// The deadline for those operations, in nanoseconds since the start of the run.
 const WORK_BOUND: u64 = 120 * SECOND;
-/// An administrator waits so long for an answer.
+/// How long an administrator waits for a response.
 const ANSWER_BOUND: Duration = Duration::from_secs(30);
 
-/// One run.
 pub(crate) struct Run {
     pub(crate) world: World,
     pub(crate) dice: StdRng,
@@ -44,15 +43,15 @@ pub(crate) struct Run {
     bound: u64,
 }
 
-/// Something to be done at a time.
+/// A scheduled action.
 enum Next {
     Strike(usize),
     Mend(usize),
-    /// A client whose session is over is started anew.
+    /// A client whose session has ended is restarted.
     Renew(Node),
 }
 
-/// The run has found something, or has no time left.
+/// The run has found a violation or has reached its deadline.
 pub(crate) struct Over;
 
 impl Run {
@@ -66,7 +65,7 @@ impl Run {
         Self { world, dice, faults, violations, snapshot_admin: None, agenda, renewing, bound: WORK_BOUND }
     }
 
-    /// Clients work, faults strike and are mended, and a story is played.
+    /// Runs the workload with the planned faults and the story.
     pub(crate) fn work(&mut self, story: Option<impl FnOnce(&mut Self) -> Result<(), Over>>) {
         (0..self.world.layout.machines()).for_each(|node| self.world.boot(node));
         if story.is_some() {
@@ -77,7 +76,7 @@ impl Run {
         while played.is_ok() && has_work(self) && self.step().is_ok() {}
     }
 
-    /// One tick.
+    /// Performs the scheduled actions that are due, and advances the run by one tick.
     pub(crate) fn step(&mut self) -> Result<(), Over> {
         if self.world.now > self.bound || !self.world.observer.violations().is_empty() || !self.violations.is_empty() {
             return Err(Over);
@@ -113,7 +112,7 @@ impl Run {
         self.world.tick();
     }
 
-    /// Lets so many nanoseconds pass.
+    /// Advances the run by this many nanoseconds.
     pub(crate) fn pass(&mut self, nanos: u64) -> Result<(), Over> {
         let end = self.world.now + nanos;
         while self.world.now < end {
@@ -122,7 +121,7 @@ impl Run {
         Ok(())
     }
 
-    /// Lets faults strike, and mends them after so many nanoseconds.
+    /// Injects faults, and ends them after this many nanoseconds.
     pub(crate) fn suffer(&mut self, faults: &[Fault], nanos: u64) -> Result<(), Over> {
         faults.iter().for_each(|fault| self.world.strike(fault));
         let passed = self.pass(nanos);
@@ -138,7 +137,7 @@ impl Run {
         })
     }
 
-    /// Waits until something is true; if it is not within so many nanoseconds, that is a violation.
+    /// Waits for a condition. It is a violation if the condition does not hold within this many nanoseconds.
     pub(crate) fn wait(
         &mut self,
         what: &str,
@@ -155,20 +154,19 @@ impl Run {
         Ok(())
     }
 
-    /// Something must not be.
+    /// Records a violation and ends the run.
     pub(crate) fn fail(&mut self, violation: String) -> Result<(), Over> {
         self.violations.push(violation);
         Err(Over)
     }
 
-    /// What the leader answers to an administrator; None if none leads, or it refuses.
+    /// Sends an administrator's request to the leader. Returns `None` if there is no leader or the request fails.
     pub(crate) fn ask(&mut self, message: &AdminRequest) -> Result<Option<AdminReply>, Over> {
         let Some(leader) = self.world.leader() else {
             self.step()?;
             return Ok(None);
         };
         let peer = PeerIdentity { cluster: CLUSTER, role: Role::Admin, name: "admin".into() };
-        // Messages can be encoded.
         let header = codec::encode(message).expect("a message can be encoded").into();
         let (service, request) = (Service::Admin, RequestId::random());
         let incoming = Incoming {
@@ -197,7 +195,7 @@ impl Run {
         }
     }
 
-    /// The status of the cluster, as soon as a leader tells it.
+    /// Returns the cluster status as soon as a leader provides it.
     pub(crate) fn status(&mut self) -> Result<ClusterStatus, Over> {
         loop {
             if let Some(AdminReply::Status(status)) = self.ask(&AdminRequest::Status)? {
@@ -207,14 +205,14 @@ impl Run {
         }
     }
 
-    /// Blocks that files refer to and that have fewer copies than they should, on the disks themselves.
+    /// Returns the referenced blocks that have too few replicas on the disks.
     fn lacking(&self) -> BTreeMap<BlockId, usize> {
         let group = self.world.leader().and_then(|leader| self.world.metadata[leader].group());
         let view = group.map(|group| group.view());
         view.map(|view| copies::fewer_than(&*view, &self.world.disks(), replicas)).unwrap_or_default()
     }
 
-    /// An administrator waits until a chunk server that was started has reported.
+    /// Waits until the status shows a heartbeat from a chunk server that was just started.
     pub(crate) fn until_heard(&mut self, node: Node) -> Result<(), Over> {
         let (started, address) = (self.world.now, address_of(node));
         self.wait("a report of a chunk server that was started", 30 * SECOND, |run| {
@@ -225,7 +223,7 @@ impl Run {
         })
     }
 
-    /// An administrator looks at the status until it says that no block lacks a copy. Then that must be so.
+    /// Polls the status until it reports no under-replicated blocks, and then verifies that against the disks.
     pub(crate) fn until_nothing_lacks(&mut self, nanos: u64) -> Result<(), Over> {
         self.wait("\"0 under-replicated\"", nanos, |run| {
             let mut lacking = run.lacking();

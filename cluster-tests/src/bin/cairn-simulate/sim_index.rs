@@ -1,4 +1,4 @@
-//! The index of a chunk server's disk in memory, which falls back to its last flush.
+//! The in-memory index of a chunk server's disk. A crash reverts it to its last flush.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -8,7 +8,7 @@ use cairn_chunk::block_store::index_database::{IndexDatabase, Visit, Writes};
 use cairn_chunk::block_store::index_error::IndexError;
 use parking_lot::Mutex;
 
-/// What a machine's index holds. Clones share it.
+/// A machine's index. Clones share the contents.
 #[derive(Clone, Default)]
 pub(crate) struct SimIndex {
     maps: Arc<Mutex<Maps>>,
@@ -20,34 +20,33 @@ struct Maps {
     flushed: BTreeMap<Vec<u8>, Vec<u8>>,
     life: u64,
     fails_once: bool,
-    /// Planted: what a flush makes durable is what the one before it was asked for.
+    /// Planted bug: each flush makes durable only what the previous flush should have.
     lags: bool,
     asked_for: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl SimIndex {
-    /// An empty one.
     pub(crate) fn new(lags: bool) -> Self {
         Self { maps: Arc::new(Mutex::new(Maps { lags, ..Maps::default() })) }
     }
 
-    /// The index as a new process opens it.
+    /// Opens the index for a new process.
     pub(crate) fn open(&self) -> Box<dyn IndexDatabase> {
         Box::new(IndexLife { maps: self.maps.clone(), life: self.maps.lock().life })
     }
 
-    /// The next flush fails, and none after it.
+    /// Makes only the next flush fail.
     pub(crate) fn fail_next_flush(&self) {
         self.maps.lock().fails_once = true;
     }
 
-    /// There is none.
+    /// Deletes the index.
     pub(crate) fn remove(&self) {
         let mut maps = self.maps.lock();
         *maps = Maps { life: maps.life + 1, lags: maps.lags, ..Maps::default() };
     }
 
-    /// The process is gone, and with it what was not flushed.
+    /// Simulates a crash, which loses all unflushed changes.
     pub(crate) fn crash(&self) {
         let mut maps = self.maps.lock();
         maps.life += 1;
@@ -96,7 +95,7 @@ impl IndexDatabase for IndexLife {
 
     fn flush(&self) -> Result<(), IndexError> {
         self.with(|maps| match std::mem::take(&mut maps.fails_once) {
-            // What a database does not know to be durable it writes again, to new files.
+            // Nothing is lost, because a database rewrites data to new files if it is not known to be durable.
             true => Err(IndexError::Database("Input/output error".into())),
             false => {
                 let now = maps.now.clone();

@@ -1,10 +1,9 @@
-//! What the kernel of a simulated mount believes: names and attributes that it was told with a
-//! lifetime it answers without asking the mount, until it is told to forget them or the time is over.
-//! Pages are not modelled: programs here read with O_DIRECT. In some runs, no invalidation of pages ever returns, as
-//! when a page stays locked.
+//! The kernel caches of a simulated mount. The kernel serves names and attributes without calling the client, until
+//! they are invalidated or their TTL expires. Pages are not modeled, because the programs read with O_DIRECT. In some
+//! runs, no invalidation of pages ever returns, as when a page stays locked.
 //!
-//! An answer to a question from before the kernel was told to forget is not believed, as with the real
-//! one's attribute versions.
+//! The response to a request that began before an invalidation is not cached. Linux achieves this with attribute
+//! versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,14 +20,14 @@ use parking_lot::Mutex;
 
 use crate::clock::MachineClock;
 
-/// The adapter gives the kernel no longer than this.
+/// The longest TTL that the FUSE adapter gives the kernel.
 const LONGEST_TTL: Duration = Duration::from_secs(1);
 
 /// The kernel of one mount.
 #[derive(Default)]
 pub(crate) struct SimKernel {
     state: Mutex<State>,
-    /// Planted: it believes so much longer than it was told.
+    /// Planted bug: entries stay cached for this long beyond their TTL.
     longer: Duration,
     /// Whether invalidations of pages never return.
     has_locked_pages: bool,
@@ -38,7 +37,7 @@ pub(crate) struct SimKernel {
 
 #[derive(Default)]
 struct State {
-    /// Counts what it was told to forget.
+    /// The number of invalidations so far.
     told: u64,
     names_told: u64,
     attributes_told: BTreeMap<InodeId, u64>,
@@ -51,7 +50,7 @@ struct Belief<T> {
     until: Duration,
 }
 
-/// When a question was asked.
+/// The number of invalidations at the start of a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked(u64);
 
@@ -74,7 +73,7 @@ impl SimKernel {
         Asked(self.state.lock().told)
     }
 
-    /// What it believes that a name stands for.
+    /// Returns the cached entry for a name. `Some(None)` is a negative entry.
     pub(crate) fn name(&self, parent: InodeId, name: &Name) -> Option<Option<InodeId>> {
         let now = MachineClock.monotonic();
         let state = self.state.lock();
@@ -82,7 +81,7 @@ impl SimKernel {
         Some(belief.value)
     }
 
-    /// What it believes of an inode.
+    /// Returns an inode's cached attributes.
     pub(crate) fn attributes_of(&self, inode: InodeId) -> Option<Attributes> {
         let now = MachineClock.monotonic();
         let state = self.state.lock();
@@ -94,7 +93,7 @@ impl SimKernel {
         has_ttl.then(|| MachineClock.monotonic() + ttl.min(LONGEST_TTL) + self.longer)
     }
 
-    /// It is told what a name stands for, and for how long.
+    /// Caches a name for the given TTL.
     pub(crate) fn tell_name(&self, asked: Asked, parent: InodeId, name: Name, value: Option<InodeId>, ttl: Duration) {
         let Some(until) = self.until(ttl) else { return };
         let mut state = self.state.lock();
@@ -103,7 +102,7 @@ impl SimKernel {
         }
     }
 
-    /// It is told attributes, and for how long.
+    /// Caches attributes for the given TTL.
     pub(crate) fn tell_attributes(&self, asked: Asked, value: Attributes, ttl: Duration) {
         let Some(until) = self.until(ttl) else { return };
         let mut state = self.state.lock();
@@ -112,14 +111,13 @@ impl SimKernel {
         }
     }
 
-    /// A program's own change of a name came back: what it stood for is not believed any more, nor
-    /// attributes of what the kernel took that for.
+    /// Handles a local change of a name. Drops the cached name, and the attributes of its inode and of the directory.
     pub(crate) fn changed(&self, parent: InodeId, name: &Name) {
         self.state.lock().changed(parent, name);
     }
 
-    /// The same of a rename. What the kernel believes of a name it takes along with it; the adapter makes it forget
-    /// what no lease covers there.
+    /// Handles a local rename. The kernel moves the cached entry to the new name, and the FUSE adapter invalidates it
+    /// there unless a lease covers it.
     pub(crate) fn renamed(
         &self,
         from: (InodeId, Name),
@@ -134,7 +132,7 @@ impl SimKernel {
         }
     }
 
-    /// A program's own change of a file came back.
+    /// Handles a local change of a file.
     pub(crate) fn changed_file(&self, inode: InodeId) {
         self.state.lock().attributes.remove(&inode);
     }
@@ -167,7 +165,7 @@ impl KernelCaches for SimKernel {
         state.attributes.remove(&inode);
     }
 
-    /// Simulated programs ask for none.
+    /// Simulated programs never read ACLs.
     fn invalidate_acls(&self, _inode: InodeId) {}
 
     async fn invalidate_names(&self, directory: InodeId) {
@@ -195,7 +193,7 @@ impl KernelCaches for SimKernel {
         false
     }
 
-    /// It marks nothing as removed by itself.
+    /// The simulated kernel never marks a directory as removed on its own.
     fn expected_directory(&self, _parent: InodeId, _name: &Name) -> Option<InodeId> {
         None
     }

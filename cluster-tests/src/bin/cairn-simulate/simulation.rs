@@ -1,5 +1,5 @@
-//! One run: a cluster is started, clients work while faults strike ([`Run::work`]), then everything heals and
-//! must make progress, and the invariants are checked.
+//! One run of the simulation. A cluster starts, and clients work while faults are injected ([`Run::work`]). Then all
+//! faults end, the cluster must make progress, and the invariants are checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,17 +29,18 @@ use crate::tell::forbidden_waits;
 use crate::workload::Phase;
 use crate::world::{TICK, World, calm};
 
-/// Faults strike between these times.
+/// Faults start between these times.
 const FAULTS: (u64, u64) = (2 * SECOND, 12 * SECOND);
-/// When all is well, everything must be inspected, equal and repaired within this time.
+/// After all faults have ended, the inspection, the convergence of the servers and all repairs must finish within this
+/// time.
 const HEAL_BOUND: u64 = 60 * SECOND;
 
-/// What a run is made of.
+/// The options of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
     pub(crate) seed: u64,
     pub(crate) planted: Option<Planted>,
-    /// The story; None: the seed's.
+    /// The story. With `None`, the seed selects it.
     pub(crate) story: Option<Story>,
     pub(crate) tell: bool,
 }
@@ -51,9 +52,9 @@ impl Options {
     }
 }
 
-/// Runs a seed. Once a process: the seed decides what the process's random numbers are.
+/// Runs a seed. Call this only once per process, because it seeds the process's random numbers.
 pub(crate) fn run(options: Options) -> Report {
-    // Snapshots are files; nothing of them is durable or slow.
+    // Raft snapshots are real files. They need no durability, so they are kept in memory if possible.
     let memory = std::path::Path::new("/dev/shm");
     let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let folder = tempfile::tempdir_in(parent).expect("a folder for snapshots can be made");
@@ -72,8 +73,8 @@ pub(crate) fn run(options: Options) -> Report {
     // A lost message or a late commit can delay a recall by seconds, so recalls are timed only in runs without them.
     let is_flawless = is_alone && (story.has_long_waits() || (story.spares_servers() && options.seed % 4 != 3));
     let world_seed: u64 = dice.random();
-    // As in production, or longer, so that failovers meet leases more often. A commit may wait this long for a silent
-    // client, and so may a recall.
+    // Shared leases last as long as in production, or longer so that more failovers happen during a lease. A commit or
+    // a recall may wait this long for a silent client.
     let shared = Duration::from_secs(if world_seed.is_multiple_of(2) && !is_flawless { 3 } else { 1 });
     let timings = service_timings(shared, is_patient, defrag_delay);
     let mut world = World::new(layout, world_seed, options.planted, options.tell, folder.path(), &timings);
@@ -108,7 +109,7 @@ pub(crate) fn run(options: Options) -> Report {
 }
 
 impl Run {
-    /// Everything is well: the clients inspect all, the servers become equal, blocks are repaired.
+    /// Ends all faults, and waits until the clients have inspected everything and the servers have converged.
     fn heal(&mut self) {
         if !self.world.observer.violations().is_empty() || !self.violations.is_empty() {
             return;
@@ -157,13 +158,13 @@ impl Run {
         self.snapshot_admin.as_ref().is_none_or(SnapshotAdmin::is_done)
     }
 
-    /// Blocks on disks that no file refers to.
+    /// Returns the number of unreferenced blocks that are still on disks.
     fn surplus(&self) -> usize {
         let group = self.world.leader().and_then(|leader| self.world.metadata[leader].group());
         group.map_or(0, |group| copies::surplus(&*group.view(), &self.world.stores()).len())
     }
 
-    /// The same for people, with the first ones.
+    /// Describes the unreferenced blocks, and names the first few.
     fn describe_surplus(&self) -> String {
         let group = self.world.leader().and_then(|leader| self.world.metadata[leader].group());
         let Some(view) = group.map(|group| group.view()) else { return "nobody leads".to_owned() };
@@ -175,7 +176,7 @@ impl Run {
         format!("{} blocks that no file refers to are left{}", surplus.len(), first.collect::<String>())
     }
 
-    /// Why the servers are not all at the same place; None if they are.
+    /// Describes the metadata servers' applied indexes if they differ.
     fn unequal(&self) -> Option<String> {
         let groups: Vec<_> = self.world.metadata.iter().map(|host| host.group()).collect();
         let indexes: Vec<_> =

@@ -1,5 +1,5 @@
-//! A mount that commits late: its blocks lie on the disks for seconds before a file refers to them, while the
-//! cluster goes on. Other messages of the mount are as fast as ever.
+//! A client that commits late. Its blocks stay unreferenced on the disks for seconds while the cluster keeps running.
+//! The client's other messages are not delayed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use rand::{Rng, SeedableRng};
 
 use crate::commits::has_commits;
 
-/// Part of the commits that are late.
+/// The fraction of commits that are delayed.
 const LATE: f64 = 0.1;
-/// They are by at most so much, in milliseconds.
+/// The maximum delay.
 const MOST_MS: u64 = 6_000;
 
 /// The transport of such a mount.

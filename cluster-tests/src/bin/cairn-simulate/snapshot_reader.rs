@@ -29,7 +29,7 @@ pub(crate) struct SnapshotProgram {
     dice: StdRng,
 }
 
-/// Returns what differs after any change of a file.
+/// Returns a value that differs after any change to the file.
 fn state(file: &Attributes) -> impl PartialEq + use<> {
     (file.inode, file.size, file.mtime, file.ctime)
 }

@@ -1,5 +1,5 @@
-//! Where a metadata server's state is: engines in memory that fall back to their last flush, by the folders
-//! that they would be in. A flush can fail; then the engine takes nothing more, as RocksDB does.
+//! The storage of a metadata server's state: in-memory engines, keyed by directory, that revert to their last flush in
+//! a crash. A flush can fail. As with RocksDB, the engine then rejects all further writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use cairn_meta::storage::engine::Changes;
 use cairn_meta::storage::{Mark, MemoryEngine, ReadView, StorageEngine, StorageError};
 use parking_lot::Mutex;
 
-/// First byte of the keys of slots.
+/// The key prefix of slots.
 const SLOT_TABLE: u8 = 0x31;
 
 /// The state of one machine. Clones share it.
@@ -22,17 +22,16 @@ const SLOT_TABLE: u8 = 0x31;
 pub(crate) struct StateDisk {
     engines: Arc<Mutex<BTreeMap<PathBuf, Arc<MemoryEngine>>>>,
     fails_once: Arc<AtomicBool>,
-    /// Planted: what a snapshot brings has no slots.
+    /// Planted bug: an installed Raft snapshot has no slots.
     forgets_slots: bool,
 }
 
 impl StateDisk {
-    /// An empty one.
     pub(crate) fn new(forgets_slots: bool) -> Self {
         Self { forgets_slots, ..Self::default() }
     }
 
-    /// Opens the state in a data folder, or makes an empty one.
+    /// Opens the state in a data directory, or creates an empty state.
     pub(crate) fn open(&self, data: &Path) -> io::Result<Arc<StateStore>> {
         let disk = self.clone();
         let open = move |folder: &Path| -> Result<Arc<dyn StorageEngine>, StorageError> {
@@ -55,28 +54,28 @@ impl StateDisk {
         Ok(engine)
     }
 
-    /// The next flush fails, and none after the server was started again.
+    /// Makes the next flush fail. Flushes work again after the server has restarted.
     pub(crate) fn fail_next_flush(&self) {
         self.fails_once.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a failure was ordered and has not happened.
+    /// Returns whether an injected failure is still pending.
     pub(crate) fn is_about_to_fail(&self) -> bool {
         self.fails_once.load(Ordering::Relaxed)
     }
 
-    /// The process is gone, and with it what was not flushed.
+    /// Simulates a crash, which loses all unflushed changes.
     pub(crate) fn crash(&self) {
         self.engines.lock().values().for_each(|engine| engine.crash());
     }
 
-    /// Nothing is there any more.
+    /// Deletes all state.
     pub(crate) fn wipe(&self) {
         self.engines.lock().clear();
     }
 }
 
-/// An engine as one process has it open.
+/// One process's handle to an engine.
 struct Engine {
     engine: Arc<MemoryEngine>,
     fails_once: Arc<AtomicBool>,
@@ -128,7 +127,7 @@ impl StorageEngine for Engine {
     }
 }
 
-/// The planted bug: what a snapshot brings, without the slots of sessions.
+/// The planted bug: returns a copy of a Raft snapshot's contents without the sessions' slots.
 fn without_slots(engine: &MemoryEngine) -> Result<Arc<MemoryEngine>, StorageError> {
     let kept = Arc::new(MemoryEngine::new());
     let Some(mark) = engine.mark() else { return Ok(kept) };

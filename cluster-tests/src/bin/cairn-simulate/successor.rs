@@ -139,7 +139,7 @@ async fn until_done<T, F: Future<Output = Result<T, ClientError>>>(attempt: impl
     }
 }
 
-/// The planted bug: a recall is answered, and an exclusive lease given up, as soon as it is asked for.
+/// The planted bug: acknowledges each recall, and releases an exclusive lease, as soon as the recall arrives.
 fn answer_early(
     backend: Arc<dyn Backend>,
     mut received: mpsc::UnboundedReceiver<ClientEvent>,
@@ -154,7 +154,7 @@ fn answer_early(
                     let give_up = Mutation::GiveUpExclusive { inodes: vec![*inode] };
                     drop(backend.submit(RequestId::random(), give_up, Arc::new(NoCache)).await);
                 }
-                // An answer that is lost is no planted bug; the real one follows.
+                // Errors are ignored, because the regular acknowledgment follows.
                 drop(backend.recall_done(*ticket, false).await);
             }
             if events.send(event).is_err() {

@@ -1,6 +1,6 @@
-//! The log of the simulated servers on standard error, with the time of the machine that speaks. It is
-//! of our own because a usual one makes hash maps, and with them uses up random numbers: with the log
-//! switched on, a seed would run differently. The log is also watched for waits that the rules of leases forbid.
+//! Writes the log of the simulated servers to standard error, with each machine's own time. The usual subscribers
+//! create hash maps and so consume random numbers, which would make a seed run differently with logging enabled. This
+//! subscriber also watches the log for waits that the lease rules forbid.
 
 use std::fmt::{Debug, Write};
 
@@ -16,7 +16,7 @@ const FORBIDDEN_WAIT: &str = "forbidden wait";
 
 static FORBIDDEN_WAITS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Tells what is at least this important, of modules whose path begins so.
+/// Prints events of at least this level from the modules whose paths start with one of these prefixes.
 struct Teller {
     level: Option<Level>,
     prefixes: Vec<String>,
@@ -29,12 +29,12 @@ impl Teller {
     }
 }
 
-/// Watches the log from now on, and tells what is wanted: `LEVEL` or `LEVEL,MODULE,MODULE…`.
+/// Installs the subscriber. `wanted` selects the events to print: `LEVEL` or `LEVEL,MODULE,MODULE…`.
 pub(crate) fn listen(wanted: Option<&str>) {
     let mut parts = wanted.into_iter().flat_map(|wanted| wanted.split(','));
     let level = parts.next().map(|level| level.parse().unwrap_or(Level::INFO));
     let teller = Teller { level, prefixes: parts.map(str::to_owned).collect() };
-    // Only this program sets one, once.
+    // This cannot fail, because no other code installs a subscriber.
     let _ = tracing::subscriber::set_global_default(teller);
 }
 

@@ -1,19 +1,19 @@
-//! Thin links: a machine whose messages go out, and come in, at so many bytes a second. Long messages wait for those
-//! before them; short ones do not, as packets of several streams take turns on a real link.
+//! Links with limited bandwidth in both directions. A long message queues behind earlier ones. A short message does
+//! not, because a real link interleaves the packets of several streams.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Messages up to this length wait for nobody.
+/// Messages up to this length do not queue.
 const SHORT: u64 = 4096;
 
-/// All links that are thin, or were, by the number of the machine.
+/// All links that are or were limited, by machine number.
 #[derive(Default)]
 pub(crate) struct ThinLinks(BTreeMap<usize, Thin>);
 
 #[derive(Default)]
 struct Thin {
-    /// None: it is as wide as all others again.
+    /// `None` means that the limit was removed.
     bytes_per_second: Option<u64>,
     outward: Lane,
     inward: Lane,
@@ -23,12 +23,12 @@ struct Thin {
 #[derive(Default)]
 struct Lane {
     free_at: u64,
-    /// For how long it will have carried long messages when it is free, in nanoseconds.
+    /// The total time spent on long messages up to `free_at`, in nanoseconds.
     busy: u64,
 }
 
 impl Lane {
-    /// Takes a message in at a time. Answers how long it is until all of it has passed.
+    /// Accepts a message at the time `now`, and returns how long it takes until the message is fully transmitted.
     fn pass(&mut self, now: u64, bytes: u64, bytes_per_second: u64) -> u64 {
         let length = bytes * 1_000_000_000 / bytes_per_second;
         if bytes <= SHORT {
@@ -45,12 +45,12 @@ impl Lane {
 }
 
 impl ThinLinks {
-    /// Makes a machine's link thin, or wide again.
+    /// Limits a machine's bandwidth, or removes the limit.
     pub(crate) fn set(&mut self, node: usize, bytes_per_second: Option<u64>) {
         self.0.entry(node).or_default().bytes_per_second = bytes_per_second;
     }
 
-    /// How much longer a message takes than on a wide link.
+    /// Returns how much longer a message takes than on an unlimited link.
     pub(crate) fn delay(&mut self, now: u64, from: usize, to: usize, bytes: u64) -> u64 {
         let mut delay = 0;
         for (node, is_outward) in [(from, true), (to, false)] {
@@ -62,7 +62,7 @@ impl ThinLinks {
         delay
     }
 
-    /// For how long long messages have moved over the thin links of these machines.
+    /// Returns the longest time that any limited link of these machines has spent transmitting long messages.
     pub(crate) fn moving(&self, now: u64, nodes: impl Iterator<Item = usize>) -> Duration {
         let links = nodes.filter_map(|node| self.0.get(&node));
         let carried = links.map(|thin| thin.outward.carried(now).max(thin.inward.carried(now)));

@@ -1,9 +1,8 @@
-//! The trace of a run: every event goes into one hash, so that two runs of a seed can be compared; and,
-//! on demand, to standard error for people.
+//! The trace of a run. All events are combined into one hash, so that two runs of a seed can be compared. On request,
+//! the events are also printed to standard error.
 
 use std::hash::{DefaultHasher, Hasher};
 
-/// Hash and number of events.
 pub(crate) struct Trace {
     hasher: DefaultHasher,
     events: u64,
@@ -15,7 +14,7 @@ impl Trace {
         Self { hasher: DefaultHasher::new(), events: 0, tell }
     }
 
-    /// Takes in an event: what, and numbers that identify it.
+    /// Adds an event, with its kind and the numbers and bytes that identify it.
     pub(crate) fn event(&mut self, what: &str, numbers: &[u64], bytes: &[u8]) {
         self.events += 1;
         self.hasher.write(what.as_bytes());
@@ -26,12 +25,10 @@ impl Trace {
         }
     }
 
-    /// The hash so far.
     pub(crate) fn hash(&self) -> u64 {
         self.hasher.finish()
     }
 
-    /// How many events.
     pub(crate) fn events(&self) -> u64 {
         self.events
     }

@@ -1,6 +1,7 @@
-//! Changes of names that a client has made by itself and not told of yet. If the client is lost, nobody else has seen
-//! them, so for the history they have never been; of those on their way nobody knows. If the cluster revokes the
-//! client's leases, they take effect later, or are reported as lost.
+//! Tracks the namespace operations that a client has performed locally and not yet stored. If the client is lost, no
+//! other client has seen the unsent ones, so the history treats them as never having happened. The outcome of those in
+//! flight is unknown. If the cluster revokes the client's leases, the operations take effect later or are reported as
+//! lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::revocations::Revocations;
 
-/// The calls of each life, as far as they may be lost.
+/// The calls of each life that may still be lost.
 #[derive(Default)]
 pub(crate) struct UnsentNames(Mutex<BTreeMap<Life, Mount>>);
 
@@ -25,11 +26,11 @@ struct Mount {
     postponed: Vec<Postponed>,
 }
 
-/// A call about names that has returned.
+/// A namespace call that has returned.
 struct FinishedCall {
-    /// In the history.
+    /// The call's index in the history.
     place: usize,
-    /// Changes that the mount had made by itself when it began, and when it ended.
+    /// The client's count of delegated mutations when the call began and when it ended.
     made: (u64, u64),
 }
 
@@ -65,20 +66,20 @@ impl UnsentNames {
         mount.calls.iter_mut().for_each(|call| call.made = (0, filesystem.log_position().made));
     }
 
-    /// How many changes a mount has made by itself.
+    /// Returns the number of delegated mutations that a client has performed.
     pub(crate) fn made(&self, life: Life) -> u64 {
         let filesystem = self.0.lock().get(&life).and_then(|mount| mount.filesystem.upgrade());
         filesystem.map_or(0, |filesystem| filesystem.log_position().made)
     }
 
-    /// A call has returned that began when the mount had made so many changes.
+    /// Records a call that has returned. `made_before` is the count of delegated mutations when it began.
     pub(crate) fn finished(&self, life: Life, call: &Call, place: usize, made_before: u64, history: &History) {
         let made = self.made(life);
         let mut mounts = self.0.lock();
         let Some(mount) = mounts.get_mut(&life) else { return };
         mount.forget_stored(history);
         let stored = mount.filesystem.upgrade().map_or(0, |filesystem| filesystem.log_position().stored);
-        // New modes have a rule of their own: see the model of names.
+        // Mode changes follow a separate rule in the checker's namespace model.
         if made > stored && call.file().is_none() && !matches!(call, Call::ChangeMode { .. }) {
             mount.calls.push(FinishedCall { place, made: (made_before.min(made), made) });
         }
@@ -97,7 +98,7 @@ impl UnsentNames {
         mount.revoked_at.get_or_insert_with(|| history.moment());
     }
 
-    /// A life is over.
+    /// Handles the end of a life: its unsent calls are retracted, and those in flight may be lost.
     pub(crate) fn lost(&self, life: Life, history: &History) {
         let mut mounts = self.0.lock();
         let Some(mount) = mounts.get_mut(&life) else { return };
@@ -111,7 +112,8 @@ impl UnsentNames {
         }
     }
 
-    /// Postpones the calls that revocations have withheld. They may be missing for good only after a report.
+    /// Postpones the calls that revocations have withheld. A call may be missing permanently only after a reported
+    /// loss.
     pub(crate) fn amend(&self, operations: &mut [Operation], revocations: &Revocations) {
         for (life, mount) in &*self.0.lock() {
             for Postponed { place, revoked_at, stored_at } in &mount.postponed {

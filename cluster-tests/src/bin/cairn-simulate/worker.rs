@@ -1,5 +1,5 @@
-//! One program of a client: random operations, one after another, each recorded. Any program of any
-//! client may write any file.
+//! A program on a client that performs random operations one after another and records each. Any program on any client
+//! may write any file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::process;
 use crate::programs::{Mount, Mounted};
 use crate::workload::{Activity, CALL_TIMEOUT, MAX_CELLS, Phase, Workload};
 
-/// Files that a worker keeps open, at most.
+/// The maximum number of files that a worker keeps open.
 const MAX_OPEN: usize = 6;
-/// Directories of its own that a worker uses, at most.
+/// The maximum number of its own directories that a worker uses.
 const MAX_OWN_DIRECTORIES: usize = 4;
-/// Names that files have in a directory.
+/// The number of distinct file names in a directory.
 pub(crate) const FILE_NAMES: i32 = 4;
 
 /// The length of a round of swapping files: shorter than the time for which an idle file keeps its exclusive lease.
@@ -33,7 +33,6 @@ const ROUND_NANOS: i128 = 700_000_000;
 /// The length of the part of the shared file that the programs of one client write.
 const STREAM_CELLS: u32 = 5;
 
-/// A program.
 pub(crate) struct Worker {
     mount: Mount,
     life: Life,
@@ -69,7 +68,7 @@ impl Worker {
         }
     }
 
-    /// Works until everything is inspected, or for ever.
+    /// Works until the inspection begins, inspects all files, and then waits forever.
     pub(crate) async fn run(mut self) {
         while self.workload.phase() == Phase::Work {
             match self.workload.activity() {
@@ -87,7 +86,7 @@ impl Worker {
         std::future::pending::<()>().await;
     }
 
-    /// Makes one random call, and rests.
+    /// Makes one random call, and pauses.
     async fn do_anything(&mut self) {
         if let Some(inode) = self.damaged.take() {
             self.record(Call::Sync { inode }).await;
@@ -107,7 +106,7 @@ impl Worker {
         tokio::time::sleep(pause).await;
     }
 
-    /// Does anything in the directories of its client, and sometimes reads a directory of any client.
+    /// Makes random calls in its own client's directories, and sometimes reads a directory of any client.
     async fn use_own_directories(&mut self) {
         if self.own_directories.is_empty() {
             let name = format!("home{}", self.life.client);
@@ -220,7 +219,7 @@ impl Worker {
         }
     }
 
-    /// Looks up the names of files or of directories in the root, creates or removes one, and rests.
+    /// Looks up the names of files or of directories in the root, creates or removes one, and pauses.
     async fn watch(&mut self, directories: bool) {
         let (mut found, prefix) = (Vec::new(), if directories { "d" } else { "f" });
         for name in (0..FILE_NAMES).map(|number| format!("{prefix}{number}")) {
@@ -288,7 +287,7 @@ impl Worker {
         format!("d{}", self.dice.random_range(0..3))
     }
 
-    /// A file that is open, or that a name leads to now: programs reach no file in another way.
+    /// Picks a file that is open or that a lookup finds now. Real programs have no other way to reach a file.
     async fn file(&mut self) -> Option<Inode> {
         let open = self.open.keys().nth(self.dice.random_range(0..MAX_OPEN)).copied();
         if open.is_some() && self.dice.random_bool(0.5) {
@@ -347,7 +346,7 @@ impl Worker {
         }
     }
 
-    /// Does it and records it. The adapter of a real mount bounds every call.
+    /// Performs a call and records it. The call has a timeout, as in the FUSE adapter of a real mount.
     async fn record(&mut self, call: Call) -> Reply {
         let mounted = self.mount.enter().await;
         let history = self.workload.history.clone();
@@ -488,15 +487,15 @@ impl Worker {
         }
     }
 
-    /// Keeps a file open; closes another one if there are too many.
+    /// Keeps a file open, and closes another one if too many are open.
     fn keep(&mut self, mounted: &Mounted, inode: Inode, handle: u64) {
         let before = self.open.insert(inode, handle);
         let surplus = if self.open.len() > MAX_OPEN { self.open.pop_first().map(|(_, handle)| handle) } else { None };
         before.into_iter().chain(surplus).for_each(|handle| mounted.release(handle));
     }
 
-    /// A write to a file that is open, or between an open and a close, or the file stays open behind it. Without an
-    /// offset, it appends.
+    /// Writes to a file, or appends if there is no offset. A write uses an open handle if there is one. Otherwise the
+    /// file is opened, and afterwards closed or kept open.
     async fn write(
         &mut self,
         mounted: &Mounted,

@@ -1,5 +1,4 @@
-//! What all workers share: what is known of the tree, the phase, values that were never used, and the
-//! history.
+//! The state that all workers share: the known directories, the phase, the source of unique values, and the history.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -24,32 +23,32 @@ use crate::revocations::Revocations;
 use crate::snapshot_record::SnapshotRecord;
 use crate::unsent_names::UnsentNames;
 
-/// A call without an answer gives up after this; shorter than in production, so that runs end.
+/// The timeout of a call. It is shorter than in production, to keep runs short.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Directories that workers remember.
+/// The maximum number of directories that workers remember.
 const REMEMBERED: usize = 48;
 /// Longest file, in cells.
 pub(crate) const MAX_CELLS: u32 = 20;
 
-/// Writes that may be repeated, and how many writes are such.
+/// The number of recent writes that may be repeated, and the fraction of writes that repeat one.
 const LATELY: usize = 24;
 const REPEATED: f64 = 0.1;
-/// Contents of programs that write few, and how many of their writes are such.
+/// The number of contents after `write_few_contents`, and the fraction of writes that use one of them.
 const FEW: u32 = 12;
 const OF_FEW: f64 = 0.7;
-/// Operations after which the workers take their time.
+/// The number of operations after which the workers slow down.
 const BUSY_OPERATIONS: u64 = 2000;
-/// Times of files are no further ahead of the truth than this, in nanoseconds: clocks jump by seconds.
+/// How far a file timestamp may be ahead of the true time. The margin allows for clock jumps of a few seconds.
 const MAX_AHEAD_NANOS: i128 = 30_000_000_000;
-/// No run is longer than this, in nanoseconds.
+/// An upper bound on the length of a run.
 const LIFE_NANOS: i128 = 600_000_000_000;
 
-/// What the workers do.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Anything.
+    /// The workers perform the current `Activity`.
     Work,
-    /// Sync, then look at everything once.
+    /// The workers sync, and then read everything once.
     Inspect,
 }
 
@@ -60,11 +59,11 @@ pub(crate) enum Activity {
     Anything,
     /// Random operations, but they change only the directories of their own client.
     OwnDirectories,
-    /// They watch a few names and change them, and the readers rest.
+    /// They watch a few names and change them. The readers pause.
     WatchNames,
-    /// The same while the readers keep those files open.
+    /// Like `WatchNames`, but the readers keep those files open.
     RemoveOpenFiles,
-    /// They watch a few names, and create and remove directories with these names. The readers rest.
+    /// They watch a few names, and create and remove directories with these names. The readers pause.
     WatchDirectories,
     /// They pass files from client to client.
     SwapFiles,
@@ -94,9 +93,9 @@ pub(crate) struct Workload {
 struct State {
     phase: Phase,
     last_value: Value,
-    /// What was written last, and into how many cells.
+    /// The value and the cell count of each recent write.
     lately: VecDeque<(Value, u32)>,
-    /// The contents, if programs write few.
+    /// The contents that most writes use after `write_few_contents`.
     few: Vec<(Value, u32)>,
     /// The content that all programs store in each round.
     shared: BTreeMap<i128, Value>,
@@ -161,7 +160,8 @@ impl Workload {
         self.state.lock().phase = phase;
     }
 
-    /// How many times longer than usual the workers pause: long stories need no more operations.
+    /// Returns the factor by which the workers lengthen their pauses, so that long stories do not produce needlessly
+    /// long histories.
     pub(crate) fn leisure(&self) -> u32 {
         if self.history.settled() > BUSY_OPERATIONS { 10 } else { 1 }
     }
@@ -191,7 +191,7 @@ impl Workload {
         })
     }
 
-    /// From now on most writes write one of a few contents.
+    /// Makes most later writes use one of a few contents.
     pub(crate) fn write_few_contents(&self) {
         let mut state = self.state.lock();
         for number in 0..FEW {
@@ -201,8 +201,8 @@ impl Workload {
         }
     }
 
-    /// What the next write writes into so many cells: a value that no write had; or the same as one of the last
-    /// writes, so that equal blocks are stored while others go.
+    /// Returns the value and cell count of the next write. The value is usually new. Sometimes an earlier write is
+    /// repeated, so that a block is stored while an identical one is being deleted.
     pub(crate) fn content(&self, cells: u32, dice: &mut StdRng) -> (Value, u32) {
         let mut state = self.state.lock();
         if !state.few.is_empty() && dice.random_bool(OF_FEW) {
@@ -227,7 +227,7 @@ impl Workload {
         if dice.random_bool(0.4) { ROOT } else { *state.directories.choose(dice).unwrap_or(&ROOT) }
     }
 
-    /// All that are remembered.
+    /// Returns all remembered directories.
     pub(crate) fn directories(&self) -> Vec<Inode> {
         self.state.lock().directories.clone()
     }
@@ -243,22 +243,22 @@ impl Workload {
         self.state.lock().directories.retain(|known| *known != inode || inode == ROOT);
     }
 
-    /// A worker has looked at everything.
+    /// Records that a worker has finished its inspection.
     pub(crate) fn inspected(&self) {
         self.state.lock().inspected += 1;
     }
 
-    /// How many workers have.
+    /// Returns the number of workers that have finished their inspection.
     pub(crate) fn inspections(&self) -> u32 {
         self.state.lock().inspected
     }
 
-    /// The operation in this place goes to the cluster under this number.
+    /// Records the request ID of the operation at this history index.
     pub(crate) fn asked(&self, request: RequestId, place: usize) {
         self.state.lock().requests.insert(request, place);
     }
 
-    /// A rename of this inode was carried out under this number.
+    /// Records that the request with this ID has renamed this inode.
     pub(crate) fn renames(&self, request: RequestId, inode: Inode) {
         let mut state = self.state.lock();
         if let Some(place) = state.requests.get(&request).copied() {
@@ -266,24 +266,24 @@ impl Workload {
         }
     }
 
-    /// Inodes of renames that were carried out, by their place in the history.
+    /// Returns the inode of each applied rename, by history index.
     pub(crate) fn renamed(&self) -> BTreeMap<usize, Inode> {
         self.state.lock().renamed.clone()
     }
 
-    /// A call has taken so long.
+    /// Records the duration of a call.
     pub(crate) fn waited(&self, life: Life, took: Duration) {
         let mut state = self.state.lock();
         let longest = state.waits.entry(life.client).or_default();
         *longest = took.max(*longest);
     }
 
-    /// The longest call of a client.
+    /// Returns the duration of a client's longest call.
     pub(crate) fn longest_wait(&self, client: u32) -> Duration {
         self.state.lock().waits.get(&client).copied().unwrap_or_default()
     }
 
-    /// How many sessions of mounts the cluster has ended.
+    /// Returns the number of client sessions that the cluster has ended.
     pub(crate) fn ended_sessions(&self) -> u32 {
         self.state.lock().ended_sessions
     }
@@ -306,12 +306,12 @@ impl Workload {
         }
     }
 
-    /// The cluster has ended a session: what its client had not made durable may be gone.
+    /// Records that the cluster has ended a session. Changes that its client had not made durable may be lost.
     pub(crate) fn session_ended(&self, session: SessionId) {
         let life = {
             let mut state = self.state.lock();
             let life = state.sessions.remove(&session);
-            // Another one may have been opened for a mount whose answer was lost: nobody uses that.
+            // A lost response can leave behind an extra session that no client uses. It does not count.
             state.ended_sessions += u32::from(life.is_some());
             life
         };
@@ -320,7 +320,7 @@ impl Workload {
         }
     }
 
-    /// The same for a client that was killed.
+    /// Records the end of a life, whose session has ended or whose client was killed.
     pub(crate) fn life_ended(&self, life: Life) {
         self.state.lock().sessions.retain(|_, user| *user != life);
         self.unsent.lost(life, &self.history);
@@ -332,12 +332,13 @@ impl Workload {
         self.state.lock().fenced.insert(life);
     }
 
-    /// Whether it has.
+    /// Returns whether [`Self::fenced`] was called for a life.
     pub(crate) fn is_fenced(&self, life: Life) -> bool {
         self.state.lock().fenced.contains(&life)
     }
 
-    /// Times of files are near the truth: clocks are right but for one, and no program here sets a time.
+    /// Checks that a file's timestamps are close to the true time. At most one clock is wrong, and no program sets a
+    /// timestamp.
     pub(crate) fn look_at_times(&self, shown: &Attributes) {
         let Attributes { inode, atime, mtime, ctime, btime, .. } = shown;
         for (name, time) in [("atime", atime), ("mtime", mtime), ("ctime", ctime), ("btime", btime)] {
@@ -377,8 +378,8 @@ impl Workload {
         is_loss
     }
 
-    /// What a failed call says about the model. `None` means that the call has changed nothing, for a reason that the
-    /// model does not know.
+    /// Converts a call's error to a reply for the checker. `None` means that the call has changed nothing, for a reason
+    /// that the model does not know.
     pub(crate) fn failure(&self, life: Life, call: &Call, error: &ClientError) -> Option<Reply> {
         match error {
             // A write may be visible although the close after it has failed, and a sync reports a loss.
@@ -393,7 +394,7 @@ impl Workload {
             {
                 return None;
             }
-            // The unnamed file has gone with the session.
+            // The unnamed file was lost with the session.
             ClientError::Fs(_)
                 if matches!(call, Call::Publish { .. }) && self.revocations.may_have_lost_open_files(life) =>
             {

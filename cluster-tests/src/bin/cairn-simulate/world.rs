@@ -1,6 +1,6 @@
-//! The machines, and what can be done to them: start, kill, cut off, stop. Time goes in ticks: in each,
-//! what has arrived is handed out, and then every machine runs for a tick of its own clock. A message
-//! travels for at least a tick, so the order of the machines within one makes no difference to them.
+//! The machines, and the operations on them: start, kill, cut off and stop. Time passes in ticks. In each tick, the
+//! messages that have arrived are delivered, and then every machine runs for one tick of its own clock. A message
+//! travels for at least one tick, so the order of the machines within a tick does not matter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -33,14 +33,14 @@ use crate::workload::Workload;
 
 /// Length of a tick, in nanoseconds.
 pub(crate) const TICK: u64 = 2_000_000;
-/// Clocks run wrong by at most so much, in parts per million.
+/// The maximum clock drift, in parts per million.
 const MAX_DRIFT_PPM: i64 = 200;
-/// Wall clocks are off by at most so much at the begin, in nanoseconds.
+/// The maximum initial error of a wall clock, in nanoseconds.
 const MAX_SKEW: i64 = 400_000_000;
-/// A program that has ended by itself is started again after this, in nanoseconds.
+/// The delay before a server that has exited on its own is restarted.
 const RESTART_NANOS: u64 = 1_000_000_000;
 
-/// Everything that runs.
+/// All machines of a run, and the network between them.
 pub(crate) struct World {
     pub(crate) layout: Layout,
     pub(crate) now: u64,
@@ -50,7 +50,7 @@ pub(crate) struct World {
     pub(crate) chunks: Vec<ChunkHost>,
     pub(crate) observer: Arc<Observer>,
     pub(crate) workload: Arc<Workload>,
-    /// What has gone wrong so far.
+    /// The distinct faults that have been injected so far.
     pub(crate) struck: Vec<Fault>,
     pub(crate) flaws: Flaws,
     /// The supervised clients that were killed, and whose life continues at their next start.
@@ -59,23 +59,23 @@ pub(crate) struct World {
     lives: Vec<u32>,
     /// Machines that stay off.
     off: BTreeSet<Node>,
-    /// When programs that ended by themselves are started again.
+    /// When to restart the servers that have exited on their own.
     restarts: BTreeMap<Node, u64>,
     planted: Option<Planted>,
     dice: StdRng,
 }
 
-/// How the network is while nothing is wrong.
+/// Returns the normal network conditions.
 pub(crate) fn fair_weather() -> Weather {
     Weather { travel: (50_000, 2_500_000), slow: (0.01, 30_000_000), loss: 0.002, doubled: 0.02 }
 }
 
-/// How it is in a storm.
+/// Returns the network conditions during a storm.
 pub(crate) fn storm() -> Weather {
     Weather { travel: (50_000, 20_000_000), slow: (0.1, 400_000_000), loss: 0.15, doubled: 0.15 }
 }
 
-/// How it is when everything must heal.
+/// Returns network conditions without errors, under which the cluster must recover.
 pub(crate) fn calm() -> Weather {
     Weather { travel: (50_000, 2_000_000), slow: (0.0, 0), loss: 0.0, doubled: 0.0 }
 }
@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    /// Ends a machine's process; with `power` what it had not synced is lost.
+    /// Ends a machine's process. With `power`, its unsynced data is lost.
     pub(crate) fn kill(&mut self, node: Node, power: bool) {
         if !self.machines[node].is_up() {
             return;
@@ -219,31 +219,31 @@ impl World {
         }
     }
 
-    /// The machine is switched off, and stays so until [`Self::switch_on`].
+    /// Switches a machine off until [`Self::switch_on`] is called.
     pub(crate) fn switch_off(&mut self, node: Node, power: bool) {
         self.kill(node, power);
         self.off.insert(node);
     }
 
-    /// The machine starts again.
+    /// Switches a machine on and starts its process.
     pub(crate) fn switch_on(&mut self, node: Node) {
         self.off.remove(&node);
         self.boot(node);
     }
 
-    /// The disks of chunk servers, without a copied one.
+    /// Returns the disks of all chunk servers except the clone.
     pub(crate) fn disks(&self) -> Vec<SimDisk> {
         let count = self.layout.chunk - usize::from(self.layout.has_twin);
         self.chunks.iter().take(count).map(|host| host.disk.clone()).collect()
     }
 
-    /// What the chunk servers that run have, without a copied one.
+    /// Returns the block stores of all running chunk servers except the clone.
     pub(crate) fn stores(&self) -> Vec<Arc<DiskStore>> {
         let count = self.layout.chunk - usize::from(self.layout.has_twin);
         self.chunks.iter().take(count).filter_map(ChunkHost::store).collect()
     }
 
-    /// A machine becomes a copy of another one.
+    /// Makes one chunk server's machine a clone of another.
     pub(crate) fn copy_chunk_server(&mut self, from: Node, to: Node) {
         let (from, to) = (from - self.layout.metadata, to - self.layout.metadata);
         if let Ok([from, to]) = self.chunks.get_disjoint_mut([from, to]) {
@@ -256,14 +256,14 @@ impl World {
         &mut self.chunks[node - self.layout.metadata]
     }
 
-    /// The metadata server that leads now; the lowest, if two believe so.
+    /// Returns the current leader. If two servers consider themselves the leader, returns the lower-numbered one.
     pub(crate) fn leader(&self) -> Option<Node> {
         let leads =
             |node: &Node| self.metadata[*node].group().is_some_and(|group| group.leadership().borrow().is_some());
         (0..self.layout.metadata).find(leads)
     }
 
-    /// Lets something go wrong.
+    /// Injects a fault.
     pub(crate) fn strike(&mut self, fault: &Fault) {
         self.network.note(fault.kind(), &[], format!("{fault:?}").as_bytes());
         if !self.struck.contains(fault) {
@@ -293,7 +293,7 @@ impl World {
         }
     }
 
-    /// Mends it.
+    /// Ends a fault.
     pub(crate) fn mend(&mut self, fault: &Fault) {
         self.network.note("mended", &[], format!("{fault:?}").as_bytes());
         match fault {
@@ -327,7 +327,7 @@ impl World {
         }
     }
 
-    /// Everything is well from now on.
+    /// Ends all faults.
     pub(crate) fn heal(&mut self) {
         self.network.note("heal", &[], &[]);
         self.network.set_weather(calm());
@@ -339,7 +339,7 @@ impl World {
         }
     }
 
-    /// Starts programs again that have ended by themselves, as a service manager does.
+    /// Restarts the servers that have exited on their own, as a service manager does.
     fn restart(&mut self) {
         for node in 0..self.layout.metadata {
             if self.metadata[node].exit().is_some() {
@@ -354,7 +354,7 @@ impl World {
         }
     }
 
-    /// One tick.
+    /// Advances all machines by one tick.
     pub(crate) fn tick(&mut self) {
         self.restart();
         self.network.deliver(self.now);
@@ -365,7 +365,7 @@ impl World {
         self.now += TICK;
     }
 
-    /// Ends all processes, so that nothing runs any more.
+    /// Ends all processes.
     pub(crate) fn end(&mut self) {
         for node in 0..self.layout.machines() {
             self.kill(node, false);

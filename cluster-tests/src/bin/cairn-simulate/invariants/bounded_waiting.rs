@@ -1,16 +1,16 @@
-//! Slow is not dead, and not contagious: while a machine is slow or has a thin link, and nothing else is wrong, programs
-//! of the other mounts wait for a bounded time only.
+//! A slow machine must not stall the others. While one machine is slow or has little bandwidth, and there is no other
+//! fault, the programs on the other mounts wait only for a bounded time.
 
 use std::time::Duration;
 
 use crate::faults::Fault;
 use crate::world::World;
 
-/// No call takes longer: a leader notices within a few seconds that it is slow, and a mount buffers what its link drains
-/// in three.
+/// The limit for one call. A leader notices within a few seconds that it is slow, and a client buffers only what its
+/// link can send in three seconds.
 const LONGEST: Duration = Duration::from_secs(10);
 
-/// The longest call of a mount that was well.
+/// Returns the duration of the longest call on any healthy mount.
 pub(crate) fn longest(world: &World) -> Duration {
     let first = world.layout.first_client();
     let was_slow = |client: &usize| {
@@ -21,7 +21,7 @@ pub(crate) fn longest(world: &World) -> Duration {
     well.map(|client| world.workload.longest_wait(client as u32)).max().unwrap_or_default()
 }
 
-/// What must not be.
+/// Returns a violation if that call exceeded the limit.
 pub(crate) fn violation(longest: Duration) -> Option<String> {
     (longest > LONGEST).then(|| format!("bounded waiting: a mount that was well waited {longest:?}"))
 }

@@ -1,5 +1,5 @@
-//! How many copies blocks have, on the disks themselves: the status must not say that all is well while a
-//! block that a file refers to has fewer than the pool asks for; and none may ever have none.
+//! Counts the replicas that are actually on the disks. The cluster status must not report full redundancy while a
+//! referenced block has fewer replicas than its pool requires, and no referenced block may ever have none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use cairn_proto::ids::{PartitionId, PoolId};
 
 use crate::disk::SimDisk;
 
-/// Blocks that are read at once.
+/// The number of blocks listed at a time.
 const PAGE: usize = 1024;
 
-/// Blocks that files refer to.
+/// Returns all referenced blocks.
 fn referred(view: &dyn ReadView) -> Vec<BlockId> {
     let mut blocks = Vec::new();
     let Ok(Some(cluster)) = cluster::cluster(view) else { return blocks };
@@ -35,7 +35,7 @@ fn referred(view: &dyn ReadView) -> Vec<BlockId> {
     blocks
 }
 
-/// Blocks with fewer durable copies than `wanted`, and how many they have.
+/// Returns the referenced blocks with fewer durable replicas than `wanted`, and their replica counts.
 pub(crate) fn fewer_than(
     view: &dyn ReadView,
     disks: &[SimDisk],
@@ -46,7 +46,7 @@ pub(crate) fn fewer_than(
     counted.filter(|(block, copies)| *copies < wanted(block)).collect()
 }
 
-/// Blocks that fewer than `wanted` servers would give to who asks, and how many would.
+/// Returns the referenced blocks that fewer than `wanted` servers would serve, and the number that would.
 pub(crate) fn given_by_fewer_than(
     view: &dyn ReadView,
     stores: &[Arc<DiskStore>],
@@ -57,7 +57,7 @@ pub(crate) fn given_by_fewer_than(
     counted.filter(|(block, copies)| *copies < wanted(block)).collect()
 }
 
-/// Blocks that are on disks though no file refers to them, and on how many.
+/// Returns the unreferenced blocks that are still on disks, and their replica counts.
 pub(crate) fn surplus(view: &dyn ReadView, stores: &[Arc<DiskStore>]) -> BTreeMap<BlockId, usize> {
     let mut found: BTreeMap<BlockId, usize> = BTreeMap::new();
     for store in stores {
@@ -83,7 +83,7 @@ pub(crate) fn only_indexed(store: &DiskStore, disk: &SimDisk) -> Option<BlockId>
     indexed.into_iter().find(|block| store.has(block) && !disk.has_durably(block))
 }
 
-/// Says it for people: how many blocks, and the worst.
+/// Describes how many blocks lack replicas, and the block with the fewest.
 pub(crate) fn describe(lacking: &BTreeMap<BlockId, usize>) -> String {
     let worst = lacking.iter().min_by_key(|(_, copies)| **copies);
     let worst = worst.map(|(block, copies)| format!("; {block} has {copies}")).unwrap_or_default();

@@ -1,13 +1,12 @@
-//! P3 across inodes: data before the names that lead to it. A rename or a link that returned has made
-//! durable what its client had written to the file, so that no crash leaves a new name with less. In the
-//! histories it stands as a sync of that file within the call; the checker does the rest.
+//! Checks P3 across inodes: data becomes durable before the names that refer to it. When a rename or a link returns,
+//! the client's earlier writes to the file are durable, so no crash leaves the new name with incomplete data. The
+//! history represents this as a sync of the file during the call, which the checker then verifies.
 
 use std::collections::BTreeMap;
 
 use cairn_cluster_tests::checker::{Call, Inode, Operation, Reply};
 
-/// Syncs that are part of other calls. `renamed`: inodes of successful renames, by their place in the
-/// history.
+/// Returns the syncs that other calls imply. `renamed` maps the history index of each successful rename to its inode.
 pub(crate) fn settled(operations: &[Operation], renamed: &BTreeMap<usize, Inode>) -> Vec<Operation> {
     let sync = |operation: &Operation, inode| Operation { call: Call::Sync { inode }, ..operation.clone() };
     let mut found = Vec::new();

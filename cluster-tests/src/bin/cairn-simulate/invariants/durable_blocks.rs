@@ -1,6 +1,6 @@
-//! No commit names a block that is not durable on a write quorum at the moment when the commit is
-//! first applied. A disk that fails after it has answered counts: the commit may be on its way, and what the disk
-//! had is made again (`copies`).
+//! When a commit is first applied, each of its blocks must be durable on a write quorum. A disk that failed after it
+//! acknowledged the block still counts, because the commit may already have been in flight. Repair then restores the
+//! replica, which `copies` checks.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,10 @@ use crate::commits::singles;
 use crate::disk::SimDisk;
 use crate::layout::quorum;
 
-/// The disks.
+/// Checks commits against the disks.
 pub(crate) struct DurableBlocks {
     disks: Vec<SimDisk>,
-    /// Changes that were made. One that is sent again later has the same answer, and refers to nothing.
+    /// The mutations that have been applied. A retry gets the stored result and adds no references.
     made: Mutex<BTreeSet<(SessionId, SlotId, u64)>>,
 }
 
@@ -31,7 +31,7 @@ impl DurableBlocks {
         self.disks.iter().filter(|disk| disk.had_durably(block)).count()
     }
 
-    /// A command was applied for the first time anywhere.
+    /// Checks a command when the first server applies it.
     pub(crate) fn applied(&self, command: &Command, outcome: &Outcome) -> Option<String> {
         let Action::Mutate { mutation, stamp, .. } = &command.action else { return None };
         let Outcome::Mutated { result: Ok(result), .. } = outcome else { return None };
@@ -60,7 +60,7 @@ impl DurableBlocks {
     }
 }
 
-/// The changes that a change consists of, without those that changed nothing.
+/// Returns the individual mutations in a mutation, except those that were rejected.
 fn carried_out<'a>(mutation: &'a Mutation, result: &MutationResult) -> Vec<&'a Mutation> {
     let is_refused = |index: usize| match result {
         MutationResult::Batch { refused, .. } => refused.iter().any(|(number, _)| *number as usize == index),

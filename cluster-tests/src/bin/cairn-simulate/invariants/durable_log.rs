@@ -13,7 +13,7 @@ impl DurableLog {
         Self(logs)
     }
 
-    /// A command was applied for the first time anywhere.
+    /// Checks a command when the first server applies it.
     pub(crate) fn applied(&self, command: &Command) -> Option<String> {
         let durable = self.0.iter().filter(|log| log.has_durably(command.time)).count();
         (durable <= self.0.len() / 2)

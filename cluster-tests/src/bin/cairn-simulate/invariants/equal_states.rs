@@ -1,5 +1,5 @@
-//! All metadata servers make the same of the same commands: whoever applies a command, now or again
-//! after a restart, gets the same outcome and the same changes.
+//! Applying a command is deterministic. Every metadata server that applies it, including again after a restart, gets
+//! the same outcome and the same changes.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,7 +11,7 @@ use cairn_meta::storage::engine::Changes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::codec;
 
-/// What became of each command, by its stamp, which no other command has.
+/// The result of each command, keyed by the command's unique timestamp.
 #[derive(Default)]
 pub(crate) struct EqualStates {
     seen: BTreeMap<Timestamp, First>,
@@ -28,13 +28,14 @@ struct First {
 pub(crate) struct Applied {
     /// No server had applied it before.
     pub(crate) is_new: bool,
-    /// Which it is along the log, of those that were applied: whoever applies one has the state after all before it.
+    /// The command's position among the applied commands, in log order. A server that applies it has applied all
+    /// earlier ones.
     pub(crate) position: usize,
     pub(crate) violation: Option<String>,
 }
 
 impl EqualStates {
-    /// A server has applied a command.
+    /// Compares a server's result of a command with the first server's.
     pub(crate) fn applied(&mut self, node: usize, command: &Command, outcome: &Outcome, changes: &Changes) -> Applied {
         let mut hasher = DefaultHasher::new();
         hasher.write(&codec::encode(command).unwrap_or_default());
@@ -53,7 +54,7 @@ impl EqualStates {
     }
 }
 
-/// A hash over all keys and values.
+/// Hashes all keys and values.
 pub(crate) fn state_hash(view: &dyn ReadView) -> u64 {
     let mut hasher = DefaultHasher::new();
     let mut visit = |key: &[u8], value: &[u8]| {
@@ -61,7 +62,7 @@ pub(crate) fn state_hash(view: &dyn ReadView) -> u64 {
         value.hash(&mut hasher);
         ControlFlow::Continue(())
     };
-    // The engine in memory cannot fail; a difference would show.
+    // The in-memory engine cannot fail, and an incomplete scan would show up as a different hash.
     let _ = view.scan(&[1], &[0xff], &mut visit);
     hasher.finish()
 }

@@ -1,5 +1,5 @@
-//! A session that was ended changes nothing any more. Neither does a session that has expired, until it is resumed, nor
-//! an epoch of a session after the next one has begun.
+//! A fenced session changes nothing. This applies to a session that has ended, to an expired session until it is
+//! resumed, and to a session epoch after the next one has begun.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::storage::engine::Changes;
 use cairn_proto::ids::{SessionEpoch, SessionId};
 
-/// For each session, the epoch that is valid from a position in the log on, if any is.
+/// For each session, the valid epoch, if any, from each log position onward.
 #[derive(Default)]
 pub(crate) struct FencedSessions {
     epochs: BTreeMap<SessionId, BTreeMap<usize, Option<SessionEpoch>>>,
 }
 
 impl FencedSessions {
-    /// A server has applied a command.
+    /// Checks a command that a server has applied.
     pub(crate) fn applied(
         &mut self,
         position: usize,

@@ -18,7 +18,7 @@ pub(crate) fn failed_clients(world: &World) -> BTreeSet<u32> {
     world.struck.iter().filter_map(failed).map(|client| client as u32).collect()
 }
 
-/// What must not be.
+/// Returns a violation for each ended session, lost change, or revocation of a healthy client's leases.
 pub(crate) fn violations(world: &World) -> Vec<String> {
     let (workload, failed) = (&world.workload, failed_clients(world));
     let ended = workload.ended_sessions();

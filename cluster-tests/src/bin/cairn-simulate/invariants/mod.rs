@@ -1,5 +1,5 @@
-//! What must hold in every run, one file each. Some are asked while the servers apply commands
-//! (`observer`), the others when the run is over.
+//! The invariants that must hold in every run, one per file. Some are checked while the servers apply commands
+//! (`observer`), and the others when the run is over.
 
 pub(crate) mod bounded_waiting;
 pub(crate) mod copies;

@@ -1,5 +1,6 @@
-//! Repair revives nothing: a replica is newer than the floor only if a writer or the leader has asked for that. A newer copy
-//! would outlive the deletes of its block. The inventory would hide it in the end, so it is looked for as deletes arrive.
+//! Repair must not revive a condemned block. A replica's generation may exceed the floor only if a writer or the leader
+//! requested that, because a newer replica would survive the deletes of its block. The inventory would eventually
+//! remove such a replica and hide the bug, so the check runs whenever deletes arrive.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +17,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use parking_lot::Mutex;
 
-/// What a writer stores may be of any generation.
+/// A replica that a writer stores may have any generation.
 const ANY: Generation = Generation(u64::MAX);
 
 /// Watches the requests to one process of a chunk server.
@@ -24,7 +25,7 @@ pub(crate) struct OldCopies {
     service: Arc<dyn RequestHandler>,
     store: Weak<DiskStore>,
     generations: Arc<Generations>,
-    /// How new replicas may be, besides the floor.
+    /// The highest generation that each block's replica may have, where that exceeds the floor.
     allowed: Mutex<BTreeMap<BlockId, Generation>>,
     /// The `Compose` requests that may have stored a block which no response has named.
     composing: AtomicUsize,

@@ -1,11 +1,11 @@
-//! A chunk server's machine is copied and the copy started at another address. It is refused: the first one
-//! keeps its place, and blocks are where the table says. In the end the copy is switched off.
+//! A chunk server's machine is cloned, and the clone starts at another address. The cluster must reject the clone, so
+//! that the original keeps its place and blocks stay where the partition table says. Finally the clone is switched off.
 
 use rand::Rng;
 
 use crate::run::{Over, Run, SECOND};
 
-/// All is well again within this time.
+/// The cluster must recover within this time.
 const BOUND: u64 = 60 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
@@ -19,7 +19,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.world.switch_on(twin);
     let pause = run.dice.random_range(4 * SECOND..12 * SECOND);
     run.pass(pause)?;
-    // A start of the first one must not be taken for the copy's.
+    // A restart of the original must not be mistaken for a start of the clone.
     if run.dice.random_bool(0.5) {
         run.world.switch_off(first, false);
         run.pass(SECOND)?;

@@ -1,4 +1,4 @@
-//! Files are defragmented as soon as they rest, so new blocks race with writes, reads and garbage collection, while
+//! Files are defragmented as soon as they are idle, so new blocks race with writes, reads and garbage collection, while
 //! leaders are killed. When the programs stop writing, the queue must become empty. Extents that a snapshot shares
 //! stay in the queue, so the snapshots are deleted at that point.
 

@@ -1,11 +1,12 @@
-//! A sync fails once, and Linux marks the pages clean: nobody writes them any more, and the cache shows them
-//! until the power fails. Whoever believes the cache, at the next start or before, loses what it promised.
+//! A sync fails once, and Linux marks the pages as clean. They are never written back, but reads return them from the
+//! page cache until the power fails. A server that trusts the cache, before or after a restart, loses acknowledged
+//! data.
 
 use rand::Rng;
 
 use crate::run::{Over, Run, SECOND};
 
-/// All is well again within this time.
+/// The cluster must recover within this time.
 const BOUND: u64 = 60 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
@@ -22,7 +23,8 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.until_nothing_lacks(BOUND)
 }
 
-/// Of a segment: the disk has failed until it is opened again. Then the power fails.
+/// Fails the sync of a segment. The disk counts as failed until it is reopened. Then the power fails, or the cache is
+/// evicted.
 fn segment(run: &mut Run) -> Result<(), Over> {
     let layout = run.world.layout;
     let node = run.dice.random_range(layout.metadata..layout.servers());
@@ -47,7 +49,7 @@ fn segment(run: &mut Run) -> Result<(), Over> {
     run.until_heard(node)
 }
 
-/// Of a chunk server's index, at a start: the disk is failed until the next one.
+/// Fails the flush of a chunk server's index at startup. The disk counts as failed until the next restart.
 fn index(run: &mut Run) -> Result<(), Over> {
     let layout = run.world.layout;
     let node = run.dice.random_range(layout.metadata..layout.servers());
@@ -60,8 +62,8 @@ fn index(run: &mut Run) -> Result<(), Over> {
     run.until_heard(node)
 }
 
-/// Of a Raft log, while another server is away: what is acknowledged rests on the leader and on this one, which
-/// ends and is started again. Then its power fails.
+/// Fails the sync of a follower's Raft log while the other follower is off, so that acknowledged entries exist only on
+/// this server and the leader. The server exits and is restarted. Then its power fails.
 fn log(run: &mut Run) -> Result<(), Over> {
     let members = run.world.layout.metadata;
     let leader = run.world.leader().unwrap_or_default();
@@ -81,7 +83,7 @@ fn log(run: &mut Run) -> Result<(), Over> {
     run.pass(2 * SECOND)
 }
 
-/// Of a metadata server's state: the server ends and is started again, with the log that it has.
+/// Fails the flush of a metadata server's state. The server exits and restarts with its existing log.
 fn state(run: &mut Run) -> Result<(), Over> {
     let node = run.dice.random_range(0..run.world.layout.metadata);
     let state = run.world.metadata[node].state.clone();

@@ -1,6 +1,6 @@
-//! Programs write the same few contents again and again, so that blocks are condemned, revived, deleted and stored again at
-//! the same time. In between the power of chunk servers fails, often of all at once. Finally they store and remove one
-//! content together in each round, which makes late commits refer to deleted blocks.
+//! Programs repeatedly write the same few contents, so that blocks are concurrently condemned, revived, deleted and
+//! stored again. Meanwhile chunk servers lose power, often all at once. Finally all programs store and remove the same
+//! content in each round, which makes late commits refer to deleted blocks.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use crate::invariants::copies;
 use crate::run::{Over, Run, SECOND};
 use crate::workload::Activity;
 
-/// All is well again within this time.
+/// The cluster must recover within this time.
 const BOUND: u64 = 60 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {

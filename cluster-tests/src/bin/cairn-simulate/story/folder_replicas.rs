@@ -1,5 +1,6 @@
-//! An administrator changes the number of replicas of all files several times, without waiting for the data; often programs
-//! write few contents meanwhile, so that converted blocks meet condemned ones. When the data has followed, a disk is replaced.
+//! An administrator changes the replication factor of all files several times, without waiting for the conversion. In
+//! half of the runs, programs meanwhile write only a few contents, so that converted blocks collide with condemned
+//! ones. After the conversion has finished, a disk is replaced.
 
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use rand::Rng;
@@ -7,7 +8,7 @@ use rand::Rng;
 use super::replaced_disks;
 use crate::run::{Over, Run, SECOND};
 
-/// Each step is over within this time.
+/// Each step must finish within this time.
 const BOUND: u64 = 90 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
@@ -18,7 +19,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     for left in (0..run.dice.random_range(2..=4)).rev() {
         let pause = run.dice.random_range(SECOND / 4..4 * SECOND);
         run.pass(pause)?;
-        // With one copy the disk could not be replaced.
+        // The last factor is at least two, because replacing a disk would destroy a single replica.
         let replicas = run.dice.random_range(if left == 0 { 2 } else { 1 }..=4);
         let set = AdminRequest::SetReplicas { folder: Vec::new(), replicas: Some(replicas) };
         until(run, "a change of replicas", &set, |reply| *reply == AdminReply::Done)?;
@@ -30,7 +31,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     replaced_disks::replace(run, node)
 }
 
-/// A cluster that got files before all its metadata servers had answered waits for this.
+/// Raises the feature level. A cluster needs this if it got files before all its metadata servers had responded.
 pub(super) fn raise_feature_level(run: &mut Run) -> Result<(), Over> {
     let is_newest =
         |reply: &AdminReply| matches!(reply, AdminReply::FeatureLevel(status) if status.level == status.newest);

@@ -1,5 +1,5 @@
-//! Every client hands its session over to a successor again and again. For a part of the time, files that other clients
-//! have open are removed.
+//! Every client repeatedly hands its session over to a successor. For part of the time, programs remove files that
+//! other clients have open.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! Which stories there are, how seeds draw them, and the machines that each needs.
+//! The list of stories, how a seed selects one, and the machines that each needs.
 
 use clap::ValueEnum;
 use rand::rngs::StdRng;
@@ -10,37 +10,37 @@ use crate::layout::Layout;
 /// A story.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Story {
-    /// Nothing besides the other faults.
+    /// Only the random faults occur.
     Plain,
-    /// One chunk server after another gets an empty disk, as soon as nothing lacks a copy.
+    /// One chunk server after another gets an empty disk, as soon as no block lacks a replica.
     ReplacedDisks,
-    /// A disk fails while it is used, or is not there at the next start.
+    /// A disk fails while in use, or is missing at the next start.
     MissingDisk,
-    /// A chunk server is off for good while leaders change; then another one fails.
+    /// A chunk server stays off permanently while leaders change. Then another one fails.
     LostServer,
     /// Two machines have one chunk server's identity.
     ClonedServer,
-    /// A metadata server loses its disks and is formatted with the command of before; then it is replaced.
+    /// A metadata server loses its disks and is formatted with its original command. Then it is replaced.
     WipedMetadata,
     /// A sync fails once, and the pages are clean afterwards.
     FailedWriteback,
-    /// A server's or a mount's clock is hours or years wrong.
+    /// A server's or a client's clock is wrong by hours or years.
     WrongClocks,
     /// Servers run at a tenth of their speed for a while, the leader among them.
     SlowServers,
-    /// A mount, a chunk server and the leader have thin links, one after another.
+    /// A client, a chunk server and the leader have little bandwidth, one after another.
     ThinLinks,
     /// The same few contents are written, removed and written again, and the power of chunk servers fails.
     FewContents,
-    /// The number of replicas of all files changes again and again, and a disk is replaced.
+    /// The replication factor of all files changes repeatedly, and a disk is replaced.
     FolderReplicas,
     /// Files are defragmented while programs use them, and leaders are killed.
     Defragmentation,
-    /// Programs look at the same few names again and again, and change one now and then.
+    /// Programs repeatedly look up the same few names, and occasionally change one.
     WatchedNames,
     /// Nothing goes wrong, so no session may end and no call may wait for long.
     Calm,
-    /// The same while all programs take files from each other at the same moment.
+    /// Nothing goes wrong, but all programs take files from each other at the same moment.
     SwappedFiles,
     /// Files that other clients have open are removed while one leader after another is killed.
     RemovalsAtFailover,
@@ -48,17 +48,17 @@ pub(crate) enum Story {
     StreamingWriters,
     /// A client is frozen or cut off for longer than its leases or its session last.
     SilentClient,
-    /// A supervised client is killed again and again.
+    /// A supervised client is killed repeatedly.
     CrashedClient,
-    /// A majority of the metadata servers or of the chunk servers stops for long, and nothing else goes wrong.
+    /// A majority of the metadata servers or of the chunk servers stops for a long time, and nothing else goes wrong.
     ServerOutage,
-    /// A quota is set, lowered and removed again and again.
+    /// A quota is repeatedly set, lowered and removed.
     Quotas,
-    /// Every client hands its session over to a successor again and again. No seed draws this story.
+    /// Every client repeatedly hands its session over to a successor. No seed selects this story.
     Handovers,
 }
 
-/// Stories that a seed may have without being told: those that the product survives.
+/// The stories that a seed can select without `--story`. The product must survive all of them.
 const DRAWN: &[Story] = &[
     Story::ReplacedDisks,
     Story::MissingDisk,
@@ -84,20 +84,20 @@ const DRAWN: &[Story] = &[
 ];
 
 impl Story {
-    /// The story of a seed: half of them are plain.
+    /// Returns the story of a seed. Half of all seeds get `Plain`.
     pub(crate) fn of(seed: u64) -> Self {
         let mut dice = StdRng::seed_from_u64(seed ^ 0x7a1e);
         let drawn = DRAWN.choose(&mut dice).copied().unwrap_or(Self::Plain);
         if dice.random_bool(0.5) { drawn } else { Self::Plain }
     }
 
-    /// Its name in statistics, and for `--story`.
+    /// Returns the story's name for statistics and for `--story`.
     pub(crate) fn name(self) -> String {
         // Every variant has a name.
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether nothing else goes wrong in a run: then it is known how long programs may wait.
+    /// Decides whether the run has no random faults. Only then is there a known bound on how long programs wait.
     pub(crate) fn is_alone(self, dice: &mut StdRng) -> bool {
         match self {
             Self::Calm | Self::SwappedFiles | Self::ServerOutage => true,
@@ -121,7 +121,7 @@ impl Story {
         !matches!(self, Self::SlowServers | Self::ThinLinks | Self::ServerOutage)
     }
 
-    /// The machines that it needs.
+    /// Returns the machines that the story needs.
     pub(crate) fn layout(self, dice: &mut StdRng) -> Layout {
         let chunk = match self {
             Self::ReplacedDisks | Self::Defragmentation => dice.random_range(3..=4),

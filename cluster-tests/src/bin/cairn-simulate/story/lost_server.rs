@@ -1,5 +1,5 @@
-//! A chunk server is off for good. The others take its partitions over; every change of the leader that
-//! follows must leave it so. Then one more chunk server fails: a quorum of disks lives, and writes go on.
+//! A chunk server is switched off permanently. The others take over its partitions, and no later leader change may undo
+//! that. Then a second chunk server fails. A quorum of disks remains, so writes must still be possible.
 
 use cairn_meta::namespace::cluster;
 use rand::Rng;
@@ -7,7 +7,7 @@ use rand::Rng;
 use crate::network::Node;
 use crate::run::{Over, Run, SECOND};
 
-/// Its partitions have other owners within this time.
+/// The lost server's partitions must have other owners within this time.
 const MOVE_BOUND: u64 = 90 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
@@ -28,7 +28,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
         let pause = run.dice.random_range(SECOND..6 * SECOND);
         run.pass(pause)?;
     }
-    // While its partitions are being filled elsewhere, one more failure would be the second at once.
+    // Wait for the backfill, because a failure before it ends would be a second concurrent failure.
     run.wait("the move of a lost server's partitions", MOVE_BOUND, |run| {
         Ok(unwritable(run, &[lost]) == Some((0, 0)) && moving(run) == Some(0))
     })?;
@@ -41,15 +41,15 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.until_nothing_lacks(MOVE_BOUND)
 }
 
-/// Partitions that get other owners now. None while nobody leads.
+/// Returns the number of partitions that are moving, or `None` if there is no leader.
 fn moving(run: &Run) -> Option<usize> {
     let group = run.world.metadata[run.world.leader()?].group()?;
     let table = cluster::partition_table(&*group.view()).ok()?;
     Some(table.rows.iter().filter(|row| !row.next.is_empty()).count())
 }
 
-/// Partitions that cannot be written to, and places in the table that are given to servers that are gone. None
-/// while nobody leads.
+/// Returns the number of partitions without a write quorum, and the number of table entries that name a server in
+/// `gone`. Returns `None` if there is no leader.
 fn unwritable(run: &Run, gone: &[Node]) -> Option<(usize, usize)> {
     let group = run.world.metadata[run.world.leader()?].group()?;
     let table = cluster::partition_table(&*group.view()).ok()?;

@@ -1,11 +1,11 @@
-//! A disk fails for good: while it is used, or between two starts. Its copies are missing from that moment
-//! on; the others of the cluster make them again. Then an empty disk takes its place.
+//! A disk fails permanently, either while in use or between two starts. The other disks must restore its replicas. Then
+//! an empty disk replaces it.
 
 use rand::Rng;
 
 use crate::run::{Over, Run, SECOND};
 
-/// What was on a disk is on others within this time.
+/// A failed disk's blocks must be re-replicated within this time.
 const FILL_BOUND: u64 = 60 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {

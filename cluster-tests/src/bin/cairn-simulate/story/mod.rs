@@ -1,6 +1,6 @@
-//! Stories: troubles that take several steps, which wait for each other, while programs work and the other
-//! faults strike: an administrator replaces disks, a server is wiped, a clock is a year wrong. A run has one
-//! at most; each is a file here, and reads as what happens, one thing after another.
+//! Stories are failure scenarios with several dependent steps, such as replacing disks, wiping a server, or setting a
+//! clock wrong by a year. They play while programs work and random faults occur. A run has at most one story. The files
+//! here describe the stories as sequential code.
 
 mod cloned_server;
 mod defragmentation;

@@ -1,6 +1,6 @@
-//! An administrator replaces the disks of most chunk servers, one after another: takes the old one away,
-//! configures an empty one, starts the server, and goes on when the status says that nothing lacks a copy.
-//! At every moment each block has copies on other disks, so none may be lost.
+//! An administrator replaces the disks of most chunk servers, one after another. The administrator swaps in an empty
+//! disk, starts the server, and continues when the status reports no missing replicas. Each block always has replicas
+//! on other disks, so no block may be lost.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -8,7 +8,7 @@ use rand::seq::SliceRandom;
 use crate::network::Node;
 use crate::run::{Over, Run, SECOND};
 
-/// A disk is filled again within this time.
+/// A new disk must be filled within this time.
 const FILL_BOUND: u64 = 60 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
@@ -21,7 +21,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     servers.into_iter().take(3).try_for_each(|node| replace(run, node))
 }
 
-/// The disk of one chunk server.
+/// Replaces the disk of one chunk server.
 pub(super) fn replace(run: &mut Run, node: Node) -> Result<(), Over> {
     let power = run.dice.random_bool(0.3);
     run.world.switch_off(node, power);

@@ -1,5 +1,5 @@
-//! Servers run at a tenth of their speed for a while: they are stopped and continued in turn. One of them leads, and has to
-//! give that away: the others are well, so programs go on.
+//! Servers run at a tenth of their speed for a while, by being stopped and resumed alternately. One of them is the
+//! leader, which must transfer its leadership. The other servers are healthy, so programs must keep making progress.
 
 use rand::Rng;
 
@@ -8,7 +8,7 @@ use crate::network::Node;
 use crate::run::{Over, Run, SECOND};
 
 const MILLISECOND: u64 = SECOND / 1000;
-/// Of each turn a slow server runs for the first part only.
+/// How long a slow server runs in each cycle, and the length of the cycle.
 const TURN: (u64, u64) = (10 * MILLISECOND, 100 * MILLISECOND);
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {

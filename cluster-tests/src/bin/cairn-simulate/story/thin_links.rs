@@ -1,14 +1,16 @@
-//! One machine after another has a thin link for a while: a mount that writes more than that drains, a chunk server, the
-//! leader. They are slow and not dead, and the others wait for them no longer than what they need takes.
+//! One machine after another has little bandwidth for a while: a client that writes faster than its link can send, a
+//! chunk server, and the leader. They are slow but not dead, and the others must wait for them only as long as the
+//! necessary transfers take.
 
 use rand::Rng;
 
 use crate::faults::Fault;
 use crate::run::{Over, Run, SECOND};
 
-/// How thin, in cells of files a second: a mount buffers what drains in a few seconds, on real links, too.
+/// The range of bandwidths, in file cells per second. As on real links, a client buffers what it can send in a few
+/// seconds.
 const CELLS_PER_SECOND: (u64, u64) = (20, 200);
-/// No link is thinner, in bytes a second: metadata servers have more to tell each other.
+/// The minimum bandwidth in bytes per second, because the metadata servers need this much for their own traffic.
 const LEAST: u64 = 100_000;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {

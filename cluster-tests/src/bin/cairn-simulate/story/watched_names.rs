@@ -1,5 +1,6 @@
-//! Programs of all mounts watch the same few names, and each changes one now and then. Between two looks nothing asks the
-//! leader, so a kernel that keeps a name without a lease shows it: other programs ask so much that they soon have one again.
+//! Programs on all mounts watch the same few names, and each occasionally changes one. No request reaches the leader
+//! between two lookups, which exposes a kernel that caches a name without a lease. The usual workload hides that bug,
+//! because it sends so many requests that a client soon has a lease again.
 
 use crate::run::{Over, Run, SECOND};
 use crate::workload::Activity;

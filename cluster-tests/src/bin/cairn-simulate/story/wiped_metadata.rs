@@ -1,6 +1,6 @@
-//! A metadata server loses its disks while another one lags and the third is about to fail. Its administrator
-//! formats it with the command of the first day. What the group has acknowledged is on the third alone: the
-//! empty one and the one that lags must not make a group of their own. Then it is replaced under a new number.
+//! A metadata server loses its disks while a second one lags and the third is about to fail. The administrator formats
+//! it with its original command. Acknowledged data now exists only on the third server, so the empty server and the
+//! lagging one must not form a quorum. Finally the wiped server is replaced under a new node ID.
 
 use cairn_proto::ids::Incarnation;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
@@ -8,7 +8,7 @@ use rand::Rng;
 
 use crate::run::{Over, Run, SECOND};
 
-/// The group is complete again within this time.
+/// The group must be complete again within this time.
 const REPLACE_BOUND: u64 = 90 * SECOND;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
@@ -32,7 +32,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     replace(run, wiped)
 }
 
-/// The way that is right: `cairnctl node replace`.
+/// Replaces the server correctly, as `cairnctl node replace` does.
 fn replace(run: &mut Run, node: usize) -> Result<(), Over> {
     run.world.switch_off(node, false);
     let lost = run.world.metadata[node].member().clone();

@@ -1,5 +1,5 @@
-//! The wall clock of one server or of one mount is hours or years wrong, from some moment on, and may be set
-//! right later. The others' clocks are right: the times of files stay near the truth (`Worker` looks at them).
+//! The wall clock of one server or client becomes wrong by hours or years, and may be corrected later. The other clocks
+//! are right, so file timestamps must stay close to the true time. `Worker` checks them.
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use crate::run::{Over, Run, SECOND};
 
 const HOUR: i64 = 3_600 * SECOND as i64;
-/// How far clocks are wrong, in nanoseconds.
+/// The possible clock errors, in nanoseconds.
 const WRONG: [i64; 6] = [HOUR, -HOUR, 24 * HOUR, -24 * HOUR, 366 * 24 * HOUR, -10 * 366 * 24 * HOUR];
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
@@ -20,7 +20,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     let pause = run.dice.random_range(0..4 * SECOND);
     run.pass(pause)?;
     run.world.machines[node].wall_offset += wrong;
-    // The one with the wrong clock is to lead.
+    // Try to make the server with the wrong clock the leader.
     for _ in 0..4 {
         let Some(leader) = run.world.leader().filter(|leader| *leader != node && node < layout.metadata) else { break };
         run.world.switch_off(leader, false);

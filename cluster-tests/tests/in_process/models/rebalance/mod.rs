@@ -1,7 +1,7 @@
 //! A model of moving a partition with one block between two sets of owners. It follows
 //! `metadata-server/src/leader/replication/{rebalance,backfill,repair}.rs`, `namespace/ops/{commit,repair}.rs` and
-//! `common/client/src/cluster/block_write.rs`, and makes no timing assumptions. It also covers the deletion of replicas
-//! by former owners, which that code does not implement.
+//! `common/client/src/cluster/block_write.rs`, and makes no timing assumptions. Some runs also cover the deletion of
+//! replicas by former owners, which `chunk-server/src/collector/moved_copies.rs` performs.
 //!
 //! Writers place the block according to the partition table that they know, count confirmations, and commit. Puts and
 //! commits may be delayed arbitrarily. The leader starts, cancels and finishes moves, and a failover loses its
@@ -123,7 +123,7 @@ const ONE: Sets = [&[0], &[1]];
 const TWO: Sets = [&[0, 1], &[2, 3]];
 const THREE: Sets = [&[0, 1, 2], &[0, 3, 4]];
 
-/// Returns a model of the implemented protocol, in which commits carry the epoch.
+/// Returns a model in which former owners keep their replicas.
 fn built(without: Without, writers: usize, changes: usize, losses: u8) -> Movement {
     Movement { without, sets: THREE, writers, changes, losses, failures: 0, ex_owners_delete: false }
 }

@@ -159,7 +159,8 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
         Step::LatePutArrives { disk } => hold(state, disk),
         Step::Refresh { writer } => {
             let kept = match state.writers[writer] {
-                // `block_write.rs` keeps the confirmations, which is safe as long as former owners do not delete.
+                // Keeping the confirmations is safe only if former owners do not delete. `block_write.rs` discards them
+                // when the owners change.
                 Writer::Putting { confirmed, .. }
                     if !model.ex_owners_delete || model.without == Without::FreshConfirmations =>
                 {

@@ -149,7 +149,7 @@ impl Run {
         }
     }
 
-    /// The index built anew from the segments knows what the index knows.
+    /// Checks that an index rebuilt from the segments matches the existing index.
     fn check_rebuild(&self) {
         let store = open(Arc::new(self.disk.clone()), &self.index(), options());
         let before = known(&store);

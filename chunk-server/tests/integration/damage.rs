@@ -1,5 +1,5 @@
-//! Rot in every region of a record: right bytes, `Damaged` or `Missing`, never wrong bytes; and damage
-//! is found, reported and mended.
+//! Corruption in every region of a record. A read returns the right bytes, `Damaged` or `Missing`, but never wrong
+//! bytes. The damage is found, reported and repaired.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! An index that must be built anew: an interrupted rebuild goes on where it was, and only an index that is
-//! proven to be damaged is replaced.
+//! Rebuilding an index. An interrupted rebuild continues where it stopped, and only an index that is proven to be
+//! damaged is replaced.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

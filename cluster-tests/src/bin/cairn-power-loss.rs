@@ -70,11 +70,11 @@ fn run(control: PathBuf, pairs: &[String]) -> anyhow::Result<()> {
         sessions.push(session);
     }
     serve(&control, layers).with_context(|| format!("cannot listen on {}", control.display()))?;
-    // Until whoever started us is gone.
+    // Wait until the parent process closes standard input.
     std::io::stdin().read_to_end(&mut Vec::new())?;
     for (session, pair) in sessions.into_iter().zip(pairs) {
         let target = pair.split_once('=').map_or(pair.as_str(), |(_, target)| target);
-        // Still used, maybe by a process that hangs: it must not keep us.
+        // Unmount lazily, because a hung process may still use the mount and must not block the exit.
         let _ = rustix::mount::unmount(target, rustix::mount::UnmountFlags::DETACH);
         drop(session);
     }

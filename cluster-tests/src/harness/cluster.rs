@@ -61,7 +61,8 @@ impl Shape {
         }
     }
 
-    /// The same on disks of so many MiB: a long run writes many times as much, and goes on only while space comes back.
+    /// Uses disks of this many MiB. A long run writes many times that amount, so it succeeds only if space is
+    /// reclaimed.
     pub const fn on_small_disks(self, mib: u32) -> Self {
         Self { disk_mib: Some(mib), ..self }
     }

@@ -1,4 +1,4 @@
-//! Servers that die and come back while something goes on.
+//! Kills and restarts servers while a workload runs.
 
 use std::time::Duration;
 

@@ -76,7 +76,7 @@ impl OwnMount {
 impl Drop for OwnMount {
     fn drop(&mut self) {
         let _ = unmount(&self.point, UnmountFlags::DETACH);
-        // It ends by itself, and gives back its leases first.
+        // After the unmount, the client releases its leases and exits.
         let begun = Instant::now();
         while begun.elapsed() < END && matches!(self.process.try_wait(), Ok(None)) {
             sleep(Duration::from_millis(10));

@@ -33,13 +33,13 @@ use tokio::sync::watch;
 use super::time;
 
 const CLUSTER: ClusterId = ClusterId(0xca1e_0002);
-/// Where mounts reach it. Nothing listens there.
+/// The address at which mounts reach the server. No socket listens there.
 pub(super) const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 1)), 1);
-/// Longest time until a server that was started serves, and until its threads have ended.
+/// The time limit for a server to start serving, and for its threads to end.
 const BOUND: Duration = Duration::from_secs(60);
 
 pub(super) struct MetadataServer {
-    /// Small files of the group.
+    /// The directory for the Raft group's small files.
     data: TempDir,
     log: Arc<LogDisk>,
     state: Arc<MemoryEngine>,
@@ -47,9 +47,9 @@ pub(super) struct MetadataServer {
     running: Mutex<Option<Running>>,
 }
 
-/// One life.
+/// One run of the server, from a start to the next restart.
 struct Running {
-    /// None in paused time.
+    /// This is `None` in paused time.
     runtime: Option<Runtime>,
     handle: Handle,
     /// Requests end when this is dropped.
@@ -59,7 +59,7 @@ struct Running {
 }
 
 impl MetadataServer {
-    /// An empty server that leads.
+    /// Starts a server with an empty state, and waits until it is the leader.
     pub(super) async fn start() -> Self {
         let server = Self {
             data: tempfile::tempdir().expect("temporary folder"),
@@ -72,7 +72,7 @@ impl MetadataServer {
         server
     }
 
-    /// Ends the server, and starts it again on what it had.
+    /// Stops the server, and starts it again with its existing log and state.
     pub(super) async fn restart(&self) {
         let running = self.running.lock().take().expect("it runs");
         running.service.shutdown().await;
@@ -118,8 +118,8 @@ impl MetadataServer {
         self.clock.clone()
     }
 
-    /// Carries a mount's message out, also when nobody waits for the answer any more. None: the server does not run,
-    /// or has ended meanwhile.
+    /// Handles a mount's request, even if the caller stops waiting. Returns `None` if the server is not running or
+    /// stops during the request.
     pub(super) async fn handle(&self, certificate: &str, incoming: Incoming) -> Option<Result<Answer, ServiceError>> {
         let role = if incoming.service == Service::Admin { Role::Admin } else { Role::Mount };
         let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role, name: certificate.into() });
@@ -164,7 +164,7 @@ impl MetadataServer {
         Ok(codec::decode(&answer.header).expect("a response"))
     }
 
-    /// All that was applied.
+    /// Returns a view of the applied state.
     pub(super) fn view(&self) -> Box<dyn ReadView + Send + Sync> {
         self.state.view()
     }
@@ -178,7 +178,7 @@ impl Drop for MetadataServer {
     }
 }
 
-/// Starts one life on the runtime of the caller.
+/// Starts the Raft group and the service on the caller's runtime.
 async fn start(
     data: std::path::PathBuf,
     log: Arc<LogDisk>,
@@ -195,7 +195,7 @@ async fn start(
     let store = Arc::new(StateStore::open(&data, Arc::new(open)).expect("the state opens"));
     let durable = store.clone();
     let log = MemoryLog::open(log, Arc::new(move || durable.engine().durable_index()));
-    // It has no other members to wait for. The log is never so long that a snapshot takes its place.
+    // The timeouts are short because the group has no other members. The log is never compacted into a snapshot.
     let [heartbeat, election_min, election_max] = [20, 60, 100].map(Duration::from_millis);
     let timings = GroupTimings {
         heartbeat,
@@ -222,7 +222,7 @@ async fn start(
     (group, service)
 }
 
-/// A network without anybody else in it.
+/// A transport that reaches no other server.
 struct Alone;
 
 #[async_trait]

@@ -129,7 +129,7 @@ impl MemoryCluster {
         })
     }
 
-    /// Starts the metadata server anew: the next leader knows no shared lease. Returns when it serves.
+    /// Restarts the metadata server, and returns when it serves requests. The new leader knows no shared leases.
     pub async fn change_leader(&self) {
         self.server.restart().await;
     }

@@ -90,12 +90,12 @@ fn client_settings() -> MetadataClientSettings {
     }
 }
 
-/// A mount of the cluster whose leases count already.
+/// Returns a mount of the cluster whose leases are already valid.
 pub async fn mount(cluster: &Arc<MemoryCluster>) -> Mount {
     mount_with(cluster, true).await
 }
 
-/// The same; it may make changes of names by itself.
+/// Like [`mount`]. With `delays_names`, the mount may perform namespace operations locally.
 pub async fn mount_with(cluster: &Arc<MemoryCluster>, delays_names: bool) -> Mount {
     mount_as(cluster, impatient(delays_names)).await
 }

@@ -99,7 +99,7 @@ impl Transport for Network {
             tokio::time::sleep(call.timeout).await;
             return Err(TransportError::NoAnswer { address, reason: "cut off".into() });
         }
-        // A server goes on when the client does not wait any more.
+        // A server finishes a request even if the client has stopped waiting.
         let served = tokio::spawn(async move {
             let reply = cluster.serve(certificate, address, &call, message).await;
             cluster.delay().await;
@@ -164,7 +164,7 @@ impl MemoryCluster {
         };
         let answer = match self.server.handle(certificate, incoming).await {
             Some(answer) => answer.map_err(|error| TransportError::Refused { address, error })?,
-            None => return Err(TransportError::Unreachable { address, reason: "it is started anew".into() }),
+            None => return Err(TransportError::Unreachable { address, reason: "the server is restarting".into() }),
         };
         let mut reply: MetadataReply = codec::decode(&answer.header).expect("an answer");
         self.note(&message, &reply);

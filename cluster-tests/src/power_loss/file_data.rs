@@ -1,6 +1,6 @@
-//! The bytes of one file: the durable file in the backing folder, and a scratch file that holds
-//! exactly the ranges that were not synced. Reads merge the two; a sync copies and forgets; a power
-//! loss forgets without copying, but for a random part.
+//! The data of one file. It consists of the durable file in the backing directory, and a scratch file that holds
+//! exactly the unsynced ranges. Reads merge the two. A sync copies the ranges to the durable file, and a power loss
+//! copies only a random part of them.
 
 use std::fs::File;
 use std::io;
@@ -16,9 +16,9 @@ use super::range_set::RangeSet;
 
 /// Bytes copied at once.
 const COPY_BYTES: u64 = 1 << 20;
-/// A scratch file that took more than this gives its space back at the next sync, in bytes.
+/// The next sync frees a scratch file to which more than this many bytes were written.
 const SCRATCH_KEPT_BYTES: u64 = 16 << 20;
-/// What a disk writes whole or not at all, in bytes.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 /// What the page cache writes back at once, in bytes.
 const PAGE_BYTES: u64 = 4096;
@@ -35,12 +35,12 @@ pub(super) struct FileData {
     size: u64,
     /// Bytes written to the scratch file since it was made.
     scratched: u64,
-    /// Last change of the bytes.
+    /// The time of the last change to the data.
     pub(super) modified: SystemTime,
 }
 
 impl FileData {
-    /// A file over its durable part, all in sync.
+    /// Wraps a durable file that has no unsynced changes.
     pub(super) fn new(
         durable: File,
         make_scratch: impl Fn() -> io::Result<File> + Send + Sync + 'static,
@@ -57,12 +57,12 @@ impl FileData {
         self.size
     }
 
-    /// The durable file, to give it a name.
+    /// Returns the durable file, so that it can be linked to a name.
     pub(super) fn durable(&self) -> &File {
         &self.durable
     }
 
-    /// Bytes that a power loss would take.
+    /// Returns the number of bytes that a power loss could destroy.
     pub(super) fn dirty_bytes(&self) -> u64 {
         self.dirty.total()
     }
@@ -135,8 +135,8 @@ impl FileData {
         Ok(())
     }
 
-    /// An fsync that fails, as Linux does it: nothing is written, and nothing is dirty any more, so that the
-    /// next one succeeds. Answers the pages that only the kernel's memory has from now on: offsets and bytes.
+    /// Simulates a failed fsync as on Linux. No data is written, but the pages are marked clean, so the next fsync
+    /// succeeds. Returns the offsets and contents of the pages that now exist only in the page cache.
     pub(super) fn fail_to_sync(&mut self) -> io::Result<Vec<(u64, Vec<u8>)>> {
         let mut pages = Vec::new();
         for range in self.dirty.all() {
@@ -154,8 +154,8 @@ impl FileData {
         Ok(pages)
     }
 
-    /// Power goes: of what is not synced each sector or page survives with the probability `keep`,
-    /// and so do the truncation and the new length. Answers bytes kept and lost.
+    /// Simulates a power loss. Each unsynced sector or page survives with the probability `keep`, and so do a
+    /// truncation and a new length. Returns the numbers of unsynced bytes that were kept and lost.
     pub(super) fn lose_power(&mut self, rng: &mut StdRng, keep: f64) -> io::Result<(u64, u64)> {
         let (mut kept, mut lost) = (0, 0);
         let unit = if rng.random_bool(0.5) { SECTOR_BYTES } else { PAGE_BYTES };

@@ -11,8 +11,8 @@ use super::contents::Contents;
 /// An errno.
 pub(super) type Error = i32;
 
-/// A directory's entries by name, and in the order of their making for listings: a cookie stays
-/// with its entry, so a listing goes on rightly while entries are removed.
+/// A directory's entries, indexed by name and, for listings, by creation order. An entry keeps its cookie, so a listing
+/// continues correctly while entries are removed.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     cookies: HashMap<OsString, u64>,

@@ -90,7 +90,7 @@ fn sqlite_keeps_every_transaction_when_anything_is_killed() {
             cluster.kill9_all(&names.collect::<Vec<_>>());
             cluster.up();
             if killed.contains(&"leader") {
-                // Its program has noticed nothing, and goes on.
+                // The writer must continue without noticing the failover.
                 wait_for_transactions(&printed, dice.random_range(most_transactions / 4..=most_transactions));
             }
             end(writer);

@@ -78,7 +78,8 @@ async fn start(data: PathBuf) -> Arc<MetadataGroup> {
     group
 }
 
-/// The server: says what it has, writes on if it is to, and ends as by kill -9. Not a test by itself.
+/// The child process that acts as the server, not a standalone test. It prints its state, writes more if `WRITES` is
+/// set, and kills itself with SIGKILL.
 #[test]
 fn group_child() {
     let Ok(data) = std::env::var(DATA) else { return };

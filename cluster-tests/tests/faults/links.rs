@@ -73,7 +73,7 @@ fn a_request_under_way_survives_a_new_address() {
             works.moved.notify_one();
         };
         let (answer, ()) = tokio::join!(call(server.local_address(), "under way"), moves);
-        assert_eq!(&answer.expect("the connection goes on").header[..], b"under way");
+        assert_eq!(&answer.expect("the connection survives").header[..], b"under way");
         server.shutdown(Duration::from_secs(1)).await;
     });
 }

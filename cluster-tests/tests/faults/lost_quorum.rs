@@ -1,5 +1,5 @@
-//! One of three metadata servers alive. Calls wait and then fail with ETIMEDOUT within
-//! the bound, an unmount returns soon, and work goes on when a second server comes back.
+//! Only one of three metadata servers is alive. Calls wait and then fail with ETIMEDOUT within the time limit, an
+//! unmount returns promptly, and work continues when a second server returns.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -85,7 +85,7 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
         back.go();
         let (result, took) = waiting.join().expect("the call does not panic");
         eprintln!("read across the return of a server: {result:?} after {took:?}");
-        result.expect("work goes on");
+        result.expect("work continues");
     });
     fs::write(mount.join("after"), b"after").expect("write");
     assert_eq!(fs::read(mount.join("after")).expect("read"), b"after");
@@ -107,8 +107,8 @@ fn calls_time_out_after_30_seconds_by_default() {
     assert!(default.is_some_and(|(_, value)| value.starts_with("30]")), "{help}");
 }
 
-/// Two of three metadata servers are lost with their disks. The third goes on alone with all that it has, and others can be
-/// added again.
+/// Two of three metadata servers are lost with their disks. The third continues alone with all its data, and other
+/// servers can be added again.
 #[test]
 fn the_last_server_goes_on_alone_if_somebody_decides_it() {
     let cluster = DevCluster::start();
@@ -142,7 +142,7 @@ fn the_last_server_goes_on_alone_if_somebody_decides_it() {
     cluster.prepare_start(&left).go();
     let bytes = wait_for("the file", Duration::from_secs(90), || fs::read(&file).ok());
     assert_eq!(bytes, vec![5; 700_000]);
-    fs::write(mount.join("new"), "it goes on").expect("write");
+    fs::write(mount.join("new"), "still works").expect("write");
     let mut listed = Command::new(program("cairnctl"));
     let listed = listed.args(["node", "list", "--data"]).arg(cluster.data()).output().expect("it starts");
     let listed = String::from_utf8(listed.stdout).expect("text");

@@ -1,5 +1,5 @@
-//! A server whose folder is gone: a chunk server is filled again by itself, a metadata server is
-//! replaced by a new member under a new number. Nothing that was acknowledged is lost.
+//! A server loses its data directory. A chunk server is refilled automatically, and a metadata server is replaced by a
+//! new member with a new node ID. No acknowledged data is lost.
 
 use std::fs;
 use std::time::Duration;

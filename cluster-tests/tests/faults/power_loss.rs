@@ -301,8 +301,8 @@ fn rocksdb_keeps_what_it_synced() {
     assert!(synced > 500);
 }
 
-/// Checks that all keys below `POWER_LOSS_SYNCED` are there, writes on, says how far it synced, and
-/// kills itself. Not a test by itself.
+/// A child process, not a standalone test. It checks that all keys below `POWER_LOSS_SYNCED` exist, writes more keys,
+/// prints how far it has synced, and kills itself.
 #[test]
 fn rocksdb_child() {
     let (Ok(path), Ok(synced)) = (std::env::var("POWER_LOSS_DB"), std::env::var("POWER_LOSS_SYNCED")) else { return };

@@ -1,5 +1,6 @@
-//! A mount that is stopped (SIGSTOP) while it holds leases: others go on within the time of a lease, and from then on it
-//! shows nothing of the past, stopped or continued (P6). It comes back by itself.
+//! A client is stopped (SIGSTOP) while it holds leases. Other clients can continue within the duration of a lease. From
+//! then on, its mount shows no stale data, whether the client is still stopped or has resumed (P6). The client recovers
+//! automatically.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{DevCluster, Stopped};
 
-/// Time of shared and of exclusive leases, and what a busy machine may add.
+/// The durations of shared and exclusive leases, and the margin for a busy machine.
 const SHARED: Duration = Duration::from_secs(1);
 const EXCLUSIVE: Duration = Duration::from_secs(10);
 const SLACK: Duration = Duration::from_secs(3);
-/// Longest time that a call takes when its mount goes on.
+/// The time limit for a call after its client has resumed.
 const BOUND: Duration = Duration::from_secs(45);
 
-/// What a call on the stopped mount shows: true is the present.
+/// A named call on the stopped mount. It returns true if it sees the current state.
 type Look = (&'static str, fn(&Path) -> io::Result<bool>);
 
 const LOOKS: &[Look] = &[
@@ -119,7 +120,7 @@ fn a_stopped_mount_holds_nobody_up_and_never_shows_the_past() {
     dirty.sync_all().expect("no other client has changed the file, so the buffered bytes are kept");
     assert_eq!(fs::read(other.join("dirty")).expect("read"), b"buffered");
 
-    // It comes back by itself, and programs go on.
+    // The client recovers automatically, and applications continue.
     dirty.write_all_at(b"committed now", 0).expect("write");
     dirty.sync_all().expect("fsync");
     assert_eq!(fs::read(other.join("dirty")).expect("read"), b"committed now");

@@ -60,7 +60,7 @@ async fn ask(transport: &QuicTransport, address: SocketAddr, service: Service) -
         service,
         request: RequestId::random(),
         timeout: Duration::from_secs(60),
-        // No message of any service: whoever gets past the door is told so.
+        // This is not a valid message of any service, so an authorized caller gets a decoding error.
         header: vec![0xff; 16].into(),
         payload: Vec::new(),
         version: Default::default(),

@@ -32,7 +32,7 @@ fn blocks(cluster: &DevCluster) -> u64 {
     cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum()
 }
 
-/// All metadata servers lose their disks, and the first of them begins anew.
+/// All metadata servers lose their disks, and the first of them is restored from the backup.
 fn lose_metadata(cluster: &DevCluster, backup: &Path) {
     let lost = ["meta1", "meta2", "meta3"].map(str::to_owned);
     cluster.kill9_all(&lost);
@@ -65,7 +65,7 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     lose_metadata(&cluster, &backup);
     wait_for("the files", FOUND_WITHIN, || tree::differences(&tree.source, &tree.copy).is_empty().then_some(()));
     assert!(!mount.join("later").exists(), "it was made after the backup");
-    fs::write(mount.join("new"), "it goes on").expect("write");
+    fs::write(mount.join("new"), "still works").expect("write");
 
     cairnctl(&["meta", "forget", "--data"], &[data, Path::new("1")]);
     fs::remove_dir_all(&tree.copy).expect("rm -r");

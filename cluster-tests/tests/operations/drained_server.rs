@@ -31,7 +31,7 @@ fn a_chunk_server_is_drained_and_removed_under_programs() {
     // So little data may have moved by now.
     let state = node(&cluster, "chunk1").expect("chunk1")["drain"]["state"].clone();
     assert!(state == "draining" || state == "drained", "{state}");
-    // Somebody waits, goes away, and waits again. Another leader goes on with it, too.
+    // The drain continues when the waiting command is killed and the leader changes.
     let mut waiting = cluster.command(&["node", "drain", "--wait", "chunk1"]).spawn().expect("cairnctl starts");
     tree::assert_same(&tree.source, &other.join("copy"), "while chunk1 is drained");
     cluster.kill9(&cluster.leader());

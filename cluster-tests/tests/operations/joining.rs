@@ -36,7 +36,7 @@ impl Machines {
         succeeded(&self.administrator(&["status"]));
     }
 
-    /// A chunk server gets the next certificate by itself, and uses it at the latest from its next start on.
+    /// A chunk server renews its certificate automatically, and uses the new one after its next start at the latest.
     fn renews_its_certificate(&mut self, machine: u8) {
         let name = format!("m{machine}-chunk");
         let config = self.path(&format!("m{machine}/etc/{name}.toml"));
@@ -152,7 +152,7 @@ fn machines_join_with_a_token_and_nothing_else() {
     let token = machines.token(&["--for", "mount", "--folder", "/shared", "--read-only"]);
     let listed = String::from_utf8(machines.administrator(&["token", "list"]).stdout).expect("text");
     assert!(listed.contains("/shared  read-only"), "{listed}");
-    // A name that somebody has opens what is that one's.
+    // A name that is in use is rejected, because it would give access to the other client's files.
     let taken = machines.command(6, &["join", &token, "--mount", "/x"]).args(["--name", "m5"]).output();
     assert!(!taken.expect("cairnctl starts").status.success());
     let reader = machines.mount(6, &token);

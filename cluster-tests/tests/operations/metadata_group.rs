@@ -115,7 +115,7 @@ fn the_metadata_group_grows_and_shrinks_under_programs() {
     let pauses = meter.stop();
     eprintln!("longest pause: {:?} ({}) of {} operations", pauses.longest, pauses.longest_was, pauses.operations);
 
-    // They do without one of them, whoever it is.
+    // The group tolerates the loss of any one member.
     cluster.kill9("meta3");
     tree.assert_same("with the two that have joined");
     fs::write(cluster.mount(1).join("after"), b"after").expect("write");

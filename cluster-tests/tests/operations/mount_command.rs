@@ -140,7 +140,7 @@ fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     let process = process_in(&text);
     fs::write(point.join("second"), vec![8; 100_000]).expect("write");
     umount(&point);
-    // It may have ended by itself.
+    // The process may have exited already.
     let _ = kill_process(Pid::from_raw(process).expect("not 0"), Signal::KILL);
     assert!(fs::read(whole.join("second")).expect("read") == vec![8; 100_000], "what was written is lost");
 }
@@ -295,8 +295,8 @@ fn a_folder_is_the_root_of_a_mount_wherever_it_goes() {
     assert_eq!(size(&point), size(&whole));
 
     fs::rename(whole.join("projects"), whole.join("renamed")).expect("rename");
-    fs::write(point.join("after"), b"it goes on").expect("write");
-    assert_eq!(fs::read(whole.join("renamed/a/after")).expect("read"), b"it goes on");
+    fs::write(point.join("after"), b"still works").expect("write");
+    assert_eq!(fs::read(whole.join("renamed/a/after")).expect("read"), b"still works");
     fs::remove_dir_all(whole.join("renamed/a")).expect("remove");
     let gone = wait_for("the removal to be seen", BOUND, || fs::write(point.join("file"), b"x").err());
     assert!(matches!(gone.raw_os_error(), Some(libc::ENOENT | libc::ESTALE)), "{gone}");

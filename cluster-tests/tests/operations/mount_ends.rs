@@ -1,5 +1,6 @@
-//! How a mount ends, as whoever started it sees it: 0 when somebody has unmounted it, an error with its reason after
-//! a fault, so that systemd starts it again. What programs pass to calls is no fault, and a lost session is no end.
+//! How a client's exit looks to the process that started it. The status is 0 after an unmount. After a fault, the
+//! client exits with an error and its reason, so that systemd restarts it. No argument of an application's call causes
+//! a fault, and a lost session does not end the client.
 
 use std::ffi::CStr;
 use std::fs::{self, File};
@@ -80,7 +81,7 @@ impl Drop for Own {
         if std::thread::panicking() {
             eprintln!("--- {}\n{}", self.log.display(), self.log());
         }
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
         let _ = unmount(&self.point, UnmountFlags::DETACH);

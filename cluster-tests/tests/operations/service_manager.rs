@@ -144,7 +144,7 @@ fn a_full_disk_ends_the_server_with_an_error() {
         server.0.try_wait().expect("its own child")
     });
     assert_eq!(ended.code(), Some(1), "a service manager starts it again");
-    // With room, it goes on.
+    // The server works again once there is free space.
     drop(filler);
     fs::remove_file(lone.path("data/filler")).expect("remove");
     let _server = lone.start(Command::new(program("cairn-meta")));

@@ -102,8 +102,8 @@ fn a_name_that_went_to_another_directory_is_not_believed_there() {
     }
 }
 
-/// Mount 2 replaces a file while mount 1, whose kernel has its name, renames it. The new name is made once, so whoever finds
-/// it finds the file that it stands for in the end.
+/// Mount 2 replaces a file while mount 1, whose kernel has cached the name, renames it. The new name is created only
+/// once, so every successful lookup of it must find the file that it finally refers to.
 #[test]
 fn a_renamed_name_never_stands_for_the_file_that_was_replaced_before() {
     let (_cluster, a, b) = two_mounts();

@@ -11,7 +11,7 @@ use rand::RngCore;
 
 const LOCAL: &str = "cairn_mount_local_read_bytes_total";
 const ALL: &str = "cairn_mount_get_bytes_total";
-/// Somebody who is neither root nor the servers' user.
+/// A user who is neither root nor the servers' user.
 const STRANGER: u32 = 54_321;
 
 /// Connects to each local socket of the chunk server with this address, also under the names of earlier releases. It

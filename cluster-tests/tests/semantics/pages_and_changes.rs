@@ -1,5 +1,5 @@
-//! Programs fill the kernel's pages of a file at all times while its bytes change in every way that passes those
-//! pages by. Whoever reads when such a call has returned is shown what it did.
+//! Applications continuously fill the page cache of a file while its data changes in every way that bypasses the cache.
+//! A read that starts after such a change has returned must see the change.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

@@ -93,7 +93,7 @@ fn fsx_finds_no_wrong_byte() {
     }
 }
 
-/// Runs `work` with a path that leads to two mounts in turn: whoever opens a file in it gets it from either.
+/// Runs `work` with a path that alternates between two mounts, so each open of a file below it may use either mount.
 fn on_two_mounts(cluster: &DevCluster, work: impl FnOnce(&Path) + Send) {
     let folders = [cluster.mount(1), cluster.add_mount()];
     let elsewhere = tempfile::tempdir().expect("a folder");

@@ -207,7 +207,7 @@ fn a_killed_mount_lets_programs_go_also_while_a_name_is_told() {
     said("waits");
     mount.kill().unwrap();
     let created = is_done.recv_timeout(SOON);
-    // By force: else what failed here would hang for ever.
+    // Force the unmount, because a failure of this test would otherwise hang forever.
     let _ = std::process::Command::new("umount").arg("-f").arg(&at).status();
     let _ = std::process::Command::new("umount").arg("-l").arg(&at).status();
     mount.wait().unwrap();
@@ -286,8 +286,8 @@ async fn pages_go_and_mapped_changes_come_before_they_do() {
 }
 
 /// Blocks this many invalidations on a locked page, and then invalidates the modified page of another file, which may
-/// start within `patience`. Returns the result of that invalidation and the stored contents of the other file.
-async fn invalidate_behind(blocked: usize, patience: Duration) -> (Option<InvalidateResult>, Vec<u8>) {
+/// start within `limit`. Returns the result of that invalidation and the stored contents of the other file.
+async fn invalidate_behind(blocked: usize, limit: Duration) -> (Option<InvalidateResult>, Vec<u8>) {
     let mounted = Mounted::new();
     mounted.shared.put("locked", 10, b"old");
     mounted.shared.put("mapped", 11, b"old");
@@ -302,8 +302,8 @@ async fn invalidate_behind(blocked: usize, patience: Duration) -> (Option<Invali
     let behind = async {
         // The blocked invalidations enter the queue first.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let mut result = pin!(mounted.notifier.invalidate_pages_unless_late(InodeId(11), Instant::now() + patience));
-        let in_time = tokio::time::timeout(patience, &mut result).await;
+        let mut result = pin!(mounted.notifier.invalidate_pages_unless_late(InodeId(11), Instant::now() + limit));
+        let in_time = tokio::time::timeout(limit, &mut result).await;
         mounted.shared.release();
         match in_time {
             Ok(result) => result,

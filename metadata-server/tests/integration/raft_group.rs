@@ -150,7 +150,7 @@ async fn a_wiped_server_is_replaced_under_a_new_id_and_not_believed_under_the_ol
     let lost = (0..3).find(|index| *index != leader).unwrap();
     std::fs::remove_dir_all(cluster.stop(lost).await).unwrap();
 
-    // Wiped and formatted anew under the old id: its life is another one, so nobody takes its word.
+    // A server that was wiped and formatted under its old ID has a new incarnation, so the others reject its messages.
     let mut impostor = cluster.members[lost].clone();
     impostor.incarnation = Incarnation::random();
     let transport = QuicTransport::with_tuning(&cluster.identity(&impostor.name), tuning()).unwrap();

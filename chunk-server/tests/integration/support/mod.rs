@@ -39,7 +39,7 @@ pub(crate) fn prepared(data: &Bytes) -> PreparedBlock {
     PreparedBlock::check(name_of(data), Encoding::Plain, data.len() as u32, data.clone()).expect("it is its name")
 }
 
-/// Options of a quiet store: no scrub, no flush by itself.
+/// Returns the options of a store that neither scrubs nor flushes in the background.
 pub(crate) fn quiet() -> StoreOptions {
     StoreOptions {
         reserve_bytes: Some(0),

@@ -209,7 +209,7 @@ impl MetadataHost {
         let running = self.running.clone();
         async move {
             if let Err(reason) = serve.await {
-                tracing::info!(%reason, "the program ends by itself");
+                tracing::info!(%reason, "the server exits");
                 *running.exit.lock() = Some(reason);
             }
         }

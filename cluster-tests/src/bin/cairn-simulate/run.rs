@@ -46,7 +46,7 @@ pub(crate) struct Run {
 /// A scheduled action.
 enum Next {
     Strike(usize),
-    Mend(usize),
+    EndFault(usize),
     /// A client whose session has ended is restarted.
     Renew(Node),
 }
@@ -59,7 +59,7 @@ impl Run {
         let mut agenda = BTreeMap::new();
         for (index, planned) in faults.iter().enumerate() {
             agenda.insert((planned.at, agenda.len()), Next::Strike(index));
-            agenda.insert((planned.until, agenda.len()), Next::Mend(index));
+            agenda.insert((planned.until, agenda.len()), Next::EndFault(index));
         }
         let (violations, renewing) = (Vec::new(), BTreeSet::new());
         Self { world, dice, faults, violations, snapshot_admin: None, agenda, renewing, bound: WORK_BOUND }
@@ -84,7 +84,7 @@ impl Run {
         while let Some(entry) = self.agenda.first_entry().filter(|entry| entry.key().0 <= self.world.now) {
             match entry.remove() {
                 Next::Strike(index) => self.world.strike(&self.faults[index].fault),
-                Next::Mend(index) => self.world.mend(&self.faults[index].fault),
+                Next::EndFault(index) => self.world.end_fault(&self.faults[index].fault),
                 Next::Renew(node) => {
                     self.renewing.remove(&node);
                     if self.world.is_fenced(node) {
@@ -125,7 +125,7 @@ impl Run {
     pub(crate) fn suffer(&mut self, faults: &[Fault], nanos: u64) -> Result<(), Over> {
         faults.iter().for_each(|fault| self.world.strike(fault));
         let passed = self.pass(nanos);
-        faults.iter().for_each(|fault| self.world.mend(fault));
+        faults.iter().for_each(|fault| self.world.end_fault(fault));
         passed
     }
 

@@ -31,7 +31,7 @@ const REMEMBERED: usize = 48;
 pub(crate) const MAX_CELLS: u32 = 20;
 
 /// The number of recent writes that may be repeated, and the fraction of writes that repeat one.
-const LATELY: usize = 24;
+const RECENT: usize = 24;
 const REPEATED: f64 = 0.1;
 /// The number of contents after `write_few_contents`, and the fraction of writes that use one of them.
 const FEW: u32 = 12;
@@ -94,7 +94,7 @@ struct State {
     phase: Phase,
     last_value: Value,
     /// The value and the cell count of each recent write.
-    lately: VecDeque<(Value, u32)>,
+    recent: VecDeque<(Value, u32)>,
     /// The contents that most writes use after `write_few_contents`.
     few: Vec<(Value, u32)>,
     /// The content that all programs store in each round.
@@ -122,7 +122,7 @@ impl Workload {
         let state = State {
             phase: Phase::Work,
             last_value: 0,
-            lately: VecDeque::new(),
+            recent: VecDeque::new(),
             few: Vec::new(),
             shared: BTreeMap::new(),
             activity: Activity::Anything,
@@ -209,15 +209,15 @@ impl Workload {
             return state.few[dice.random_range(0..state.few.len())];
         }
         if dice.random_bool(REPEATED)
-            && let Some(again) = state.lately.get(dice.random_range(0..LATELY))
+            && let Some(again) = state.recent.get(dice.random_range(0..RECENT))
         {
             return *again;
         }
         state.last_value += 1;
         let new = (state.last_value, cells);
-        state.lately.push_back(new);
-        if state.lately.len() > LATELY {
-            state.lately.pop_front();
+        state.recent.push_back(new);
+        if state.recent.len() > RECENT {
+            state.recent.pop_front();
         }
         new
     }

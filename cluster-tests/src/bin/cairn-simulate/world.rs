@@ -294,8 +294,8 @@ impl World {
     }
 
     /// Ends a fault.
-    pub(crate) fn mend(&mut self, fault: &Fault) {
-        self.network.note("mended", &[], format!("{fault:?}").as_bytes());
+    pub(crate) fn end_fault(&mut self, fault: &Fault) {
+        self.network.note("fault ended", &[], format!("{fault:?}").as_bytes());
         match fault {
             Fault::Crash { node, .. } | Fault::LoseClient { node } | Fault::KillSupervised { node } => self.boot(*node),
             Fault::CrashLeader { .. } => (0..self.layout.metadata).for_each(|node| self.boot(node)),

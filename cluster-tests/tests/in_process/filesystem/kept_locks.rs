@@ -1,4 +1,5 @@
-//! Locks that a mount gives by itself while it holds the file exclusively: programs of two mounts cannot tell.
+//! A mount grants locks locally while it holds the file's exclusive lease. Applications on two mounts must not notice
+//! any difference.
 
 use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::harness::Seed;
@@ -52,7 +53,7 @@ async fn two_mounts_lock_as_one_table_would() {
     for step in 0..1500 {
         if dice.random_ratio(1, 40) {
             at = dice.random_range(0..2);
-            // Whoever writes alone for a while gets the exclusive lease.
+            // A mount that is the only writer for a while gets the exclusive lease.
             write(&mounts[at].filesystem, handles[at], 0, b"x").await;
         }
         let at = if dice.random_ratio(1, 20) { 1 - at } else { at };
@@ -79,7 +80,7 @@ async fn two_mounts_lock_as_one_table_would() {
     }
 }
 
-/// A lock costs the cluster nothing while nobody else is there, and is known as soon as somebody is.
+/// A lock needs no request while only one mount uses the file. The cluster learns of it as soon as a second mount does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_are_told_when_another_mount_comes() {
     let cluster = MemoryCluster::start().await;

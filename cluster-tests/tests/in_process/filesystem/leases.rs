@@ -519,7 +519,7 @@ async fn the_kernel_keeps_no_pages_for_a_writer_who_is_not_alone() {
     let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
     let (inode, handle) = create(&a, "file").await;
     assert_ne!(a.handle(handle).unwrap().pages, KernelPages::Bypass, "nobody else has it");
-    // Whoever has just given the lease up gets it only after a pause.
+    // A mount that has just released the lease gets it again only after a pause.
     let other = b.open(caller(), inode, read_write()).await.unwrap();
     let again = a.open(caller(), inode, read_write()).await.unwrap();
     let pages = [b.handle(other).unwrap().pages, a.handle(again).unwrap().pages];
@@ -719,8 +719,8 @@ async fn setgid_stays_for_members_of_the_group() {
     }
 }
 
-/// What was never committed goes with the last name. Whoever asked before that must not be told of the file
-/// as the cluster had it.
+/// Uncommitted data is discarded with the file's last name. A lookup that began before the removal must still show that
+/// data, not the older state that the cluster had.
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_a_removal_overtakes_shows_what_was_written() {
     let cluster = MemoryCluster::start().await;

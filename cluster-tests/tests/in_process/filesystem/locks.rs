@@ -110,7 +110,7 @@ async fn a_holder_that_does_not_respond_keeps_its_lock() {
     }
 }
 
-/// The call has failed with ETIMEDOUT, so the program goes on without the lock.
+/// The call has failed with ETIMEDOUT, so the application continues without the lock.
 #[tokio::test(start_paused = true)]
 async fn a_lock_that_comes_too_late_is_given_back() {
     let (cluster, one, two, inode, handle) = two_mounts().await;
@@ -155,7 +155,7 @@ async fn a_wait_ends_with_the_lock_or_by_an_interruption() {
     assert_eq!(refused, Err(ClientError::Fs(FsError::Locked)));
     let soon = tokio::time::sleep(Duration::from_millis(30));
     assert_eq!(two.filesystem.lock_waiting(request(), 0, wanted, soon).await, Ok(Locked::Interrupted));
-    assert!(!two.filesystem.concerns_locks(inode), "it has nothing to give back");
+    assert!(!two.filesystem.concerns_locks(inode), "it has nothing to release");
     let never = std::future::pending();
     let unlock = async {
         tokio::time::sleep(Duration::from_millis(30)).await;

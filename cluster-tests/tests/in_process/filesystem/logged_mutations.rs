@@ -1,5 +1,5 @@
-//! Changes that a mount makes by itself and tells of later: programs see what the cluster will come to, and other mounts see
-//! them as soon as they look.
+//! Delegated mutations, which a mount performs locally and commits later. Applications see the state that the cluster
+//! will reach, and other mounts see the changes as soon as they access them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const NAMES: u32 = 12;
 /// Names that are made further apart do not count together.
 const TOGETHER: Duration = Duration::from_secs(1);
 
-/// A directory in which the mount makes changes by itself.
+/// Creates a directory in which the mount performs mutations locally.
 async fn own_directory(mount: &Mount, text: &str) -> InodeId {
     let made = mount.filesystem.make_node(caller(), InodeId::ROOT, name(text), NewNode::Directory, 0o755).await;
     until("inode numbers are reserved", || mount.filesystem.performs_mutations_locally()).await;
@@ -206,7 +206,7 @@ async fn another_mount_sees_at_once_what_was_made_here() {
         assert_eq!(file.kind, NodeKind::File);
         at = looker.lookup(caller(), at, name("folder")).await.expect("it was made before").inode;
     }
-    assert!(begun.elapsed() < Duration::from_secs(5), "each directory was recalled by itself: {:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(5), "each directory was recalled separately: {:?}", begun.elapsed());
 }
 
 /// The answer to a flush says how many names the file had when it was stored.

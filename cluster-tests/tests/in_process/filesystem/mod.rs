@@ -1,5 +1,5 @@
-//! The mount without a kernel, on the real namespace and leader: what it answers, caches, keeps and gives back, with
-//! messages that are late or lost and calls that fail.
+//! Tests of the client without a kernel, against the real namespace and leader. They check what the client answers,
+//! caches, holds and releases when messages are late or lost and calls fail.
 
 mod access_times;
 mod acknowledged;

@@ -10,7 +10,7 @@ use cairn_proto::protocol::metadata::NewNode;
 
 /// More than fit on a page.
 const FILES: usize = 2500;
-/// For some pages, and the first names that are looked up by themselves.
+/// This allows for a few pages, and for the first names, which are looked up individually.
 const REQUESTS_MAX: u64 = 12;
 
 fn text(number: usize) -> String {

@@ -1,5 +1,5 @@
-//! What an open registers with the cluster, and that it is given back: a file without a name stays for as long as
-//! the cluster believes that somebody has it open.
+//! Tests what an open registers with the cluster, and that the registration is released. An unlinked file exists for as
+//! long as the cluster believes that a client has it open.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

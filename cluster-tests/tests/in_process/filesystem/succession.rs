@@ -1,5 +1,5 @@
-//! A mount whose session was ended goes on with another: what programs have open stays where that is safe, and they are
-//! told once of what was lost.
+//! A mount whose session has ended continues with a new one. Open files stay usable where that is safe, and
+//! applications get one error for lost changes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -356,9 +356,9 @@ async fn unflushed_data_is_committed_by_itself() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount(&cluster).await.filesystem;
     let (inode, handle) = create(&filesystem, "background").await;
-    write(&filesystem, handle, 0, b"by itself").await;
+    write(&filesystem, handle, 0, b"unflushed").await;
     assert!(cluster.contents(inode).is_empty(), "the exclusive lease lets it wait");
-    until("the flush interval", || cluster.contents(inode) == b"by itself").await;
+    until("the flush interval", || cluster.contents(inode) == b"unflushed").await;
 }
 
 #[tokio::test(start_paused = true)]

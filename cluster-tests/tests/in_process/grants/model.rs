@@ -21,7 +21,7 @@ pub(super) struct Terms {
 pub(super) enum Place {
     Inside,
     Outside,
-    /// It has no name, and somebody has it open.
+    /// The inode has no name, but is still open.
     Unlinked,
 }
 

@@ -244,7 +244,7 @@ fn on_two(seen: &mut Seen, one: &Path, two: &Path) {
     let mapping = Mapping::shared(&own, 40_000);
     mapping.store(10_000, 2);
     seen.code("msync", mapping.sync());
-    // Whoever uses the file next on another mount makes this one write back what is mapped.
+    // The next access from another mount makes this mount write back the mapped pages.
     mapping.store(2, 7);
     let theirs = open(&there, libc::O_RDWR, 0).expect("open");
     seen.is("read there without msync", byte(&theirs, 2));

@@ -241,7 +241,7 @@ pub(crate) fn child(seen: &mut Seen, folder: &Path, user: Option<User>, work: im
     }
 }
 
-/// The same where the process must end by itself.
+/// Like `child`, but asserts that the process exits normally.
 pub(crate) fn as_user(seen: &mut Seen, folder: &Path, user: User, work: impl FnOnce(&mut Seen)) {
     let end = child(seen, folder, Some(user), work);
     assert_eq!(end, "exit 0");

@@ -1,4 +1,4 @@
-//! Files and directories that have lost their last name while somebody uses them, on one mount and on two.
+//! Files and directories that lose their last name while they are in use, on one mount and on two.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -244,7 +244,7 @@ pub(super) fn kill_of_the_mount_that_unlinked(cluster: &DevCluster) {
     kept.sync_all().expect("fsync");
     assert_eq!(kept.metadata().expect("fstat").len(), 4_000_000);
     check("after a write");
-    // Mounted anew, which ends the session of the dead: the file goes with the last that has it open, not now.
+    // Remounting ends the dead client's session. The file must survive until its last user closes it.
     cluster.up();
     check("when the session of the dead has ended");
     assert!(!one.join("shared").exists());

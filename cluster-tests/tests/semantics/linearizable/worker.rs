@@ -1,4 +1,4 @@
-//! A program on one mount: random calls on names, and on files that it opens anew or keeps open.
+//! A program on one mount that makes random calls on names, and on files that it reopens or keeps open.
 //!
 //! The tree is small, so that everybody meets: the root holds files and directories, these hold files and
 //! directories, and the innermost hold files. A name is always of the same kind, and a directory never

@@ -11,7 +11,7 @@ use super::{TIMEOUT, file, two_lockers};
 /// How long a wait through the loss of a leader may take on an idle machine.
 const FAILOVER: Duration = Duration::from_secs(10);
 
-/// The mount of a holder dies with its session, and only then the lock goes.
+/// When the lock holder's client is killed, its locks are released only after its session has ended.
 #[test]
 fn kill_of_a_mount_frees_its_locks_when_its_session_ends() {
     kill_the_mount_of_a_holder(TIMEOUT);
@@ -48,7 +48,7 @@ fn kill_the_mount_of_a_holder(margin: Duration) {
     assert!(took > SESSION_TIMEOUT / 3, "{took:?}: nobody knew yet that the mount is dead");
 }
 
-/// Whoever mounts the same point of the same host again is in the place of the dead one.
+/// A new client for the same mount point on the same host replaces the dead one.
 #[test]
 fn a_mount_that_is_started_anew_frees_the_locks_of_the_dead_one() {
     // The session of the dead mount cannot time out during the test.
@@ -62,12 +62,13 @@ fn a_mount_that_is_started_anew_frees_the_locks_of_the_dead_one() {
     let begun = Instant::now();
     cluster.up();
     assert_eq!(b.answer(TIMEOUT).as_deref(), Some("ok"));
-    eprintln!("locks: free {:?} after the dead mount was started anew", begun.elapsed());
-    // The open file of the dead mount is no way to the new one.
+    eprintln!("locks: free {:?} after the dead mount was restarted", begun.elapsed());
+    // A file that was opened on the dead mount gives no access to the new mount.
     a.refused("flock f sh try", libc::ENOTCONN);
 }
 
-/// The leader dies while a lock is held and others wait: the lock stays, and the waits end as ever.
+/// The leader dies while locks are held and other processes wait for them. The locks stay held, and the waiters get
+/// them normally after they are released.
 #[test]
 fn locks_and_waits_outlive_the_leader() {
     kill_the_leader_during_waits(TIMEOUT, TIMEOUT);
@@ -105,7 +106,7 @@ fn kill_the_leader_during_waits(killed_within: Duration, woken_within: Duration)
     c.refused("flock f sh try", libc::EAGAIN);
 }
 
-/// Nobody gets a lock that somebody has, whoever leads.
+/// Locks stay mutually exclusive across leader changes.
 #[test]
 fn nothing_is_lost_under_a_lock_while_leaders_die() {
     let cluster = DevCluster::start();

@@ -83,7 +83,7 @@ fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
     a.refused("posix f rd 9 1 try", KEPT_OUT);
     b.expect("close h", "ok");
     a.expect("posix f rd 9 1 try", "ok");
-    // Nobody could end such a wait, so it ends by itself.
+    // Such a wait cannot be interrupted, so it times out.
     drop(b);
     let short = Inside::start(&cluster, CALL);
     let (mut b, open) = (Locker::start(), format!("open f w {}", short.point.join("g").display()));

@@ -390,7 +390,7 @@ async fn authorities_change_while_programs_run() {
     tokio::spawn(server.clone().follow(LOOK));
     tokio::spawn(client.clone().follow(LOOK));
     let serving = QuicServer::serve_with(local(0), &server, Arc::new(Echo::default()), tuning()).unwrap();
-    // A new transport shakes hands anew; the identity is the one that runs.
+    // A new transport performs a new handshake, which uses the current identity.
     let works = async || {
         let transport = QuicTransport::with_tuning(&client, tuning()).unwrap();
         transport.call(serving.local_address(), call(Service::Metadata, "", vec![])).await

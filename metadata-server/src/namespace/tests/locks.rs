@@ -1,4 +1,5 @@
-//! Locks in the state machine: against a model that keeps every byte by itself, and what ends them.
+//! Tests the locks in the state machine against a model that tracks every byte separately, and tests what releases
+//! them.
 
 use std::collections::BTreeMap;
 

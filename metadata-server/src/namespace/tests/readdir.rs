@@ -1,5 +1,5 @@
-//! A reader that takes a directory page by page while others change it meets every name that is
-//! there all the time exactly once, and everything else at most once for each time it was made.
+//! A reader lists a directory page by page while the directory changes. It sees each name that exists throughout
+//! exactly once, and any other name at most once for each time that the name was created.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,9 +38,9 @@ fn name(number: u8) -> String {
 struct Reader {
     machine: Machine,
     session: SessionId,
-    /// Names there now.
+    /// The names that exist now.
     present: BTreeSet<String>,
-    /// Names there since the reader began.
+    /// The names that have existed continuously since the listing began.
     stayed: BTreeSet<String>,
     seen: BTreeMap<String, u32>,
     made: BTreeMap<String, u32>,
@@ -146,7 +146,7 @@ proptest! {
             Reader { machine, session, present, stayed, seen, made, after: 0, up_to: u64::MAX, done: true };
         before.iter().for_each(|step| reader.step(step));
         if bounded {
-            // As an opendir that shows nothing newer than itself.
+            // This imitates an opendir that shows no entries created after it.
             let query =
                 Query::ReadDirectory { inode: InodeId::ROOT, after: 0, up_to: 0, limit: 1, attributes: false };
             let Ok(QueryResult::Entries { last_cookie, .. }) = reader.machine.ask(query) else { panic!() };

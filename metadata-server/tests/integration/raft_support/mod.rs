@@ -277,7 +277,7 @@ impl Cluster {
         self.nodes[index] = Some(self.start_node(member, data, members).await);
     }
 
-    /// Cuts a server off from all others, or mends that.
+    /// Cuts a server off from all others, or reconnects it.
     pub(crate) fn isolate(&self, index: usize, cut: bool) {
         let own = self.members[index].address;
         let mut cuts = self.cuts.0.lock();

@@ -258,7 +258,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a mount that has adopted the leader's lease epoch. It sends no further keep-alives by itself.
+    /// Returns a mount that has adopted the leader's lease epoch. It sends no further keep-alives automatically.
     pub(crate) async fn renewed_mount(&self, name: &str) -> Arc<Mount> {
         let mount = Arc::new(self.mount(name).await);
         until("a renewal", || async { mount.keep_alive().await.unwrap().then_some(()) }).await;

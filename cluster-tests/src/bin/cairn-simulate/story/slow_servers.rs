@@ -29,7 +29,7 @@ fn slow_down(run: &mut Run, node: Node, length: u64) -> Result<(), Over> {
         run.pass(TURN.0)?;
         run.world.strike(&stop);
         let passed = run.pass(TURN.1 - TURN.0);
-        run.world.mend(&stop);
+        run.world.end_fault(&stop);
         passed?;
     }
     Ok(())

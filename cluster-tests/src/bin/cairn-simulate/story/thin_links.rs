@@ -26,7 +26,7 @@ pub(super) fn play(run: &mut Run) -> Result<(), Over> {
         let thin = Fault::ThinLink { node, bytes_per_second };
         run.world.strike(&thin);
         let passed = run.pass(seconds * SECOND);
-        run.world.mend(&thin);
+        run.world.end_fault(&thin);
         passed?;
     }
     run.pass(2 * SECOND)

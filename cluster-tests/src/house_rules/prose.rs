@@ -25,9 +25,11 @@ pub fn retired_in_document(path: &str, text: &str) -> Vec<String> {
     text.lines().enumerate().flat_map(|(index, line)| faults(path, index, line, "")).collect()
 }
 
-/// Returns a message for each retired phrase in the comments and strings of production code.
+/// Returns a message for each retired phrase in the comments and strings of a source file. Test code is checked only in
+/// `cluster-tests`.
 pub fn retired_in_source(file: &SourceFile) -> Vec<String> {
-    let lines = file.lines.iter().enumerate().filter(|(_, line)| !line.is_test);
+    let checks_tests = file.path.starts_with("cluster-tests/");
+    let lines = file.lines.iter().enumerate().filter(|(_, line)| checks_tests || !line.is_test);
     lines.flat_map(|(index, line)| faults(&file.path, index, &line.text, &line.code)).collect()
 }
 
@@ -55,5 +57,13 @@ mod tests {
         let count = |text: &str| retired_in_source(&SourceFile::parse("x/src/y.rs", text)).len();
         assert_eq!(count("//! It waits for ever.\nfn f() { say(\"begins anew\"); }\n"), 2);
         assert_eq!(count("//! Doc.\nfn mend() { begin_anew(); }\n"), 0);
+    }
+
+    #[test]
+    fn test_code_counts_only_in_cluster_tests() {
+        let text = "//! Doc.\n#[cfg(test)]\nmod tests {\n    // It waits for ever.\n}\n";
+        let count = |path: &str| retired_in_source(&SourceFile::parse(path, text)).len();
+        assert_eq!(count("cluster-tests/src/y.rs"), 1);
+        assert_eq!(count("x/src/y.rs"), 0);
     }
 }

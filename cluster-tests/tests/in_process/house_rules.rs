@@ -410,8 +410,9 @@ fn one_term_names_a_concept() {
 #[test]
 fn the_product_and_its_manual_use_no_retired_phrase() {
     let sources = sources();
-    let product = sources.iter().filter(|file| !file.path.starts_with("cluster-tests/"));
-    let mut faults: Vec<String> = product.flat_map(retired_in_source).collect();
+    // This file lists the retired phrases.
+    let checked = sources.iter().filter(|file| file.path != "cluster-tests/src/house_rules/prose.rs");
+    let mut faults: Vec<String> = checked.flat_map(retired_in_source).collect();
     for directory in ["", "docs", "docs/design", "docs/operations"] {
         let paths = std::fs::read_dir(root().join(directory)).expect("a directory");
         let paths = paths.map(|entry| entry.expect("an entry").path());

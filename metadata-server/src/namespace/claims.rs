@@ -50,8 +50,8 @@ pub(super) fn claimed(
     Ok(read::inode(view, id)?.map(|inode| (claim, inode)))
 }
 
-/// Returns whether a session has a claim on an inode, and another session has changed or locked the inode since, or may
-/// be buffering changes to it now.
+/// Returns whether a session has a claim on an inode, and another session has changed, removed or locked the inode
+/// since, or may be buffering changes to it now.
 pub(super) fn is_broken(view: &dyn ReadView, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
     let Some((claim, inode)) = claimed(view, session, id)? else { return Ok(false) };
     Ok(!claim.is_intact(&inode) || read::exclusive_holder(view, id)?.is_some_and(|holder| holder != session))
@@ -73,7 +73,7 @@ pub fn refuses(view: &dyn ReadView, session: SessionId, mutation: &Mutation) -> 
         }
         Mutation::SetLock { lock, .. } => {
             let claim = claimed(view, session, lock.inode)?;
-            Ok(claim.is_some_and(|(claim, _)| claim.was_locked || claim.was_leased))
+            Ok(claim.is_some_and(|(claim, _)| !claim.covers_locks()))
         }
         _ => Ok(false),
     }

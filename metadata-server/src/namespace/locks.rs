@@ -4,16 +4,44 @@
 use std::ops::ControlFlow;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::locks::{HeldLock, LockRange, LockRequest};
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
 
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
-use super::records::{self, Lock};
+use super::records::{self, Claim, Lock};
 use crate::storage::{ReadView, StorageError};
 
 /// Returns all locks on a file, grouped by owner.
 pub fn held(view: &dyn ReadView, inode: InodeId) -> Result<Vec<HeldLock>, StorageError> {
     scan(view, keys::locks(inode))
+}
+
+/// Returns the locks that a request must respect. These are the recorded locks, and a write lock on the whole file for
+/// each silent client that may have granted locks locally. The latter do not apply to a `requester` that is such a
+/// client itself, because it must be able to report its locks.
+pub(crate) fn in_effect(
+    view: &dyn ReadView,
+    inode: InodeId,
+    requester: Option<SessionId>,
+) -> Result<Vec<HeldLock>, StorageError> {
+    let (mut locks, silent) = (held(view, inode)?, possible_lock_holders(view, inode)?);
+    if requester.is_none_or(|requester| !silent.contains(&requester)) {
+        let (owner, range) = (LockOwner { kind: LockKind::Unseen, id: u64::MAX }, LockRange::WHOLE);
+        locks.extend(silent.into_iter().map(|session| HeldLock { session, owner, range, write: true, pid: 0 }));
+    }
+    Ok(locks)
+}
+
+/// Returns the live sessions that may have granted locks on a file under a lease that is now a claim.
+fn possible_lock_holders(view: &dyn ReadView, id: InodeId) -> Result<Vec<SessionId>, StorageError> {
+    let mut holders = Vec::new();
+    for session in read::claimants(view, id)? {
+        let claim = read::plain::<Claim>(view, &keys::claim(session, id))?;
+        if claim.is_some_and(|claim| claim.covers_locks()) && view.get(&keys::session(session))?.is_some() {
+            holders.push(session);
+        }
+    }
+    Ok(holders)
 }
 
 /// Returns the locks that one session has on a file.
@@ -40,7 +68,7 @@ pub(crate) fn conflicting_lock(
     session: SessionId,
     lock: &LockRequest,
 ) -> Result<Option<HeldLock>, StorageError> {
-    let held = held(view, lock.inode)?;
+    let held = in_effect(view, lock.inode, Some(session))?;
     Ok(held.into_iter().filter(|other| other.blocks(session, lock)).min_by_key(|other| other.range.start))
 }
 

@@ -78,6 +78,11 @@ pub(crate) fn exclusive_holder(view: &dyn ReadView, id: InodeId) -> Result<Optio
     Ok(plain::<Number>(view, &keys::exclusive(id))?.map(|session| SessionId(session.0)))
 }
 
+/// Returns the sessions that have a claim on an inode.
+pub(crate) fn claimants(view: &dyn ReadView, id: InodeId) -> Result<Vec<SessionId>, StorageError> {
+    Ok(plain::<records::Claimants>(view, &keys::claimants(id))?.unwrap_or_default().0)
+}
+
 /// Returns the directory entry for a name, if it exists.
 pub(crate) fn entry(view: &dyn ReadView, parent: InodeId, name: &[u8]) -> Result<Option<Entry>, StorageError> {
     Ok(latest(view, &keys::entry(parent, name))?.map(|(_, entry)| entry))

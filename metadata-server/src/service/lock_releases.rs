@@ -32,7 +32,7 @@ pub(super) async fn expire_silent_holders(
     session: SessionId,
     lock: &LockRequest,
 ) -> Result<Vec<HeldLock>, ServiceError> {
-    let held = locks::held(&*context.group.view(), lock.inode).map_err(broken)?;
+    let held = locks::in_effect(&*context.group.view(), lock.inode, Some(session)).map_err(broken)?;
     let conflicting = held.iter().filter(|held| held.session != session && held.blocks(session, lock));
     let holders: BTreeSet<SessionId> = conflicting.map(|held| held.session).collect();
     for holder in holders {

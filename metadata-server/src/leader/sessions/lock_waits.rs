@@ -33,7 +33,7 @@ impl LockWaits {
     fn check(&self, context: &Context, inode: InodeId) {
         let mut state = self.state.lock();
         let view = context.group.view();
-        match state.queue.next_turns(inode, context.clock.monotonic(), &|inode| locks::held(&*view, inode)) {
+        match state.queue.next_turns(inode, context.clock.monotonic(), &|inode| locks::in_effect(&*view, inode, None)) {
             Ok(woken) => {
                 for poll in woken.iter().filter_map(|ticket| state.polls.get(ticket)) {
                     poll.notify_one();
@@ -132,7 +132,7 @@ impl LockPoll<'_> {
             return Err(ServiceError::SessionFenced { session });
         }
         let now = context.clock.monotonic();
-        state.queue.wait(self.ticket, lock, now, &|inode| locks::held(&*view, inode)).map_err(broken)
+        state.queue.wait(self.ticket, lock, now, &|inode| locks::in_effect(&*view, inode, None)).map_err(broken)
     }
 
     /// Waits until it may be the waiter's turn.

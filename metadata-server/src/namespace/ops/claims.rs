@@ -11,7 +11,7 @@ use crate::namespace::fault::Fault;
 use crate::namespace::records::{Claim, Claimants, Inode, Lapse, Marker, Open};
 use crate::namespace::state::State;
 use crate::namespace::{keys, plan, read};
-use crate::storage::{ReadView, StorageError};
+use crate::storage::StorageError;
 
 /// Gives a session a claim on the current state of an inode, unless it has one already.
 pub(super) fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
@@ -22,15 +22,11 @@ pub(super) fn add(state: &mut State<'_, '_>, session: SessionId, id: InodeId) ->
     if !claims::has_any(state.view(), session)? {
         state.put(keys::lapse(session), &Lapse { since: CommitSequence(state.sequence.0 - 1), has_conflict: false });
     }
-    let mut sessions = claimants(state.view(), id)?;
+    let mut sessions = read::claimants(state.view(), id)?;
     sessions.push(session);
     state.put(keys::claimants(id), &Claimants(sessions));
     state.put(keys::claim(session, id), &Claim::on(&inode));
     Ok(())
-}
-
-fn claimants(view: &dyn ReadView, id: InodeId) -> Result<Vec<SessionId>, StorageError> {
-    Ok(read::plain::<Claimants>(view, &keys::claimants(id))?.unwrap_or_default().0)
 }
 
 fn remove(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
@@ -38,7 +34,7 @@ fn remove(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<
         return Ok(());
     }
     state.delete(keys::claim(session, id));
-    let mut sessions = claimants(state.view(), id)?;
+    let mut sessions = read::claimants(state.view(), id)?;
     sessions.retain(|other| *other != session);
     match sessions.is_empty() {
         true => state.delete(keys::claimants(id)),
@@ -68,24 +64,43 @@ pub(super) fn remove_all(state: &mut State<'_, '_>, session: SessionId) -> Resul
 /// after a recall, and the locks that the new holder grants locally would be unknown. The claims of an expired session
 /// prevent nothing, because its client may never return.
 pub(super) fn admit_lease(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
-    let sessions = claimants(state.view(), id)?;
+    let sessions = read::claimants(state.view(), id)?;
     for claimant in &sessions {
         let is_live = state.view().get(&keys::session(*claimant))?.is_some();
         if *claimant == session || (is_live && !claims::is_broken(state.view(), *claimant, id)?) {
             return Ok(false);
         }
     }
-    contest(state, sessions, id, |claim| claim.was_leased = true).map(|()| true)
+    update(state, sessions, id, |claim| claim.was_leased = true).map(|()| true)
 }
 
 /// Records in the claims of all other sessions that `session` has locked a file.
 pub(super) fn note_lock(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
-    let mut others = claimants(state.view(), id)?;
+    let mut others = read::claimants(state.view(), id)?;
     others.retain(|claimant| *claimant != session);
-    contest(state, others, id, |claim| claim.was_locked = true)
+    update(state, others, id, |claim| claim.was_locked = true)
 }
 
-fn contest(
+/// Records in the claims of all other sessions on a directory that a mutation of `session` has removed a name. The
+/// directory would otherwise look as if nobody had used that name.
+pub(super) fn note_removal(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    mutation: &Mutation,
+) -> Result<(), StorageError> {
+    let (Mutation::Unlink { parent, name }
+    | Mutation::RemoveDirectory { parent, name }
+    | Mutation::RemoveIf { parent, name, .. }
+    | Mutation::Rename { parent, name, .. }) = mutation
+    else {
+        return Ok(());
+    };
+    let mut others = read::claimants(state.view(), *parent)?;
+    others.retain(|claimant| *claimant != session);
+    update(state, others, *parent, |claim| claim.note_removal(name))
+}
+
+fn update(
     state: &mut State<'_, '_>,
     sessions: Vec<SessionId>,
     id: InodeId,
@@ -93,7 +108,7 @@ fn contest(
 ) -> Result<(), StorageError> {
     for session in sessions {
         let Some((before, _)) = claimed(state.view(), session, id)? else { continue };
-        let mut claim = before;
+        let mut claim = before.clone();
         change(&mut claim);
         if claim != before {
             state.put(keys::claim(session, id), &claim);
@@ -115,7 +130,11 @@ pub(super) fn perform_under_claims(
     }
     let before = target(mutation).map(|id| Ok::<_, StorageError>((id, claimed(state.view(), session, id)?)));
     let before = before.transpose()?;
+    let removed_before = state.affected.last_names.clone();
     let result = perform(state)?;
+    for id in &state.affected.last_names - &removed_before {
+        update(state, vec![session], id, |claim| claim.is_named = false)?;
+    }
     if let Some((id, Some((mut claim, old)))) = before
         && let Some(new) = read::inode(state.view(), id)?
     {
@@ -194,22 +213,26 @@ pub(super) fn conflicts(
     };
     let entry = |parent: &InodeId, name: &Name| read::entry(view, *parent, name.as_bytes());
     let names_foreign = |parent, name| entry(parent, name)?.map_or(Ok(false), |entry| is_foreign(entry.inode));
+    let was_removed = |parent: &InodeId, name: &Name| {
+        let claim = claimed(view, session, *parent)?;
+        Ok::<_, StorageError>(claim.is_some_and(|(claim, _)| claim.may_have_lost(name)))
+    };
     for directory in plan::directories(mutation).into_iter().flatten() {
         if is_held_by_another(directory)? {
             return Ok(true);
         }
     }
     match mutation {
-        Mutation::Create { parent, name, .. } => Ok(entry(parent, name)?.is_some()),
+        Mutation::Create { parent, name, .. } => Ok(entry(parent, name)?.is_some() || was_removed(parent, name)?),
         Mutation::Unlink { parent, name } | Mutation::RemoveDirectory { parent, name } => names_foreign(parent, name),
-        Mutation::Rename { parent, name, new_parent, new_name, .. } => {
-            Ok(names_foreign(parent, name)? || names_foreign(new_parent, new_name)?)
-        }
+        Mutation::Rename { parent, name, new_parent, new_name, .. } => Ok(names_foreign(parent, name)?
+            || names_foreign(new_parent, new_name)?
+            || was_removed(new_parent, new_name)?),
         Mutation::SetAttributes { inode, .. } => match claimed(view, session, *inode)? {
             Some((claim, now)) => Ok(!claim.has_permissions_of(&now) || claims::is_broken(view, session, *inode)?),
             None => is_foreign(*inode),
         },
-        Mutation::Link { inode, .. } => is_foreign(*inode),
+        Mutation::Link { inode, parent, name } => Ok(is_foreign(*inode)? || was_removed(parent, name)?),
         _ => Ok(false),
     }
 }

@@ -169,7 +169,7 @@ pub(crate) fn perform(
     keep_open: Option<&[SessionId]>,
 ) -> Result<MutationResult, Fault> {
     let openers = keep_open.unwrap_or_default();
-    match mutation {
+    let result = match mutation {
         Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease } => {
             create::create(
                 state,
@@ -249,7 +249,9 @@ pub(crate) fn perform(
         Mutation::Batch { operations } => batch(state, session, operations, keep_open),
         Mutation::ReserveInodes { count } => inode_numbers::reserve(state, session, *count),
         Mutation::Hold { inodes } => opens::hold(state, session, inodes),
-    }
+    }?;
+    claims::note_removal(state, session, mutation)?;
+    Ok(result)
 }
 
 /// Applies a batch of mutations that a client has already performed locally. The mutations keep their original order,

@@ -2,9 +2,13 @@
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, DataVersion, SessionId};
+use cairn_proto::name::Name;
 
 use super::wire::{Reader, Writer};
 use super::{Inode, Record, Session};
+
+/// The number of removed names at which a claim stops telling them apart.
+const REMOVED_NAMES_MAX: usize = 1024;
 
 /// The period in which a session has claims. It begins with the first revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +20,7 @@ pub(crate) struct Lapse {
 }
 
 /// The state of an inode on which the buffered changes of a session are based.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) data_version: DataVersion,
     /// The mode, the owner and the group.
@@ -25,6 +29,11 @@ pub(crate) struct Claim {
     pub(crate) was_locked: bool,
     /// Whether another session has held the exclusive lease since, under which it may have granted locks.
     pub(crate) was_leased: bool,
+    /// Whether the inode has a name, as far as the session knows.
+    pub(crate) is_named: bool,
+    /// The hashes of the names that other sessions have since removed from the directory. A full list stands for all
+    /// names.
+    pub(crate) removed_names: Vec<u32>,
 }
 
 /// The sessions that have a claim on one inode.
@@ -42,18 +51,50 @@ impl Claim {
     /// Returns a claim on the current state of an inode.
     pub(crate) fn on(inode: &Inode) -> Self {
         let permissions = [inode.mode, inode.uid, inode.gid];
-        Self { data_version: inode.data_version, permissions, was_locked: false, was_leased: false }
+        let is_named = inode.links > 0;
+        Self {
+            data_version: inode.data_version,
+            permissions,
+            was_locked: false,
+            was_leased: false,
+            is_named,
+            removed_names: Vec::new(),
+        }
     }
 
-    /// Returns whether buffered data may still be stored in the inode.
+    /// Returns whether buffered data may still be stored in the inode. If another session has removed or replaced the
+    /// file without seeing that data, the data would vanish with the file.
     pub(crate) fn is_intact(&self, inode: &Inode) -> bool {
-        !self.was_locked && (!inode.is_file() || self.data_version == inode.data_version)
+        let was_removed = self.is_named && inode.links == 0;
+        !self.was_locked && !was_removed && (!inode.is_file() || self.data_version == inode.data_version)
+    }
+
+    /// Records that another session has removed a name from the directory.
+    pub(crate) fn note_removal(&mut self, name: &Name) {
+        if !self.may_have_lost(name) {
+            self.removed_names.push(hash(name));
+        }
+    }
+
+    /// Returns whether another session may have removed this name from the directory.
+    pub(crate) fn may_have_lost(&self, name: &Name) -> bool {
+        self.removed_names.len() >= REMOVED_NAMES_MAX || self.removed_names.contains(&hash(name))
+    }
+
+    /// Returns whether the session may still report the locks that it has granted locally.
+    pub(crate) fn covers_locks(&self) -> bool {
+        !self.was_locked && !self.was_leased
     }
 
     /// Returns whether the inode still has the mode, the owner and the group of the claim.
     pub(crate) fn has_permissions_of(&self, inode: &Inode) -> bool {
         self.permissions == Self::on(inode).permissions
     }
+}
+
+fn hash(name: &Name) -> u32 {
+    let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
+    u32::from_be_bytes([a, b, c, d])
 }
 
 fn flag(input: &mut Reader<'_>) -> Option<bool> {
@@ -75,7 +116,8 @@ impl Record for Lapse {
     }
 }
 
-/// `{data version u64}{mode u32}{uid u32}{gid u32}{was locked u8}{was leased u8}`.
+/// `{data version u64}{mode u32}{uid u32}{gid u32}{was locked u8}{was leased u8}{is named u8}`, followed by
+/// `{count u32}{hash of a removed name u32}…`. The hash is the start of the name's BLAKE3 hash.
 impl Record for Claim {
     const NAME: &'static str = "claim";
 
@@ -84,6 +126,9 @@ impl Record for Claim {
         self.permissions.iter().for_each(|value| out.u32(*value));
         out.u8(self.was_locked.into());
         out.u8(self.was_leased.into());
+        out.u8(self.is_named.into());
+        out.u32(self.removed_names.len() as u32);
+        self.removed_names.iter().for_each(|hash| out.u32(*hash));
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
@@ -92,6 +137,8 @@ impl Record for Claim {
             permissions: [input.u32()?, input.u32()?, input.u32()?],
             was_locked: flag(input)?,
             was_leased: flag(input)?,
+            is_named: flag(input)?,
+            removed_names: (0..input.u32()?).map(|_| input.u32()).collect::<Option<_>>()?,
         };
         (version == 1).then_some(claim)
     }

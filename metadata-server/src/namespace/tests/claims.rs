@@ -115,10 +115,39 @@ fn a_claim_admits_the_holders_changes_until_another_session_changes_the_data() {
 }
 
 #[test]
-fn a_lock_of_another_session_breaks_the_claim() {
+fn another_session_gets_a_lock_only_after_the_expiry_and_then_breaks_the_claim() {
     let mut scene = Scene::revoked();
+    assert_eq!(scene.lock(scene.other), Ok(MutationResult::LockRefused), "the holder may have granted a lock");
+    scene.machine.act(Action::ExpireSession { session: scene.holder });
     assert_eq!(scene.lock(scene.other), Ok(MutationResult::Done));
-    assert_eq!((scene.lock(scene.holder), scene.write(scene.holder)), (Err(FsError::Conflict), Err(FsError::Conflict)));
+    assert!(claims::is_broken(&scene.machine.base, scene.holder, scene.file).unwrap());
+}
+
+#[test]
+fn a_claim_lets_its_session_report_locks_and_blocks_others_only_until_its_end() {
+    let mut scene = Scene::revoked();
+    assert_eq!(scene.lock(scene.holder), Ok(MutationResult::Done));
+    assert_eq!(scene.lock(scene.other), Ok(MutationResult::LockRefused));
+    scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![scene.file] }).unwrap();
+    assert_eq!(scene.lock(scene.other), Ok(MutationResult::Done), "both locks are shared");
+}
+
+#[test]
+fn only_a_removal_by_another_session_breaks_the_claim() {
+    let unlink = || Mutation::Unlink { parent: InodeId::ROOT, name: named("file") };
+    for removal in [unlink(), rename("theirs", "file")] {
+        let mut scene = Scene::revoked();
+        scene.machine.create(scene.other, InodeId::ROOT, "theirs", NewNode::File, None);
+        scene.machine.mutate(scene.other, removal).unwrap();
+        assert_eq!(scene.write(scene.holder), Err(FsError::Conflict));
+    }
+    let mut scene = Scene::revoked();
+    scene.machine.mutate(scene.other, rename("file", "moved")).unwrap();
+    assert_eq!(scene.write(scene.holder), Ok(()), "the data stays reachable");
+    let mut scene = Scene::revoked();
+    scene.machine.mutate(scene.holder, unlink()).unwrap();
+    assert_eq!(scene.write(scene.holder), Ok(()), "the holder uses a temporary file");
+    scene.machine.check();
 }
 
 #[test]
@@ -143,6 +172,22 @@ fn logged_operations_stop_at_the_first_conflict_and_tolerate_other_entries() {
     scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![InodeId::ROOT, scene.file] }).unwrap();
     assert_eq!(scene.replay(vec![rename("c", "d")]), []);
     scene.machine.check();
+}
+
+/// `git gc` removes the file of a branch after another client has updated it.
+#[test]
+fn a_name_conflicts_if_another_session_has_used_it_and_removed_it_again() {
+    let all = |count: usize| (0..count).map(|number| format!("temporary{number}")).collect::<Vec<_>>();
+    for (names, conflicts) in [(vec!["branch".to_owned()], true), (all(1023), false), (all(1024), true)] {
+        let mut scene = Scene::revoked();
+        for name in names {
+            scene.machine.create(scene.other, InodeId::ROOT, &name, NewNode::File, None);
+            scene.machine.mutate(scene.other, Mutation::Unlink { parent: InodeId::ROOT, name: named(&name) }).unwrap();
+        }
+        assert_eq!(scene.replay(vec![rename("file", "branch")]).len(), usize::from(conflicts));
+    }
+    let mut scene = Scene::revoked();
+    assert_eq!(scene.replay(vec![rename("file", "a"), rename("a", "file")]), [], "its own removals do not count");
 }
 
 #[test]

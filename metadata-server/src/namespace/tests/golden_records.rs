@@ -162,8 +162,15 @@ fn sessions_are_what_they_were() {
     let expired = ExpiredSession { expired: time(7, 8), session };
     plain(&expired, "01 0000000000000007 00000008 00000001 0080 0000000000000005 00000006 00000004 686f7374");
     plain(&Lapse { since: CommitSequence(9), has_conflict: true }, "01 0000000000000009 01");
-    let claim = Claim { data_version: DataVersion(3), permissions: [0o644, 4, 5], was_locked: true, was_leased: false };
-    plain(&claim, "01 0000000000000003 000001a4 00000004 00000005 01 00");
+    let claim = Claim {
+        data_version: DataVersion(3),
+        permissions: [0o644, 4, 5],
+        was_locked: true,
+        was_leased: false,
+        is_named: true,
+        removed_names: vec![7],
+    };
+    plain(&claim, "01 0000000000000003 000001a4 00000004 00000005 01 00 01 00000001 00000007");
     plain(&Claimants(vec![SessionId(6)]), "01 00000001 0000000000000006");
     let reserved = ReservedInodes(vec![(5, 9), (16, 32)]);
     let bytes = records::encode(&reserved);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::locks::Locked;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_cluster_tests::harness::Seed;
@@ -263,6 +264,20 @@ async fn data_that_conflicts_is_saved_and_nothing_builds_on_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_returning_client_never_shows_lost_data_on_top_of_newer_data() {
+    let mut scene = Scene::lazy().await;
+    let core = scene.client.core();
+    let (inode, handle) = scene.put(&core, "shared", b"old").await;
+    core.sync_directory(caller()).await.expect("fsync");
+    write(&core, handle, 2, b"buffered and lost").await;
+    scene.client.leave(Absence::Pause).await;
+    scene.other.release(scene.put(&scene.other, "shared", b"theirs").await.1);
+    scene.client.cluster.cut_off(scene.client.mount.session, false);
+    let (attributes, data) = tokio::join!(core.attributes(REQUEST, inode), read(&core, handle));
+    assert_eq!((attributes.expect("stat").size, &data[..]), (6, &b"theirs"[..]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_log_is_stored_up_to_its_first_conflict() {
     for absence in ABSENCES {
         let mut scene = Scene::lazy().await;
@@ -283,6 +298,9 @@ async fn the_log_is_stored_up_to_its_first_conflict() {
         assert!(scene.client.has_recovered(b"the second file") && scene.client.has_recovered(b"the third file"));
         now.sync_directory(caller()).await.expect_err("operations are lost");
         sync(&now, handle).await.expect("this file has lost nothing");
+        scene.rename("same", "published").await.expect_err("this is not the file that the application has written");
+        let same = open(&now, now.lookup(caller(), scene.directory, name("same")).await.expect("lookup").inode).await;
+        assert_eq!([sync(&now, same).await.is_err(), sync(&now, same).await.is_err()], [true, false], "{absence:?}");
         now.release(scene.put(&now, "later", b"works").await.1);
         now.sync_directory(caller()).await.expect("the conflict is over");
         let expected = files([("before", b"first"), ("existing", b"new"), ("later", b"works"), ("same", b"theirs")]);
@@ -310,6 +328,70 @@ async fn a_late_removal_spares_a_file_that_another_client_has_written() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn data_is_saved_if_another_client_has_replaced_or_removed_the_file() {
+    for (absence, replaces) in ABSENCES.into_iter().flat_map(|absence| [(absence, true), (absence, false)]) {
+        let mut scene = Scene::lazy().await;
+        let (core, other, directory) = (scene.client.core(), scene.other.clone(), scene.directory);
+        let (_, handle) = scene.put(&core, "file", b"old").await;
+        core.sync_directory(caller()).await.expect("fsync");
+        write(&core, handle, 0, b"a buffered line").await;
+        scene.client.leave(absence).await;
+        if replaces {
+            other.release(scene.put(&other, "new", b"theirs").await.1);
+            let [from, to] = ["new", "file"].map(|text| (directory, name(text)));
+            other.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+        } else {
+            other.unlink(caller(), directory, name("file")).await.expect("unlink");
+        }
+        other.sync_directory(caller()).await.expect("fsync");
+        scene.client.come_back(absence).await;
+        scene.client.core().sync_directory(caller()).await.expect_err("the line is in no file");
+        assert!(scene.client.has_recovered(b"a buffered line"), "{absence:?}");
+    }
+}
+
+/// SQLite commits by removing its journal. If that is lost, another client rolls the transaction back.
+#[tokio::test(start_paused = true)]
+async fn a_database_gets_no_lock_after_its_commit_was_undone() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let (core, other, directory) = (scene.client.core(), scene.other.clone(), scene.directory);
+        let [(database, handle), (unrelated, usable)] =
+            [scene.put(&core, "database", b"new").await, scene.put(&core, "unrelated", b"new").await];
+        core.release(scene.put(&core, "journal", b"old").await.1);
+        core.sync_directory(caller()).await.expect("fsync");
+        core.unlink(caller(), directory, name("journal")).await.expect("unlink");
+        assert!(core.unsent_operations() > 0);
+        scene.client.leave(absence).await;
+        other.release(scene.put(&other, "database", b"old").await.1);
+        other.unlink(caller(), directory, name("journal")).await.expect("the journal still exists");
+        other.sync_directory(caller()).await.expect("fsync");
+        scene.client.come_back(absence).await;
+
+        let now = scene.client.core();
+        let refused = now.lock(REQUEST, handle, lock(database, 7, 0)).await;
+        assert_eq!(refused, Err(FsError::Conflict.into()), "{absence:?}");
+        now.lock(REQUEST, usable, lock(unrelated, 7, 0)).await.expect("nobody has changed this file");
+        let reopened = now.open(caller(), database, read_write()).await.expect("open");
+        now.lock(REQUEST, reopened, lock(database, 7, 0)).await.expect("a new connection has no cached pages");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_rename_of_a_directory_can_be_repeated() {
+    let mut scene = Scene::lazy().await;
+    let core = scene.client.core();
+    core.make_node(caller(), scene.directory, name("old"), NewNode::Directory, 0o755).await.expect("mkdir");
+    core.sync_directory(caller()).await.expect("fsync");
+    scene.rename("old", "new").await.expect("rename");
+    assert!(core.unsent_operations() > 0);
+    scene.client.cluster.end(scene.client.mount.session).await;
+    scene.client.come_back(Absence::Expiry).await;
+    scene.client.core().sync_directory(caller()).await.expect_err("the rename is lost");
+    scene.rename("old", "new").await.expect("no fsync could report a loss of this directory alone");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_the_lock_that_another_client_has_taken_is_lost() {
     for absence in ABSENCES {
         let mut scene = Scene::lazy().await;
@@ -323,7 +405,12 @@ async fn only_the_lock_that_another_client_has_taken_is_lost() {
         }
         scene.client.leave(absence).await;
         let theirs = scene.other.open(caller(), taken, read_write()).await.expect("open");
-        scene.other.lock(REQUEST, theirs, lock(taken, 8, 0)).await.expect("the cluster does not know the local lock");
+        if absence != Absence::Expiry {
+            let early = scene.other.lock(REQUEST, theirs, lock(taken, 8, 0)).await;
+            assert_eq!(early, Err(FsError::Locked.into()), "a local lock lasts as long as any other");
+        }
+        let late = scene.other.lock_waiting(REQUEST, theirs, lock(taken, 8, 0), std::future::pending()).await;
+        assert_eq!(late, Ok(Locked::Granted), "{absence:?}");
         scene.other.close_locks(REQUEST, taken, 8).await;
         scene.client.come_back(absence).await;
 
@@ -359,10 +446,12 @@ async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() 
             Absence::Crash => now.recover(&remains, &SnapshotTree::default()).await,
             _ => now.inherit(&core).await,
         };
-        let page = now.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"mapped"));
+        let page = now.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"the mapped page"));
         drop(tokio::join!(page, now.drop_leftovers(leftovers.expect("a session"))));
         assert_eq!(sync(&now, handle).await.is_err(), is_changed, "{absence:?}");
-        assert_eq!(scene.files().await["mapped"], if is_changed { b"theirs" } else { b"mapped" }, "{absence:?}");
+        assert_eq!(scene.client.has_recovered(b"the mapped page"), is_changed, "{absence:?}");
+        let expected = if is_changed { "theirs" } else { "the mapped page" };
+        assert_eq!(scene.files().await["mapped"], expected.as_bytes(), "{absence:?}");
     }
 }
 

@@ -13,6 +13,7 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use super::writes::{Place, Writer};
 use crate::cluster::ClientError;
+use crate::loss_reports::{self, Loss};
 use crate::open_files::FileHandle;
 
 /// A WRITE, as the kernel describes it.
@@ -92,7 +93,7 @@ impl KernelWrites {
         data: &[u8],
     ) -> Option<Result<u32, ClientError>> {
         if self.has_inherited_pages(write) {
-            return Some(self.rejected(write, data.len(), self.shared.session_is_over()));
+            return None;
         }
         if !write.past_pages {
             self.cache.pages().fills_pages(write.inode);
@@ -125,12 +126,11 @@ impl KernelWrites {
 
     /// Handles a WRITE that has to wait. A recall during the wait may leave the pages of this write without a lease.
     pub async fn write_for_kernel(&self, caller: Caller, write: KernelWrite, data: Bytes) -> Result<u32, ClientError> {
-        let length = data.len();
         if self.has_inherited_pages(&write) {
-            return self.rejected(&write, length, self.shared.session_is_over());
+            return self.rejected(&write, data, self.shared.session_is_over()).await;
         }
         let waiting = self.cache.pages().write_waits(write.inode);
-        let written = self.write_and_sync(caller, &write, data).await;
+        let written = self.write_and_sync(caller, &write, data.clone()).await;
         if written.is_err() && !write.past_pages && !write.stores_mapping {
             // The pages must be dropped after a failed write. Linux has already copied the bytes into its cached pages,
             // and not every Linux version reverts the pages after an error.
@@ -143,7 +143,10 @@ impl KernelWrites {
         }
         drop(waiting);
         self.cache.pages().drop_pages_after_write(write.inode).await;
-        written.or_else(|error| self.rejected(&write, length, error))
+        match written {
+            Err(error) => self.rejected(&write, data, error).await,
+            written => written,
+        }
     }
 
     /// Returns the reply to a WRITE that has failed.
@@ -151,16 +154,22 @@ impl KernelWrites {
     /// No application waits for the writeback of a mapping, so its failure is recorded for the file's handles, like the
     /// failure of a background flush. The kernel is then told that the WRITE has succeeded. Otherwise Linux would
     /// report the failure a second time, and would turn it into EIO for whichever write or close comes next.
-    fn rejected(&self, write: &KernelWrite, length: usize, error: ClientError) -> Result<u32, ClientError> {
+    async fn rejected(&self, write: &KernelWrite, data: Bytes, error: ClientError) -> Result<u32, ClientError> {
         let Some(handle) = self.handles.handle(write.handle).ok().filter(|_| write.stores_mapping) else {
             return Err(error);
         };
-        let file = handle.file();
+        let (file, length) = (handle.file(), data.len());
         tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
         // A refusal by a quota does not stop writes, so it must not replace a pending failure that does.
         let earlier = is_over_quota(&error).then(|| self.pending_failure_of(file.inode)).flatten();
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
+        if matches!(error, ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. }) {
+            let owner = file.lock().known.map(|known| known.uid);
+            let lost = vec![Loss::File { inode: file.inode, owner, data: vec![(write.offset, data)] }];
+            let reason = "another client may have changed the file while this client was away";
+            loss_reports::report(&*self.shared.backend, &self.shared.settings, reason, lost).await;
+        }
         // After the end of the session, the successor may already have taken over the handles without this failure.
         if self.shared.backend.is_fenced() { Err(error) } else { Ok(length as u32) }
     }

@@ -287,6 +287,28 @@ impl Filesystem {
         }
     }
 
+    /// Implements [`Locks::lock`] for a handle that has no loss to report.
+    pub async fn lock(&self, request: RequestId, handle: u64, lock: LockRequest) -> Result<(), ClientError> {
+        self.check_before_locking(handle)?;
+        self.locks.lock(request, handle, lock).await
+    }
+
+    /// Implements [`Locks::lock_waiting`] for a handle that has no loss to report.
+    pub async fn lock_waiting(
+        &self,
+        request: RequestId,
+        handle: u64,
+        lock: LockRequest,
+        interrupted: impl Future<Output = ()>,
+    ) -> Result<Locked, ClientError> {
+        self.check_before_locking(handle)?;
+        self.locks.lock_waiting(request, handle, lock, interrupted).await
+    }
+
+    fn check_before_locking(&self, handle: u64) -> Result<(), ClientError> {
+        self.handles.table().get(handle).map_or(Ok(()), |handle| handle.check_before_locking())
+    }
+
     /// Records a READ that fills pages. Must be called before any data is read.
     pub fn reads_into_pages(&self, inode: InodeId) {
         self.cache.pages().reads_into_pages(inode);
@@ -351,7 +373,6 @@ forward! { access_times: AccessTimes {
 forward! { lookups: Lookups {
     async fn xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<Bytes>;
     async fn xattr_names(caller: Caller, inode: InodeId, shows_trusted: bool) -> Result<Bytes>;
-    async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;
     async fn statfs(caller: Caller) -> Result<Statfs>;
     async fn space(caller: Caller, inode: InodeId) -> Result<usage::Space>;
     async fn lookup(caller: Caller, parent: InodeId, name: Name) -> Result<Attributes>;
@@ -405,9 +426,6 @@ forward! { locations: Locations {
 forward! { locks: Locks {
     fn concerns_locks(inode: InodeId) -> bool;
     fn closes_locks(inode: InodeId, process: u64) -> bool;
-    async fn lock(request: RequestId, handle: u64, lock: LockRequest) -> Result<()>;
-    async fn lock_waiting(request: RequestId, handle: u64, lock: LockRequest, interrupted: impl Future<Output = ()>)
-        -> Result<Locked>;
     async fn unlock(request: RequestId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()>;
     async fn lock_in_the_way(request: RequestId, lock: LockRequest) -> Result<Option<(HeldLock, bool)>>;
     async fn close_locks(request: RequestId, inode: InodeId, process: u64);
@@ -446,6 +464,7 @@ forward! { reader: Reader {
     fn try_read(handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>>;
     async fn seek(request: RequestId, handle: &FileHandle, offset: u64, data: bool) -> Result<u64>;
     async fn read(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
+    async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;
 }}
 
 forward! { writer: Writer {

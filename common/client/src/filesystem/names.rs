@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NewNode, RenameMode, TakenFor};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NewNode, NodeKind, RenameMode, TakenFor};
 
 use super::Caller;
 use super::cache::MetadataCache;
@@ -194,7 +194,10 @@ impl Names {
         if let Some(file) = self.shared.files.get(inode) {
             self.writeback.flush_ahead(caller.request, &file).await?;
         }
-        if self.shared.files.losses.has(inode) { Err(FsError::Io.into()) } else { Ok(()) }
+        // No fsync reports a loss for any other kind of inode, which could then never be renamed again.
+        let is_incomplete = self.shared.files.losses.has(inode)
+            && self.lookups.attributes(caller.request, inode).await?.kind == NodeKind::File;
+        if is_incomplete { Err(FsError::Io.into()) } else { Ok(()) }
     }
 
     async fn flush_named(&self, caller: Caller, parent: InodeId, name: &Name) -> Result<(), ClientError> {

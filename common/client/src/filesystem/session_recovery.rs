@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::limits::SHARED_LEASE;
+use cairn_proto::protocol::FsError;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -63,6 +64,11 @@ enum Fate {
     Usable,
     Gone,
     LostLocks,
+}
+
+/// Saves the buffered changes of a client that has died in the recovery directory, and logs them as lost.
+pub async fn save_abandoned_changes(remains: &Remains, settings: &MountSettings) {
+    replay::save(remains, settings).await;
 }
 
 impl Filesystem {
@@ -139,13 +145,13 @@ impl Filesystem {
             self.first_leases().await;
         }
         let mut files = self.former_files(remains);
-        let holdings = if is_resumed {
-            replay::store(self, remains).await?;
-            Some(Holdings::fetch(self).await?)
-        } else {
-            replay::give_up(self, remains).await;
-            None
+        let (lost_operations, holdings) = match is_resumed {
+            true => (replay::store(self, remains).await?, Some(Holdings::fetch(self).await?)),
+            false => (replay::give_up(self, remains).await, None),
         };
+        if !lost_operations.is_empty() {
+            self.fail_overtaken_writers(&files, holdings.as_ref());
+        }
         let _registrations = holdings.as_ref().map(|holdings| holdings.adopt_registrations(self));
         for inode in holdings.iter().flat_map(Holdings::locked) {
             files.entry(inode).or_default();
@@ -175,11 +181,27 @@ impl Filesystem {
             tracing::warn!(%error, "cannot release the exclusive leases of the previous epoch");
         }
         self.locks.release_closed();
+        replay::mark_files_in_their_place(self, lost_operations).await;
         let (session, gone) = (self.shared.backend.session(), fates.len() - usable.len());
         let what = if is_resumed { "continuing the session in a new epoch" } else { "continuing with a new session" };
         tracing::info!(files = usable.len(), gone, %session, "{what}");
         let pages = usable.into_iter().filter(|inode| !self.cache.pages().has_inherited(*inode)).collect();
         Ok(KernelLeftovers { cached: Vec::new(), pages, is_resumed })
+    }
+
+    /// Makes the open descriptors of a file report a failure if the file is open for updates, and another client may
+    /// have changed it. The lost operations may have completed a change to the file, which the other client has then
+    /// undone. For example, SQLite commits by removing its journal, and would continue with its cached pages.
+    fn fail_overtaken_writers(&self, files: &BTreeMap<InodeId, FormerFile>, holdings: Option<&Holdings>) {
+        for (inode, former) in files {
+            let writer = former.handles.iter().find(|(_, handle)| handle.writable && !handle.opened_to_append());
+            if let Some((_, handle)) = writer
+                && holdings.is_none_or(|holdings| holdings.is_broken(*inode))
+            {
+                handle.file().lock().inherit_failure(FsError::Conflict.into());
+                self.shared.files.note_changes(handle.file());
+            }
+        }
     }
 
     /// Recreates the handles of a predecessor, without serving them yet, and takes over its unreported losses.

@@ -15,6 +15,7 @@ use super::writeback::loss_of;
 use crate::cluster::ClientError;
 use crate::detached_call::{Bound, keep, run_detached};
 use crate::loss_reports::{self, Loss};
+use crate::open_files::WHOLE_MOUNT;
 
 /// How long an unmount waits to store pending changes while the cluster makes no progress. This timeout is longer than
 /// a leader election takes.
@@ -39,6 +40,11 @@ impl Filesystem {
     /// Returns true whenever [`Self::has_unstored`] does, and possibly in other cases. It runs in constant time.
     pub fn may_have_unstored(&self) -> bool {
         self.shared.files.any_dirty() || self.has_unstored_names()
+    }
+
+    /// Returns whether changes were lost since the last fsync of a directory.
+    pub fn has_unreported_losses(&self) -> bool {
+        self.shared.files.losses.has(WHOLE_MOUNT)
     }
 
     fn has_unstored_names(&self) -> bool {

@@ -28,7 +28,6 @@ use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::detached_call::check_deadline;
-use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::{FileHandle, FileState};
 
@@ -195,18 +194,12 @@ impl Writer {
         }
         let begun = Instant::now();
         let written = loop {
-            match (self.write_direct(caller, file, place, data.clone(), failures).await, place) {
-                (Err(error @ ClientError::Fs(FsError::Conflict)), Place::At(offset)) if stores_mapping => {
-                    let owner = file.lock().known.map(|known| known.uid);
-                    let lost = vec![Loss::File { inode: file.inode, owner, data: vec![(offset, data)] }];
-                    loss_reports::report(&*self.shared.backend, &self.shared.settings, &error.to_string(), lost).await;
-                    return Err(error);
-                }
-                (Err(ClientError::Fs(FsError::Conflict)), _) => {
+            match self.write_direct(caller, file, place, data.clone(), failures).await {
+                Err(ClientError::Fs(FsError::Conflict)) if !stores_mapping => {
                     check_no_loss(file, failures)?;
                     self.shared.wait_for_end_of_claim("write").await?;
                 }
-                (result, _) => break result?,
+                result => break result?,
             }
         };
         if let Place::At(_) = place {

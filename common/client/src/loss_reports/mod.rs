@@ -40,6 +40,17 @@ pub(crate) async fn report(backend: &dyn Backend, settings: &MountSettings, reas
     report_through(ask, backend.session(), settings, reason, losses).await;
 }
 
+/// Works like [`report`] for a session that has no client any more. The leader is not informed.
+pub(crate) async fn report_without_session(
+    session: SessionId,
+    settings: &MountSettings,
+    reason: &str,
+    losses: Vec<Loss>,
+) {
+    let ask = |_| std::future::ready(Err(ClientError::SessionFenced { session }));
+    report_through(ask, session, settings, reason, losses).await;
+}
+
 async fn report_through<F: Future<Output = Result<MetadataReply, ClientError>>>(
     ask: impl Fn(MetadataRequest) -> F,
     session: SessionId,

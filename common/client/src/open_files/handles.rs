@@ -117,6 +117,15 @@ impl FileHandle {
         self.pending_failure().map_or(Ok(()), Err)
     }
 
+    /// Fails if changes were lost while this handle was open, and no fsync of the handle has reported that. An
+    /// application that gets a lock assumes that its own earlier changes are in place.
+    pub(crate) fn check_before_locking(&self) -> Result<(), ClientError> {
+        let inner = self.file().lock();
+        let is_pending = inner.failures > self.reported_failures.load(Ordering::Acquire);
+        let is_loss = |error: &ClientError| is_pending && *error != FsError::QuotaExceeded.into();
+        inner.last_failure.clone().filter(is_loss).map_or(Ok(()), Err)
+    }
+
     /// Works like [`Self::pending_failure`], and records that the failure has been reported.
     pub(crate) fn take_failure(&self) -> Option<ClientError> {
         let is_unreported = self.reference.losses().take(self.file().inode);

@@ -62,6 +62,11 @@ impl Holdings {
         self.0.get(&inode).is_some_and(|holding| !holding.is_broken && (holding.is_exclusive || holding.writers > 0))
     }
 
+    /// Returns whether another client has changed or locked a file on which the session has a claim.
+    pub(crate) fn is_broken(&self, inode: InodeId) -> bool {
+        self.0.get(&inode).is_some_and(|holding| holding.is_broken)
+    }
+
     /// Returns the files on which the cluster has recorded locks of the session.
     pub(crate) fn locked(&self) -> impl Iterator<Item = InodeId> {
         self.0.values().filter(|holding| !holding.locks.is_empty()).map(|holding| holding.inode)

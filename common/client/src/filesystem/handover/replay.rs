@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::protocol::metadata::OpenMode;
+use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode, Query, QueryResult};
 use cairn_runtime::telemetry::metric_names::MOUNT_REPLAYED_CHANGES;
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -16,36 +16,80 @@ use crate::filesystem::delegations::replay;
 use crate::handover::{BufferedFile, BufferedOperation, Remains};
 use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::DirtyMap;
+use crate::settings::MountSettings;
 
 /// The number of files that are stored concurrently.
 const FILES_AT_ONCE: usize = 64;
 
-/// Stores the operation log and then the files. What the cluster refuses is reported as lost.
+/// Stores the operation log and then the files. What the cluster refuses is reported as lost. Returns the namespace
+/// operations that are lost.
 ///
 /// # Errors
 /// Fails if the session has ended again.
-pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<(), ClientError> {
+pub(crate) async fn store(core: &Filesystem, remains: &Remains) -> Result<Vec<Mutation>, ClientError> {
     let (buffered, progress) = (&remains.buffered, &remains.progress);
     let mut replayed = replay::unstored(progress, &buffered.operations).len();
     let mut files: BTreeMap<InodeId, &BufferedFile> = buffered.files.iter().map(|(id, file)| (*id, file)).collect();
+    let mut lost = Vec::new();
     if let Some((refused, error)) = replay::replay(&*core.shared.backend, progress, &buffered.operations).await? {
         let created = refused.iter().filter_map(|refused| refused.operation.inode);
         let never_created = created.filter_map(|inode| files.remove_entry(&inode)).collect();
         replayed -= refused.len();
+        lost = mutations(&refused);
         report(core, refused, never_created, &error).await;
     }
     let stores: Vec<_> = files.into_iter().map(|(inode, file)| store_file(core, inode, file)).collect();
     let stored: Vec<bool> = stream::iter(stores).buffer_unordered(FILES_AT_ONCE).try_collect().await?;
     replayed += stored.into_iter().filter(|is_stored| *is_stored).count();
     metrics::counter!(MOUNT_REPLAYED_CHANGES).increment(replayed as u64);
-    Ok(())
+    Ok(lost)
 }
 
-/// Reports all buffered changes as lost, because their session cannot be continued.
-pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) {
-    let operations = replay::acknowledged(replay::unstored(&remains.progress, &remains.buffered.operations));
-    let files = remains.buffered.files.iter().map(|(inode, file)| (*inode, file)).collect();
+/// Reports all buffered changes as lost, because their session cannot be continued. Returns the namespace operations
+/// among them.
+pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) -> Vec<Mutation> {
+    let (operations, files) = unstored(remains);
+    let lost = mutations(&operations);
     report(core, operations, files, &ClientError::SessionFenced { session: remains.session.id }).await;
+    lost
+}
+
+/// Saves all buffered changes in the recovery directory, because no client will serve their mount again.
+pub(crate) async fn save(remains: &Remains, settings: &MountSettings) {
+    let (operations, files) = unstored(remains);
+    let reason = "the client has died, and no other client has taken its mount over";
+    loss_reports::report_without_session(remains.session.id, settings, reason, losses(operations, files)).await;
+}
+
+/// Extends the loss of namespace operations to the files that now have the names which those operations would have
+/// assigned. An application would otherwise take such a file for its own. The lookups can wait for other clients, so
+/// the session must have released its exclusive leases.
+pub(crate) async fn mark_files_in_their_place(core: &Filesystem, lost: Vec<Mutation>) {
+    let lookup = |mutation| match mutation {
+        Mutation::Create { parent, name, .. }
+        | Mutation::Link { parent, name, .. }
+        | Mutation::Rename { new_parent: parent, new_name: name, .. } => Some(Query::Lookup { parent, name }),
+        _ => None,
+    };
+    let lookups: Vec<Query> = lost.into_iter().filter_map(lookup).collect();
+    let marked = stream::iter(lookups).for_each_concurrent(FILES_AT_ONCE, |query| async move {
+        if let Ok(answer) = core.shared.backend.query(RequestId::random(), query, false).await
+            && let Ok(QueryResult::Attributes(found)) = answer.result
+            && found.kind == NodeKind::File
+        {
+            core.shared.files.losses.restore([found.inode]);
+        }
+    });
+    marked.await;
+}
+
+fn unstored(remains: &Remains) -> (Vec<BufferedOperation>, Vec<(InodeId, &BufferedFile)>) {
+    let operations = replay::acknowledged(replay::unstored(&remains.progress, &remains.buffered.operations));
+    (operations, remains.buffered.files.iter().map(|(inode, file)| (*inode, file)).collect())
+}
+
+fn mutations(operations: &[BufferedOperation]) -> Vec<Mutation> {
+    operations.iter().map(|buffered| buffered.operation.mutation.clone()).collect()
 }
 
 /// Passes a file's changes through the ordinary flush. Returns whether they are stored.
@@ -92,6 +136,11 @@ async fn report(
     let subjects = operations.iter().flat_map(|lost| replay::subjects(&lost.operation, &lost.touches));
     let inodes: BTreeSet<InodeId> = subjects.chain(files.iter().map(|(inode, _)| *inode)).collect();
     core.shared.files.record_loss(inodes, error);
+    let losses = losses(operations, files);
+    loss_reports::report(&*core.shared.backend, &core.shared.settings, &error.to_string(), losses).await;
+}
+
+fn losses(operations: Vec<BufferedOperation>, files: Vec<(InodeId, &BufferedFile)>) -> Vec<Loss> {
     let mut losses = Vec::new();
     if !operations.is_empty() {
         losses.push(Loss::Operations(operations.into_iter().map(|lost| lost.operation).collect()));
@@ -102,7 +151,7 @@ async fn report(
         data: merged(file),
     };
     losses.extend(files.into_iter().map(lost_file));
-    loss_reports::report(&*core.shared.backend, &core.shared.settings, &error.to_string(), losses).await;
+    losses
 }
 
 /// Returns the result of a file's writes, in ascending order of offsets.

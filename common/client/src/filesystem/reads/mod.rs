@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::extent::ExtentContent;
-use cairn_proto::ids::{DataVersion, RequestId};
+use cairn_proto::ids::{DataVersion, InodeId, RequestId};
+use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::tunables::tunables;
 
 use self::extents::ExtentFinder;
@@ -66,6 +67,22 @@ impl Reader {
         })
     }
 
+    /// Returns the attributes of an inode. If a file has buffered changes and its lease has run out, another client may
+    /// have changed the file. The flush then decides whether the changes are kept, so that an application never sees
+    /// lost changes on top of the other client's.
+    pub async fn attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
+        let attributes = self.lookups.attributes(request, inode).await?;
+        let is_in_doubt = |file: &Arc<FileState>| {
+            let inner = file.lock();
+            let lease = inner.exclusive_lease;
+            !inner.is_clean() && lease.owns_memory() && !lease.may_answer(&self.shared.leases.time())
+        };
+        let Some(file) = self.shared.files.get(inode).filter(is_in_doubt) else { return Ok(attributes) };
+        // A failed flush either keeps the changes, or records their loss for the next fsync.
+        let _ = self.writeback.flush_for_other(request, &file).await;
+        self.lookups.attributes(request, inode).await
+    }
+
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
     pub async fn read(
         &self,
@@ -79,7 +96,7 @@ impl Reader {
         let (view, mut buffer, sequential) = loop {
             // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
             // query to the leader.
-            self.lookups.attributes(request, file.inode).await?;
+            self.attributes(request, file.inode).await?;
             let view = view(file, offset, u64::from(length));
             if offset >= view.end {
                 return Ok(Vec::new());

@@ -123,6 +123,9 @@ pub struct Arguments {
     /// A supervisor has started this client: see [`crate::supervisor`]
     #[arg(long, hide = true)]
     pub supervised: bool,
+    /// Only save the buffered changes of the mount whose descriptors the parent process has passed
+    #[arg(long, hide = true)]
+    pub save_changes: bool,
     /// The file to which the mount helper has redirected standard error. A remount compares its `log=` option with this
     /// path
     #[arg(long, hide = true)]

@@ -61,6 +61,9 @@ fn main() -> ExitCode {
     let Some(file) = arguments.config.clone() else {
         return if arguments.reload { reload(&arguments) } else { protect(&arguments.mount_point) };
     };
+    if arguments.save_changes {
+        return save_changes(&file, &arguments);
+    }
     let command = OwnCommand::new(&called);
     if arguments.supervise {
         return supervise(&file, arguments, command);
@@ -161,6 +164,19 @@ fn supervise(file: &Path, arguments: Arguments, command: OwnCommand) -> ExitCode
         tracing::error!(%error, "cannot supervise the client");
         ExitCode::FAILURE
     })
+}
+
+/// Implements `--save-changes`. An error in the configuration may be the reason why no client could start, so it must
+/// not prevent this.
+fn save_changes(file: &Path, arguments: &Arguments) -> ExitCode {
+    let config = config::load(file).ok();
+    telemetry::init("cairn-mount", config.as_ref().map_or("?", |config| &config.name));
+    let configured = arguments.recovery_dir.clone().or_else(|| config?.recovery_dir);
+    let recovery_directory = recovery_directory::choose(configured, &arguments.mount_point);
+    let settings = MountSettings { recovery_directory, ..arguments.settings() };
+    let Err(error) = on_this_thread(handover::save_changes(&settings)) else { return ExitCode::SUCCESS };
+    tracing::error!(%error, "cannot save the buffered changes of the previous client; if it had any, they are lost");
+    ExitCode::FAILURE
 }
 
 fn on_this_thread<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -270,7 +286,11 @@ async fn run(
     }
     let lost_bytes = stored.err().map_or(0, |unstored| unstored.bytes);
     tracing::info!(path = %mount_point.display(), lost_bytes, "unmounted");
-    failure.map_or(Ok(stored?), Err)
+    failure.map_or(Ok(stored?), Err)?;
+    match serving.core().has_unreported_losses() {
+        true => Err(anyhow!("changes were lost, and no fsync of a directory has reported that: see the client's log")),
+        false => Ok(()),
+    }
 }
 
 /// Checks the mount point and the handover socket. Returns the canonical path of the mount point.

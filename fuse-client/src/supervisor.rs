@@ -11,7 +11,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use cairn_net::exit_status::CONFIGURATION;
-use cairn_runtime::held_mount::{HeldMount, SUCCESSOR_TIMEOUT};
+use cairn_runtime::held_mount::{HeldMount, SAVE_CHANGES, SUCCESSOR_TIMEOUT};
 use cairn_runtime::mount_control::{self, Ending, Watch};
 use cairn_runtime::{descriptor_store, service_notify};
 use rustix::process::{Pid, Signal, kill_process};
@@ -90,6 +90,7 @@ impl Supervisor {
                 Ending::Died | Ending::Suspended => self.start_successor(held).await?,
                 Ending::Broken => {
                     tracing::error!("the client has died, and a successor needs Linux 6.9 or later; mount again");
+                    self.save_changes(held).await;
                     return Ok(1);
                 }
             };
@@ -174,7 +175,21 @@ impl Supervisor {
         if held.is_connected() {
             abort_connection(&self.mount_point);
         }
+        self.save_changes(held).await;
         Ok(Started::Failed(status.max(1)))
+    }
+
+    /// Gives a mount up, and has its buffered changes saved in the recovery directory.
+    async fn save_changes(&self, held: HeldMount) {
+        let start = move || {
+            descriptor_store::clear()?;
+            let mut command = self.command.command(&[SAVE_CHANGES], &[SUPERVISE]);
+            held.pass_to(&mut command)?;
+            tokio::process::Command::from(command).spawn()
+        };
+        if let Err(error) = async { start()?.wait().await }.await {
+            tracing::error!(%error, "cannot save the buffered changes of the client; if it had any, they are lost");
+        }
     }
 
     /// Forwards signals to a client until it stops serving.

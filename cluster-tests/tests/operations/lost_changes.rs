@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, Stopped, wait_for};
+use rustix::mount::{UnmountFlags, unmount};
 use serde_json::Value;
 
 const BOUND: Duration = Duration::from_secs(60);
@@ -45,6 +46,10 @@ fn the_data_of_an_evicted_client_is_saved() {
     drop(stopped);
     saved(&cluster, inode);
     assert!(file.sync_all().is_err(), "the application learns of the loss");
+    drop(file);
+    unmount(cluster.mount(1), UnmountFlags::DETACH).expect("umount");
+    let has_failed = || cluster.log("mount1").contains("no fsync of a directory has reported").then_some(());
+    wait_for("the client to end with an error", BOUND, has_failed);
 }
 
 #[test]

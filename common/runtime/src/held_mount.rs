@@ -16,6 +16,9 @@ use crate::descriptor_passing::{receive_now, send_now};
 /// How long a holder keeps the descriptors of a mount that has no client. The holder must then close them, so that
 /// applications get an error instead of waiting forever.
 pub const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
+/// The flag with which a holder that gives a mount up starts `cairn-mount` a last time. That process gets the
+/// descriptors, saves the buffered changes in the recovery directory, and exits.
+pub const SAVE_CHANGES: &str = "--save-changes";
 
 /// The descriptors of a mount: first the FUSE connection, and then the memory files in which the client keeps what a
 /// successor must know. A holder does not interpret the files, so it also works with later versions of the client.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use cairn_runtime::config::RECOVERY_DIR_VARIABLE;
-use cairn_runtime::held_mount::HeldMount;
+use cairn_runtime::held_mount::{HeldMount, SAVE_CHANGES};
 use tokio::process::Child;
 
 use crate::holding::{Staging, mount_table};
@@ -19,6 +19,8 @@ pub(super) enum Start {
     TakeOver,
     /// It continues with the descriptors of a mount that has no process.
     Resume(HeldMount),
+    /// It only saves the buffered changes of a mount that has ended without a process.
+    SaveChanges(HeldMount),
 }
 
 pub(super) struct Launcher {
@@ -46,10 +48,12 @@ impl Launcher {
         command.arg(format!("--source={}", mount_table::source_for(&staging.id)));
         command.args(["--nosuid", "--nodev"]).args(&staging.flags).stdin(Stdio::null()).env_remove("NOTIFY_SOCKET");
         command.env(RECOVERY_DIR_VARIABLE, &self.recovery);
-        if !matches!(start, Start::Mount) {
-            command.arg("--take-over");
-        }
-        if let Start::Resume(held) = start {
+        command.args(match start {
+            Start::Mount => None,
+            Start::TakeOver | Start::Resume(_) => Some("--take-over"),
+            Start::SaveChanges(_) => Some(SAVE_CHANGES),
+        });
+        if let Start::Resume(held) | Start::SaveChanges(held) = start {
             held.pass_to(&mut command)?;
         }
         command.arg(&staging.path);

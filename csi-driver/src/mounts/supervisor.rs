@@ -139,12 +139,15 @@ impl Supervisor {
 
     async fn keep_served(self: Arc<Self>, volume: Arc<Volume>, mut child: Option<u32>) {
         let (mut delay, mut is_active) = (RETRY_DELAYS.0, self.is_active.subscribe());
+        // The descriptors of the mount, while this process tries to start a successor for a process that has died.
+        let mut unserved = None;
         loop {
             let own = child.map(Client::Serving);
             let client = volume.wait_until(|client| client != Client::Unknown && Some(client) != own).await;
             if client == Client::Ended {
                 break;
             }
+            unserved = None;
             if !*is_active.borrow_and_update() {
                 tokio::select! {
                     _ = is_active.changed() => {}
@@ -152,8 +155,14 @@ impl Supervisor {
                 }
                 continue;
             }
+            if client == Client::Missing {
+                unserved = volume.descriptors().ok();
+            }
             match self.start_successor(&volume, client).await {
-                Ok(pid) => (child, delay) = (Some(pid), RETRY_DELAYS.0),
+                Ok(pid) => {
+                    (child, delay) = (Some(pid), RETRY_DELAYS.0);
+                    unserved = unserved.filter(|_| volume.client() == Client::Ended);
+                }
                 Err(error) => {
                     tracing::warn!(volume = volume.staging.id, %error, "a new mount process has not taken over");
                     sleep(delay).await;
@@ -162,6 +171,12 @@ impl Supervisor {
             }
         }
         self.children.lock().retain(|_, (known, _)| !Arc::ptr_eq(known, &volume));
+        let Some(held) = unserved else { return };
+        let saving =
+            async { self.launcher.start(&volume.staging, &volume.socket, Start::SaveChanges(held))?.0.wait().await };
+        if let Err(error) = saving.await {
+            tracing::error!(volume = volume.staging.id, %error, "cannot save the volume's buffered changes");
+        }
     }
 
     /// Starts a process, and waits until it serves the volume.

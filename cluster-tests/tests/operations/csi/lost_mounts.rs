@@ -1,14 +1,16 @@
 //! Mounts that are dead or missing never hang, never expose the node's disk, and need no administrator.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
+use std::process::Command;
 
 use cairn_cluster_tests::harness::{Stopped, wait_for};
 use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::Signal;
 use tonic::Code;
 
-use super::driver::{BOUND, Driver, code, names_in};
+use super::driver::{BOUND, Driver, code, names_in, signal};
 use super::kubelet::NodeVolume;
 
 fn assert_dead(target: &Path) {
@@ -42,6 +44,22 @@ fn a_mount_without_a_successor_fails_its_calls_and_can_be_removed_or_replaced() 
     assert!(new.join("file").exists());
     volume.stop_pod("new");
     assert!(driver.mount_points().is_empty());
+}
+
+#[test]
+fn buffered_data_is_saved_if_a_mount_process_dies_during_a_long_outage() {
+    let driver = Driver::start();
+    driver.start_node(&["--successor-timeout=2"]);
+    let target = NodeVolume::create(&driver, "data").start_pod("pod");
+    let mut file = fs::File::create(target.join("result")).expect("create");
+    file.write_all(b"stored").and_then(|()| file.sync_all()).expect("a first write");
+    let _stopped = Stopped::new(driver.cluster.pid("chunk1").expect("the server runs"));
+    file.write_all("buffered".repeat(20_000).as_bytes()).expect("a buffered write");
+    drop(file);
+    driver.mount_processes().into_iter().for_each(|(pid, _)| signal(pid, Signal::KILL));
+    let mut search = Command::new("grep");
+    search.args(["-rqsF", "bufferedbuffered"]).arg(driver.home.join("node/recovery"));
+    wait_for("the data in the recovery directory", BOUND, || search.status().ok()?.success().then_some(()));
 }
 
 #[test]

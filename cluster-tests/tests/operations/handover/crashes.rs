@@ -234,6 +234,24 @@ fn calls_fail_after_a_crash_if_the_kernel_cannot_resend_requests() {
 }
 
 #[test]
+fn buffered_data_is_saved_if_no_successor_can_start() {
+    let cluster = small_cluster();
+    let recovery = cluster.outside().join("recovery");
+    let mut client = Client::start(&cluster, &["--supervise", "--recovery-dir", &recovery.to_string_lossy()]);
+    client.wait_until_supervised();
+    let (mut file, pid) = (open(&client.point.join("file")), client.pid());
+    file.write_all(b"stored").and_then(|()| file.sync_all()).expect("a first write");
+    let _stopped = Stopped::new(cluster.pid("chunk1").expect("it runs"));
+    file.write_all("buffered".repeat(20_000).as_bytes()).expect("a buffered write");
+    drop(file);
+    fs::write(&client.config, "no_such_key = 1").expect("write");
+    signal(pid, Signal::KILL);
+    assert_eq!(client.exit_status(), Some(78));
+    run(Command::new("grep").args(["-rqF", "bufferedbuffered"]).arg(&recovery));
+    assert!(client.log().contains("written data could not be committed and is lost"), "{}", client.log());
+}
+
+#[test]
 fn calls_wait_a_minute_for_a_successor_and_then_fail_in_time() {
     let cluster = small_cluster();
     let mut client = Client::start(&cluster, &["--supervise"]);

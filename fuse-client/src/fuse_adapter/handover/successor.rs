@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_client::filesystem::Filesystem;
-use cairn_client::filesystem::session_recovery::KernelLeftovers;
+use cairn_client::filesystem::session_recovery::{KernelLeftovers, save_abandoned_changes};
 use cairn_client::handover::{Journal, Record};
+use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
 use cairn_client::startup::{Connector, StartError};
 use cairn_runtime::held_mount::{HeldMount, SUCCESSOR_TIMEOUT};
@@ -90,7 +91,7 @@ pub async fn take_over(
 ) -> Result<(Mounted, Transferable), TakeOverError> {
     if let Some(held) = HeldMount::passed()? {
         let offered = Offered::check(held, root)?;
-        let lock = offered.wait_for_lock().await?;
+        let lock = wait_for_lock(&offered.files).await?;
         let left = offered.left_with_holder()?;
         let mounted = offered.serve(connector, path, left).await?;
         return Ok((mounted, Transferable { files: offered.files, lock, predecessor: None }));
@@ -109,6 +110,30 @@ pub async fn take_over(
     let mounted = offered.serve(connector, path, left).await?;
     let predecessor = Some((listener.into(), channel));
     Ok((mounted, Transferable { files: offered.files, lock: lock.into(), predecessor }))
+}
+
+/// Saves the buffered changes of a mount that its holder has given up. The parent process has passed the descriptors.
+pub async fn save_changes(settings: &MountSettings) -> io::Result<()> {
+    let held = HeldMount::passed()?.ok_or_else(|| io::Error::other("the parent process has passed no mount"))?;
+    // The calls of applications may be waiting until every copy of the connection is closed.
+    let (device, files) = MemoryFiles::of(held)?;
+    drop(device);
+    let _lock = wait_for_lock(&files).await?;
+    let remains = Journal::new(files.journal.try_clone()?).and_then(|journal| journal.remains());
+    save_abandoned_changes(&remains.map_err(io::Error::other)?, settings).await;
+    Ok(())
+}
+
+/// Waits for the right to serve the mount, which the previous client has until it exits.
+async fn wait_for_lock(files: &MemoryFiles) -> io::Result<File> {
+    let begun = Instant::now();
+    while begun.elapsed() < EXIT_TIMEOUT {
+        if let Some(lock) = files.try_lock()? {
+            return Ok(lock);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(io::Error::other("another client still serves the mount"))
 }
 
 /// Performs the steps after which the running client has given the mount up. If this fails, that client continues.
@@ -151,17 +176,6 @@ impl Offered {
         }
         let journal = Journal::new(files.journal.try_clone()?).map_err(impossible)?;
         Ok(Self { device, files, description, journal })
-    }
-
-    async fn wait_for_lock(&self) -> io::Result<File> {
-        let begun = Instant::now();
-        while begun.elapsed() < EXIT_TIMEOUT {
-            if let Some(lock) = self.files.try_lock()? {
-                return Ok(lock);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Err(io::Error::other("another client still serves the mount"))
     }
 
     fn left_with_holder(&self) -> Result<Left, TakeOverError> {

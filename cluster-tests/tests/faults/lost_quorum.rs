@@ -46,6 +46,7 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
         .spawn()
         .expect("sh starts");
     let mut opened = File::create(mount.join("opened")).expect("create");
+    let mut listing = fs::read_dir(mount.join("folder")).expect("opendir");
     cluster.kill9(&leader);
     cluster.kill9(&follower);
 
@@ -53,6 +54,8 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
     std::thread::sleep(LEASES_OVER);
     std::thread::scope(|scope| {
         let mut running = vec![("fsync", scope.spawn(|| timed(|| opened.sync_all())))];
+        let continued = move || listing.try_for_each(|entry| entry.map(drop));
+        running.push(("readdir of an open directory", scope.spawn(|| timed(continued))));
         for (what, call) in CALLS {
             let mount = &mount;
             running.push((what, scope.spawn(move || timed(|| call(mount)))));

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use super::FuseAdapter;
 use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
+use super::listing_reply::Unsent;
 use super::name_ttls::Moment;
 use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::directories::ListedEntry;
@@ -42,8 +43,8 @@ impl Listing {
         self,
         caller: Caller,
         after: u64,
-        mut reply: ReplyDirectoryPlus,
-    ) -> (Result<(), ClientError>, ReplyDirectoryPlus) {
+        mut reply: Unsent<ReplyDirectoryPlus>,
+    ) -> (Result<(), ClientError>, Unsent<ReplyDirectoryPlus>) {
         let now = || (Instant::now(), self.ttls.kernel().moment());
         let leases_read = Mutex::new(now());
         // This closure is called before the client checks the leases for the next entries.
@@ -55,7 +56,7 @@ impl Listing {
         let filesystem = self.ttls.serving().ready().await;
         let listed = filesystem.list_for_kernel(caller, self.handle, after, counting, |entry| {
             let (attr, ttl) = self.entry_reply(entry, *leases_read.lock());
-            !reply.add(attr.ino, entry.cookie, OsStr::from_bytes(entry.name), &ttl, &attr, Generation(0))
+            !reply.get().add(attr.ino, entry.cookie, OsStr::from_bytes(entry.name), &ttl, &attr, Generation(0))
         });
         (listed.await, reply)
     }

@@ -18,6 +18,7 @@ pub mod handover;
 mod in_flight;
 mod kernel;
 mod listing;
+mod listing_reply;
 mod locations;
 mod lock_queue;
 mod lock_request;

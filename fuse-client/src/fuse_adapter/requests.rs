@@ -33,8 +33,7 @@ use super::snapshot_names::check_is_live;
 use super::space::{reply_space, reported_inode};
 use super::unmounting::bounded_for_unmount;
 use super::{FuseAdapter, caller, fuse_errno, meters};
-use cairn_client::detached_call::end_within;
-use cairn_client::errno::{errno, fs_errno};
+use cairn_client::errno::fs_errno;
 use cairn_client::filesystem::Caller;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::filesystem::writeback::SyncScope;
@@ -506,26 +505,18 @@ impl fuser::Filesystem for FuseAdapter {
         });
     }
 
-    fn readdir(&self, req: &Request, _ino: INodeNo, fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(&self, req: &Request, _ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         self.begun(req);
         let (serving, caller) = (self.serving.clone(), caller(req));
-        let listing = async move {
+        self.run_listing(caller.request, reply, |mut reply| async move {
             let filesystem = serving.ready().await;
             let listed = filesystem
                 .list(caller, fh.0, offset, false, |entry| {
                     let name = OsStr::from_bytes(entry.name);
-                    !reply.add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), name)
+                    !reply.get().add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), name)
                 })
                 .await;
-            // This future owns the reply object, so it returns that object together with the result.
             (listed, reply)
-        };
-        let work = end_within(self.bound.clone(), "readdir", listing);
-        self.run("readdir", caller.request, work, |result| match result {
-            Ok((Ok(()), reply)) => reply.ok(),
-            Ok((Err(error), reply)) => reply.error(fuse_errno(errno(&error))),
-            // The timeout has expired and the reply object was dropped, so fuser responds with EIO.
-            Err(_) => {}
         });
     }
 
@@ -533,12 +524,7 @@ impl fuser::Filesystem for FuseAdapter {
         self.begun(req);
         let directory = inode(ino);
         let (caller, listing) = (caller(req), self.listing(directory, fh.0));
-        let work = end_within(self.bound.clone(), "readdirplus", listing.fill(caller, offset, reply));
-        self.run("readdirplus", caller.request, work, |result| match result {
-            Ok((Ok(()), reply)) => reply.ok(),
-            Ok((Err(error), reply)) => reply.error(fuse_errno(errno(&error))),
-            Err(_) => {}
-        });
+        self.run_listing(caller.request, reply, |reply| listing.fill(caller, offset, reply));
     }
 
     fn releasedir(&self, _req: &Request, _ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {

@@ -2,24 +2,20 @@
 //! names, so the kernel may cache an existing name for a fixed time, and may never cache that a name is absent.
 
 use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 
 use cairn_client::cluster::ClientError;
-use cairn_client::detached_call::end_within;
 use cairn_client::errno::{errno, fs_errno};
 use cairn_client::filesystem::{Caller, Filesystem};
-use cairn_client::snapshots::{Node, SnapshotEntry, SnapshotTree, TTL, is_tagged, owner_of_snapshots};
+use cairn_client::snapshots::{Node, SnapshotTree, TTL, is_tagged, owner_of_snapshots};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
-use fuser::{
-    Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyDirectory, ReplyDirectoryPlus, ReplyEntry, ReplyOpen,
-    Request,
-};
+use fuser::{Errno, FileHandle, FopenFlags, Generation, INodeNo, ReplyEntry, ReplyOpen, Request};
 
-use super::convert::{file_attr, file_type, name, no_attr};
+use super::convert::{file_attr, name};
+use super::listing_reply::ListingReply;
 use super::replies::reply_lookup;
 use super::{FuseAdapter, caller, fuse_errno};
 
@@ -65,55 +61,6 @@ pub(super) async fn check_is_live(
 fn reply_node(reply: ReplyEntry, node: &Node) {
     node.count_lookup();
     reply.entry(&TTL, &file_attr(&node.attributes), Generation(node.generation().into()));
-}
-
-/// The reply to READDIR or READDIRPLUS.
-pub(super) trait ListingReply: Send + 'static {
-    /// The name of the request in metrics.
-    const OPERATION: &'static str;
-    /// Adds an entry. Returns false if the entry does not fit.
-    fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool;
-    /// Sends the entries, or the error.
-    fn send(self, result: Result<(), Errno>);
-}
-
-impl ListingReply for ReplyDirectory {
-    const OPERATION: &'static str = "readdir";
-
-    fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool {
-        !self.add(INodeNo(entry.inode.0), entry.cookie, file_type(entry.kind), OsStr::from_bytes(entry.name))
-    }
-
-    fn send(self, result: Result<(), Errno>) {
-        match result {
-            Ok(()) => self.ok(),
-            Err(errno) => self.error(errno),
-        }
-    }
-}
-
-impl ListingReply for ReplyDirectoryPlus {
-    const OPERATION: &'static str = "readdirplus";
-
-    fn take(&mut self, entry: &SnapshotEntry<'_>) -> bool {
-        let (ino, name) = (INodeNo(entry.inode.0), OsStr::from_bytes(entry.name));
-        let Some(node) = &entry.node else {
-            return !self.add(ino, entry.cookie, name, &entry.ttl, &no_attr(ino, entry.kind), Generation(0));
-        };
-        let (attr, generation) = (file_attr(&node.attributes), Generation(node.generation().into()));
-        let fits = !self.add(ino, entry.cookie, name, &entry.ttl, &attr, generation);
-        if fits {
-            node.count_lookup();
-        }
-        fits
-    }
-
-    fn send(self, result: Result<(), Errno>) {
-        match result {
-            Ok(()) => self.ok(),
-            Err(errno) => self.error(errno),
-        }
-    }
 }
 
 impl FuseAdapter {
@@ -171,23 +118,13 @@ impl FuseAdapter {
         }
     }
 
-    pub(super) fn list_in_snapshots<R: ListingReply>(&self, fh: FileHandle, offset: u64, mut reply: R) {
+    pub(super) fn list_in_snapshots<R: ListingReply>(&self, fh: FileHandle, offset: u64, reply: R) {
         let (serving, tree, request) = (self.serving.clone(), self.snapshots.clone(), RequestId::random());
-        let listing = async move {
+        self.run_listing(request, reply, |mut reply| async move {
             let filesystem = serving.ready().await;
-            let listed = tree.list(filesystem.snapshots(), request, fh.0, offset, |entry| reply.take(entry)).await;
+            let listed =
+                tree.list(filesystem.snapshots(), request, fh.0, offset, |entry| reply.get().take(entry)).await;
             (listed, reply)
-        };
-        // If the timeout expires, the reply object is dropped, and fuser responds with EIO.
-        self.run(R::OPERATION, request, end_within(self.bound.clone(), R::OPERATION, listing), |result| {
-            if let Ok((listed, reply)) = result {
-                reply.send(listed.map_err(|error| {
-                    if !matches!(error, ClientError::Fs(_)) {
-                        tracing::warn!(%error, "cannot list a directory of snapshots");
-                    }
-                    fuse_errno(errno(&error))
-                }));
-            }
         });
     }
 }

@@ -46,7 +46,7 @@ impl ServiceTimings {
         let session =
             checked("session", session, SESSION_TIMEOUT, (lock, "it cannot be shorter than the lock timeout"))?;
         let mut timings = Self { session_timeout: session, lock_timeout: lock, ..Self::default() };
-        // Only the leader's patience grows. The leases themselves keep their duration, so a new leader knows when those
+        // Only the leader's timeout grows. The leases themselves keep their duration, so a new leader knows when those
         // of its predecessor have run out, even if the two servers are configured differently.
         (timings.leases.grace, timings.leases.release) = (lease - EXCLUSIVE_LEASE, recall);
         Ok(timings)

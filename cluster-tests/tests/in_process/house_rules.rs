@@ -12,6 +12,7 @@ use cairn_cluster_tests::house_rules::{
 /// Folders of the workspace that hold Rust code.
 const CRATES: &[&str] = &[
     "common",
+    "client",
     "metadata-server",
     "chunk-server",
     "fuse-client",
@@ -47,11 +48,12 @@ const PURE: &[&str] = &[
     "metadata-server/src/placement/",
     "metadata-server/src/write_reserve/",
     "chunk-server/src/block_gc/",
-    "common/client/src/lease/",
+    "client/src/lease/",
 ];
 const EVERYWHERE: &[&str] = &[""];
 const SERVERS_AND_MOUNT: &[&str] = &[
     "common/",
+    "client/",
     "metadata-server/src/",
     "chunk-server/src/",
     "fuse-client/src/",
@@ -165,25 +167,25 @@ const BANS: &[Ban] = &[
     },
     Ban {
         word: "crate::filesystem",
-        within: &["common/client/src/"],
+        within: &["client/src/"],
         except: &[
-            "common/client/src/calls.rs",
-            "common/client/src/filesystem",
-            "common/client/src/paths",
-            "common/client/src/serving.rs",
-            "common/client/src/startup.rs",
+            "client/src/calls.rs",
+            "client/src/filesystem",
+            "client/src/paths",
+            "client/src/serving.rs",
+            "client/src/startup.rs",
         ],
         instead: MOUNT_LAYERS,
     },
-    Ban { word: "crate::backend", within: &["common/client/src/cluster/"], except: &[], instead: MOUNT_LAYERS },
+    Ban { word: "crate::backend", within: &["client/src/cluster/"], except: &[], instead: MOUNT_LAYERS },
     Ban {
         word: "crate::open_files",
-        within: &["common/client/src/blocks/", "common/client/src/lease/", "common/client/src/backend.rs"],
+        within: &["client/src/blocks/", "client/src/lease/", "client/src/backend.rs"],
         except: &[],
         instead: MOUNT_LAYERS,
     },
-    Ban { word: "crate::lease", within: &["common/client/src/blocks/"], except: &[], instead: MOUNT_LAYERS },
-    Ban { word: "crate::blocks", within: &["common/client/src/backend.rs"], except: &[], instead: MOUNT_LAYERS },
+    Ban { word: "crate::lease", within: &["client/src/blocks/"], except: &[], instead: MOUNT_LAYERS },
+    Ban { word: "crate::blocks", within: &["client/src/backend.rs"], except: &[], instead: MOUNT_LAYERS },
     // Durable files are made in one way.
     Ban {
         word: "fs::write(",
@@ -227,7 +229,7 @@ const BANS: &[Ban] = &[
         word: "unbounded_channel(",
         within: SERVERS_AND_MOUNT,
         // Flush requests of the leader: one a file that is open for writing, handed out again every 2 s.
-        except: &["common/client/src/startup.rs"],
+        except: &["client/src/startup.rs"],
         instead: "tokio::sync::mpsc::channel with a named limit: a queue without a bound hides overload",
     },
 ];
@@ -343,8 +345,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("common/admin", &["proto"]),
     ("common/runtime", &["proto", "commit-id"]),
     ("common/net", &["proto", "runtime"]),
-    ("common/client", &["proto", "runtime", "net"]),
-    ("common/transfer", &["proto", "client"]),
+    ("client", &["proto", "runtime", "net"]),
+    ("client/transfer", &["proto", "client"]),
     ("metadata-server", &["proto", "runtime", "net", "admin"]),
     ("chunk-server", &["proto", "runtime", "net"]),
     ("fuse-client", &["proto", "runtime", "net", "client"]),
@@ -381,7 +383,7 @@ fn crates_have_only_the_allowed_dependencies() {
 #[test]
 fn no_type_of_the_client_is_spread_over_many_files() {
     let files = sources();
-    fail_if_any(&scattered_types(files.iter().filter(|file| file.path.starts_with("common/client/")), 3));
+    fail_if_any(&scattered_types(files.iter().filter(|file| file.path.starts_with("client/")), 3));
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! A model of the leases on one or two files. It runs the production rules of the leader (`metadata-server/src/lease`)
-//! and of the client (`common/client/src/lease`). Messages can be delayed, or lost and sent again. A client can pause,
+//! and of the client (`client/src/lease`). Messages can be delayed, or lost and sent again. A client can pause,
 //! which means that it takes no step while time passes. The leader can change. The model has its own state machine and
 //! service, which follow `namespace/affected_inodes.rs`, `namespace/ops/{mutate,opens}.rs`,
 //! `service/{mutations,queries}.rs` and `filesystem/recalls/`.

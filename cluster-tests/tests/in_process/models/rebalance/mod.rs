@@ -1,6 +1,6 @@
 //! A model of moving a partition with one block between two sets of owners. It follows
 //! `metadata-server/src/leader/replication/{rebalance,backfill,repair}.rs`, `namespace/ops/{commit,repair}.rs` and
-//! `common/client/src/cluster/block_write.rs`, and makes no timing assumptions. Some runs also cover the deletion of
+//! `client/src/cluster/block_write.rs`, and makes no timing assumptions. Some runs also cover the deletion of
 //! replicas by former owners, which `chunk-server/src/collector/moved_copies.rs` performs.
 //!
 //! Writers place the block according to the partition table that they know, count confirmations, and commit. Puts and

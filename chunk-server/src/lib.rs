@@ -20,6 +20,7 @@ mod compat;
 pub mod disk_set;
 pub mod identity;
 pub mod opening;
+pub mod program;
 pub mod re_replication;
 pub mod reopening;
 pub mod report;

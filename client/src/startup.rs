@@ -16,6 +16,7 @@ use cairn_net::transport::local::LocalTransport;
 use cairn_net::transport::quic::{QuicError, QuicTransport};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::{ClusterId, InodeId};
+use cairn_runtime::boxed;
 use cairn_runtime::config::NodeConfig;
 use cairn_runtime::telemetry::metric_names::{
     MOUNT_CACHE_HITS, MOUNT_CACHE_MISSES, MOUNT_DIRTY_BYTES, MOUNT_LEASES, MOUNT_OPEN_FILES, MOUNT_WRITE_GRANT_BYTES,
@@ -175,6 +176,7 @@ impl Connector {
     }
 
     /// Works like [`Self::connect`], but resumes the session of a predecessor if that is possible.
+    #[boxed]
     async fn connect_after(&self, former: Option<&Remains>) -> Result<Arc<Filesystem>, StartError> {
         let (events, received) = mpsc::unbounded_channel();
         let (transport, settings, clock) = (self.transport.clone(), self.metadata.clone(), Arc::new(SystemClock));
@@ -241,6 +243,7 @@ impl Connector {
 
     /// Continues the session of a client that was suspended. That client must not continue, even if this call fails.
     /// The caller must call [`Filesystem::drop_leftovers`] as soon as it serves requests.
+    #[boxed]
     pub async fn resume(
         &self,
         record: Record,
@@ -268,6 +271,7 @@ impl Connector {
     }
 
     /// Takes over the open files and the buffered changes of a client that has died. See [`Filesystem::recover`].
+    #[boxed]
     pub async fn recover(
         &self,
         journal: &Arc<Journal>,
@@ -286,6 +290,7 @@ impl Connector {
 
     /// Resumes or replaces the session whenever the cluster has ended it, and retries until that succeeds. A
     /// machine that was suspended or disconnected therefore recovers automatically.
+    #[boxed]
     pub async fn keep_serving(self, serving: Arc<Serving>) {
         loop {
             let lost = serving.core();

@@ -29,7 +29,7 @@ use crate::socket::SocketFile;
 use crate::{controller, mounts, node};
 
 /// Runs a command. A role runs until the process receives SIGTERM or SIGINT.
-pub async fn run(command: Command) -> Result<(), Error> {
+pub(crate) async fn run(command: Command) -> Result<(), Error> {
     match command {
         Command::Controller(arguments) => {
             let role = Role::start(&arguments.common).await?;

@@ -12,9 +12,9 @@ mod holding;
 pub mod messages;
 mod mounts;
 mod node;
+mod other_programs;
 mod pending;
-mod program;
+pub mod program;
 mod socket;
 
-pub use commands::run;
 pub use error::Error;

@@ -1,32 +1,10 @@
-//! `cairn-csi` runs one role of the CSI driver until the process receives a signal to stop.
-//!
-//! Exit status 1 means that the command failed. Exit status 78 means that the configuration is invalid.
+//! The entry point of `cairn-csi`. The implementation is in the library.
 
 use std::process::ExitCode;
 
-use cairn_csi::arguments::Arguments;
-use cairn_net::exit_status;
-use cairn_runtime::{program_version, telemetry};
-use clap::Parser;
-
-/// The driver mostly waits. Two threads keep one long computation from delaying everything else.
-const THREADS: usize = 2;
+use cairn_runtime::program_version;
 
 fn main() -> ExitCode {
     program_version::set_commit(program_version::commit_id!());
-    let command = Arguments::parse().command;
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = match runtime.worker_threads(THREADS).enable_all().thread_name("cairn-csi").build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            telemetry::print_error(format!("cairn-csi: cannot start threads: {error}"));
-            return ExitCode::FAILURE;
-        }
-    };
-    let result = runtime.block_on(cairn_csi::run(command));
-    // Do not wait for calls that are still running. Their callers repeat them.
-    runtime.shutdown_background();
-    let Err(error) = result else { return ExitCode::SUCCESS };
-    telemetry::print_error(format!("cairn-csi: {error}"));
-    if error.is_configuration_error() { ExitCode::from(exit_status::CONFIGURATION) } else { ExitCode::FAILURE }
+    cairn_csi::program::main()
 }

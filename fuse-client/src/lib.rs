@@ -11,6 +11,7 @@ pub mod lifetime;
 pub mod mount_helper;
 pub mod mount_table;
 pub mod own_command;
+pub mod program;
 pub mod protected_directory;
 pub mod recovery_directory;
 pub mod signals;

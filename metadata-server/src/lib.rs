@@ -11,6 +11,7 @@ pub mod lease;
 pub mod lock_queue;
 pub mod namespace;
 pub mod placement;
+pub mod program;
 pub mod raft;
 pub mod service;
 pub mod stalls;

@@ -12,5 +12,6 @@ pub mod http;
 pub mod limits;
 mod listing;
 mod operations;
+pub mod program;
 mod request;
 mod store;

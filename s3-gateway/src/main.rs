@@ -1,145 +1,14 @@
-//! `cairn-s3` serves the files of a cluster to S3 clients, until the process receives a signal to stop. It then lets
-//! the running requests finish, for a limited time.
-//!
-//! Exit status 1 means that the gateway failed to start, and that the service manager should try again. Exit status 78
-//! means that the configuration is invalid.
+//! The entry point of `cairn-s3`. The implementation is in the library.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use anyhow::Context;
-use cairn_client::serving::Serving;
-use cairn_client::startup::{Connector, StartError};
-use cairn_net::exit_status;
-use cairn_runtime::service_notify::{self, Probe};
-use cairn_runtime::{config, listen_address, program_version, telemetry};
-use cairn_s3::arguments::Arguments;
-use cairn_s3::catalog::ClusterCatalog;
-use cairn_s3::gateway::{Gateway, mount_settings};
-use cairn_s3::http::{self, ConnectionLimits, Listener};
-use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
+use cairn_runtime::program_version;
 
 /// Like a mount, the gateway allocates and frees memory for every request, on different threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Without TLS, objects cross the network in clear text, so by default only this machine can reach the gateway.
-const DEFAULT_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 9000);
-
 fn main() -> ExitCode {
     program_version::set_commit(program_version::commit_id!());
-    let arguments = Arguments::parse();
-    // At the level `debug`, s3s logs whole requests. Their signatures could be used again, so a filter must name s3s to
-    // enable its log.
-    if let Ok(filter) = std::env::var("CAIRN_LOG") {
-        // SAFETY: the process has no other threads yet.
-        unsafe { std::env::set_var("CAIRN_LOG", format!("s3s=off,{filter}")) };
-    }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("cairn-s3").build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            telemetry::print_error(format!("cairn-s3: cannot start threads: {error}"));
-            return ExitCode::FAILURE;
-        }
-    };
-    let begun = Instant::now();
-    let result = runtime.block_on(run(arguments));
-    // Do not wait for tasks that are still waiting for servers.
-    runtime.shutdown_background();
-    let Err(error) = result else { return ExitCode::SUCCESS };
-    tracing::error!("{error:#}");
-    if error.chain().any(exit_status::is_configuration_error)
-        || error.downcast_ref().is_some_and(StartError::is_configuration_error)
-    {
-        return ExitCode::from(exit_status::CONFIGURATION);
-    }
-    service_notify::before_another_try(begun);
-    ExitCode::FAILURE
-}
-
-async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    // Logging is not available until the configuration has been read.
-    let loaded = config::load(&arguments.config);
-    let mut config = loaded.inspect_err(|error| telemetry::print_error(format!("cairn-s3: {error}")))?;
-    telemetry::init("cairn-s3", &config.name);
-    if !arguments.metadata.is_empty() {
-        config.metadata = arguments.metadata;
-    }
-    config.check(&arguments.config)?;
-    let tls = arguments.tls_certificate.zip(arguments.tls_key);
-    let tls = tls.map(|(certificate, key)| http::load_tls(&certificate, &key)).transpose()?;
-    let address = arguments.listen.or(config.listen).unwrap_or(SocketAddr::from(DEFAULT_ADDRESS));
-    listen_address::wait_for(address).await?;
-    let limits = ConnectionLimits {
-        connections: arguments.max_connections as usize,
-        header_timeout: Duration::from_secs(arguments.header_timeout),
-        idle_timeout: Duration::from_secs(arguments.idle_timeout),
-    };
-    let endpoint = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
-    let metrics = match arguments.metrics.or(config.metrics) {
-        Some(address) => {
-            listen_address::wait_for(address).await?;
-            Some(telemetry::serve_metrics(address).await?)
-        }
-        None => None,
-    };
-    let health = metrics.as_ref().map(telemetry::MetricsServer::health).unwrap_or_default();
-    health.not_ready("the gateway is waiting for a session with the cluster");
-
-    // Listings of sessions show the endpoint where they show the mount point of other clients.
-    let state = arguments.state_dir.as_deref();
-    let connector = Connector::with_state(&config, Path::new("/"), Path::new(&endpoint), mount_settings(), state)?;
-    let serving = Arc::new(Serving::new(connector.connect().await?));
-    let sessions = tokio::spawn(connector.keep_serving(serving.clone()));
-    let served = async {
-        let catalog = ClusterCatalog::of(serving.clone());
-        catalog.check().await.context("cannot read the access keys and buckets")?;
-        let gateway = Gateway::new(serving.clone(), catalog.clone());
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        let listener = Listener::bind(address, tls, limits)?;
-        tokio::spawn(catalog.clone().keep_current());
-        let expiry = tokio::spawn(gateway.clone().expire_uploads(Duration::from_secs(arguments.upload_expiry)));
-        tracing::info!(endpoint, "serving S3");
-        report_readiness(&health, &serving, catalog);
-        let stop = async {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
-            service_notify::stopping();
-            health.stopping();
-            expiry.abort();
-        };
-        listener.serve(gateway, stop).await;
-        anyhow::Ok(())
-    };
-    let result = served.await;
-    sessions.abort();
-    // Every acknowledged write is already durable, so anything that remains belongs to an unfinished request.
-    if let Err(unstored) = serving.core().shut_down().await {
-        tracing::info!(%unstored, "discarded the data of unfinished requests");
-    }
-    result.inspect(|()| tracing::info!("stopped"))
-}
-
-/// Tells the service manager that the gateway is ready, and installs the health checks.
-fn report_readiness(health: &telemetry::Health, serving: &Arc<Serving>, catalog: Arc<ClusterCatalog>) {
-    health.ready_if(move || {
-        let catalog = catalog.clone();
-        async move { catalog.check().await.map_err(|error| format!("cannot read the access keys: {error}")) }
-    });
-    // The probe only takes the locks of the `Filesystem`, so an unreachable cluster does not count as a hang.
-    let serving = serving.clone();
-    let probes = vec![Probe::new("core", move || {
-        let filesystem = serving.core();
-        let looking = tokio::task::spawn_blocking(move || (filesystem.dirty_bytes(), filesystem.leases_held()));
-        async move { drop(looking.await) }
-    })];
-    health.alive_if(&probes);
-    service_notify::watch(probes);
-    service_notify::ready();
+    cairn_s3::program::main()
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -72,6 +73,7 @@ impl Channel {
     }
 
     /// Sends a request to the current leader, and retries until there is a definite response or `deadline` passes.
+    #[boxed]
     pub(super) async fn call(
         &self,
         what: &'static str,

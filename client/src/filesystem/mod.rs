@@ -44,6 +44,7 @@ use cairn_proto::protocol::metadata::{
     AllocateMode, AttributeChanges, Attributes, NewNode, RenameMode, Statfs, XattrMode,
 };
 use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
+use cairn_runtime::boxed;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use self::access_times::AccessTimes;
@@ -320,7 +321,8 @@ impl Filesystem {
     }
 }
 
-/// Defines methods of [`Filesystem`] that call the method of the same name on a component.
+/// Defines methods of [`Filesystem`] that call the method of the same name on a component. An `async fn` returns a boxed
+/// future, so that other crates do not compile it again. Generic methods are thin, and return their future as it is.
 macro_rules! forward {
     ($field:ident: $component:ident {
         $(fn $name:ident($($argument:ident: $kind:ty),*) $(-> $result:ty)?;)*
@@ -335,6 +337,7 @@ macro_rules! forward {
             )*
             $(
                 #[doc = concat!("See [`", stringify!($component), "::", stringify!($async_name), "`].")]
+                #[boxed]
                 pub async fn $async_name(&self, $($async_argument: $async_kind),*) $(-> $async_result)? {
                     self.$field.$async_name($($async_argument),*).await
                 }
@@ -382,10 +385,10 @@ forward! { lookups: Lookups {
 forward! { directories: Directories {
     fn open_directory(inode: InodeId) -> u64;
     fn release_directory(handle: u64);
-    async fn list(caller: Caller, handle: u64, after: u64, plus: bool,
-        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> Result<()>;
-    async fn list_for_kernel(caller: Caller, handle: u64, after: u64, counting: impl Fn(bool) + Send + Sync,
-        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> Result<()>;
+    fn list(caller: Caller, handle: u64, after: u64, plus: bool,
+        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> impl Future<Output = Result<()>>;
+    fn list_for_kernel(caller: Caller, handle: u64, after: u64, counting: impl Fn(bool) + Send + Sync,
+        take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> impl Future<Output = Result<()>>;
     async fn parent(request: RequestId, inode: InodeId) -> Result<InodeId>;
     async fn check_listing(request: RequestId, directory: InodeId) -> Result<()>;
 }}
@@ -401,8 +404,12 @@ forward! { writeback: Writeback {
 
 forward! { updates: Updates {
     fn may_lose_setgid(caller: Caller, inode: InodeId) -> bool;
-    async fn set_acl(caller: Caller, inode: InodeId, kind: AclKind, acl: Option<Bytes>,
-        groups: impl Future<Output = CallerGroups> + Send) -> Result<()>;
+    fn set_acl(caller: Caller, inode: InodeId, kind: AclKind, acl: Option<Bytes>,
+        groups: impl Future<Output = CallerGroups> + Send) -> impl Future<Output = Result<()>>;
+    fn clear_setgid_after_change(caller: Caller, inode: InodeId,
+        groups: impl Future<Output = CallerGroups> + Send) -> impl Future<Output = Result<()>>;
+    fn clear_setgid(caller: Caller, inode: InodeId, groups: impl Future<Output = CallerGroups> + Send)
+        -> impl Future<Output = Result<()>>;
     async fn allocate(caller: Caller, handle: &FileHandle, range: (u64, u64), mode: AllocateMode, keep_size: bool)
         -> Result<()>;
     async fn copy_range(caller: Caller, source: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64>;
@@ -411,10 +418,6 @@ forward! { updates: Updates {
     async fn leaves_copy_to_kernel(source: &FileHandle, to: &FileHandle) -> bool;
     async fn set_xattr(caller: Caller, inode: InodeId, name: Bytes, value: Bytes, mode: XattrMode) -> Result<()>;
     async fn remove_xattr(caller: Caller, inode: InodeId, name: Bytes) -> Result<()>;
-    async fn clear_setgid_after_change(caller: Caller, inode: InodeId,
-        groups: impl Future<Output = CallerGroups> + Send) -> Result<()>;
-    async fn clear_setgid(caller: Caller, inode: InodeId, groups: impl Future<Output = CallerGroups> + Send)
-        -> Result<()>;
     async fn set_attributes(caller: Caller, inode: InodeId, changes: AttributeChanges) -> Result<Attributes>;
 }}
 

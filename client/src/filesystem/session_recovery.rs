@@ -21,6 +21,7 @@ use std::time::Duration;
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
 use cairn_proto::limits::SHARED_LEASE;
 use cairn_proto::protocol::FsError;
+use cairn_runtime::boxed;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -122,6 +123,7 @@ impl Filesystem {
 
     /// Continues the session of a client that was [suspended](Self::suspend). The backend must have resumed the same
     /// record. The `Filesystem` may serve requests, but handles no recalls until [`Self::drop_leftovers`] is called.
+    #[boxed]
     pub async fn resume(
         backend: Arc<dyn Backend>,
         settings: MountSettings,
@@ -138,6 +140,7 @@ impl Filesystem {
     }
 
     /// Stores or gives up the buffered changes of a predecessor, and then opens its files and directories again.
+    #[boxed]
     async fn take_over(&self, remains: &Remains) -> Result<KernelLeftovers, ClientError> {
         let is_resumed = self.shared.backend.metadata().is_resumed();
         if !is_resumed {
@@ -334,6 +337,7 @@ impl Filesystem {
 
     /// Invalidates what the kernel has cached from the previous session. The invalidation may have to wait for calls by
     /// applications, so this `Filesystem` must already be serving requests.
+    #[boxed]
     pub async fn drop_leftovers(&self, leftovers: KernelLeftovers) {
         if leftovers.is_resumed {
             self.recalls.begin_after_handover();

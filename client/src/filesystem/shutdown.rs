@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
 use cairn_proto::limits::ATTEMPT_TIMEOUT;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Filesystem;
@@ -66,7 +67,11 @@ impl Filesystem {
 
     /// Stores all pending changes, and then shuts the file system down within `settings.shutdown_timeout`. Time in
     /// which data is being transferred does not count towards the timeout.
-    pub async fn shut_down(self: &Arc<Self>) -> Result<(), Unstored> {
+    pub fn shut_down(self: &Arc<Self>) -> BoxFuture<'_, Result<(), Unstored>> {
+        Box::pin(self.store_and_close())
+    }
+
+    async fn store_and_close(self: &Arc<Self>) -> Result<(), Unstored> {
         let stored = if self.has_unstored() { self.store_within(STORE_TIMEOUT).await } else { Ok(()) };
         if let Err(error) = &stored {
             tracing::error!(%error, "the last flush failed");

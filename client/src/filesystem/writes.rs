@@ -12,6 +12,7 @@ use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult};
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -153,6 +154,7 @@ impl Writer {
 
     /// Works like [`Self::write`], but the write request, rather than the handle, determines whether the write appends.
     /// `stores_mapping` means that the data are pages that applications have modified at some earlier time.
+    #[boxed]
     pub(super) async fn write_to(
         &self,
         caller: Caller,

@@ -16,6 +16,7 @@ use cairn_proto::printable::Printable;
 use cairn_proto::protocol::losses::LossKind;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
 use cairn_runtime::blocking;
+use cairn_runtime::boxed;
 use cairn_runtime::telemetry::metric_names::MOUNT_LOSSES;
 
 use crate::backend::Backend;
@@ -35,6 +36,7 @@ const MAX_LOGGED: usize = 100;
 
 /// Saves the losses in the recovery directory, reports them to the leader, logs them and counts them. The call returns
 /// within seconds, even if the disk or the cluster does not respond.
+#[boxed]
 pub(crate) async fn report(backend: &dyn Backend, settings: &MountSettings, reason: &str, losses: Vec<Loss>) {
     let ask = |message| backend.ask(RequestId::random(), "report losses", message);
     report_through(ask, backend.session(), settings, reason, losses).await;

@@ -11,6 +11,7 @@ use cairn_proto::ids::{DataVersion, InodeId, RequestId, SnapshotId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
 use super::reader::SnapshotReader;
@@ -72,6 +73,7 @@ impl SnapshotFile {
     }
 
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
+    #[boxed]
     pub async fn read(&self, reader: &SnapshotReader, request: RequestId, offset: u64, length: u32) -> Result<Vec<u8>> {
         let end = self.size.min(offset.saturating_add(length.into()));
         if offset >= end {

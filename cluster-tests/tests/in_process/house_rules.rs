@@ -63,10 +63,10 @@ const SERVERS_AND_MOUNT: &[&str] = &[
 ];
 /// The outermost layer of each program, where an error is only shown.
 const OUTERMOST_LAYER: &[&str] = &[
-    "metadata-server/src/main.rs",
-    "chunk-server/src/main.rs",
-    "fuse-client/src/main.rs",
-    "s3-gateway/src/main.rs",
+    "metadata-server/src/program.rs",
+    "chunk-server/src/program.rs",
+    "fuse-client/src/program.rs",
+    "s3-gateway/src/program.rs",
     "control/src/",
 ];
 /// Test code throughout: it may do what programs may not.
@@ -162,7 +162,7 @@ const BANS: &[Ban] = &[
     Ban {
         word: "crate::fuse_adapter",
         within: &["fuse-client/src/"],
-        except: &["fuse-client/src/fuse_adapter", "fuse-client/src/main.rs", "fuse-client/src/lib.rs"],
+        except: &["fuse-client/src/fuse_adapter", "fuse-client/src/program.rs", "fuse-client/src/lib.rs"],
         instead: MOUNT_LAYERS,
     },
     Ban {
@@ -212,9 +212,9 @@ const BANS: &[Ban] = &[
         // A simulation has one thread. The programs' outermost layer is not in it, nor are threads that end.
         except: &[
             "common/runtime/src/blocking.rs",
-            "chunk-server/src/main.rs",
-            "fuse-client/src/main.rs",
-            "s3-gateway/src/main.rs",
+            "chunk-server/src/program.rs",
+            "fuse-client/src/program.rs",
+            "s3-gateway/src/program.rs",
         ],
         instead: "cairn_runtime::blocking::run, which a simulation runs on its only thread",
     },

@@ -21,3 +21,7 @@ pub mod service_notify;
 pub mod telemetry;
 mod unwritten_ranges;
 pub mod workers;
+
+/// Makes an `async fn` return a boxed future. The compiler otherwise generates the function's code again, with all that
+/// it awaits, in every crate and codegen unit that awaits it. Use this on large functions that have many callers.
+pub use async_recursion::async_recursion as boxed;

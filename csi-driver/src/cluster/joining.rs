@@ -12,7 +12,7 @@ use cairn_runtime::durable_file;
 use tokio::process::Command;
 
 use crate::error::Error;
-use crate::program;
+use crate::other_programs;
 
 /// The delay between two attempts to join.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ async fn attempt(identities: &Path, token_file: &Path, node: &str) -> Result<Res
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io("remove", &unfinished)(error))?,
             _ => {}
         }
-        let cairnctl = program::sibling("cairnctl");
+        let cairnctl = other_programs::sibling("cairnctl");
         let mut command = Command::new(&cairnctl);
         command.args(["join", "--no-start", "--name", &new_name(node), "--token-file"]).arg(token_file);
         command.arg("--config-dir").arg(&unfinished).env_remove("CAIRN_TOKEN").stdin(Stdio::null()).kill_on_drop(true);

@@ -9,7 +9,7 @@ use cairn_runtime::held_mount::{HeldMount, SAVE_CHANGES};
 use tokio::process::Child;
 
 use crate::holding::{Staging, mount_table};
-use crate::program;
+use crate::other_programs;
 
 /// Where a new process gets its connection to the kernel from.
 pub(super) enum Start {
@@ -34,7 +34,7 @@ impl Launcher {
     pub(super) fn new(state: &Path, config: PathBuf) -> Self {
         let recovery = state.join("recovery");
         Self {
-            program: program::sibling("cairn-mount"),
+            program: other_programs::sibling("cairn-mount"),
             config,
             recovery: std::path::absolute(&recovery).unwrap_or(recovery),
         }

@@ -13,6 +13,7 @@ use cairn_proto::clock::{HybridClock, Timestamp};
 use cairn_proto::ids::{MetadataNodeId, RequestId};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_runtime::boxed;
 use cairn_runtime::service_notify::{DiskWait, Probe};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
@@ -66,6 +67,7 @@ pub struct MetadataGroup {
 
 impl MetadataGroup {
     /// Opens the log and the state, replays the committed entries, and joins the group. Does not wait for a leader.
+    #[boxed]
     pub async fn start(options: GroupOptions) -> Result<Arc<Self>, GroupError> {
         // The compaction threads are started first, so that they do not inherit the raised priority of the group's
         // threads. A compaction that ran at the raised priority would delay requests until the compaction had finished.
@@ -202,6 +204,7 @@ impl MetadataGroup {
     /// Queues the action and returns its outcome once it is applied. The leader combines the queued actions into one
     /// Raft entry, and timestamps each command with the hybrid clock. If the call fails with `Unavailable`, the action
     /// may or may not be applied.
+    #[boxed]
     pub async fn propose(&self, request: RequestId, action: Action) -> Result<Outcome, ServiceError> {
         self.ready_to_lead().await?;
         self.proposer.propose(request, action).await
@@ -259,6 +262,7 @@ impl MetadataGroup {
 
     /// Checks that this server leads a majority, or follows a leader and has caught up. If the check fails, the error
     /// gives the reason.
+    #[boxed]
     pub async fn readiness(&self) -> Result<(), String> {
         let group = self.status();
         match group.leads {

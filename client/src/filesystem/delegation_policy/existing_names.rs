@@ -2,6 +2,7 @@
 //! of a directory usually continues with the remaining entries, as `rm -r` and `mv *` do. The client then uses one
 //! mutation to lease all the inodes that a tree walk would visit next, and removes or renames those inodes locally.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
@@ -139,7 +140,7 @@ impl DelegationPolicy {
         expected_dentries: Vec<TakenFor>,
     ) -> Result<MutationResult, ClientError> {
         self.changed_names.count(&mutation);
-        self.router.route(request, &mutation, expected_dentries, self.acquire_existing(request, &mutation)).await
+        self.router.route(request, &mutation, expected_dentries, pin!(self.acquire_existing(request, &mutation))).await
     }
 
     /// Decides whether to acquire leases for a removal or rename. With the leases, the client can perform the operation
@@ -275,7 +276,7 @@ impl DelegationPolicy {
         wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();
-        let held = match Box::pin(self.router.submit(request, Mutation::Hold { inodes })).await {
+        let held = match self.router.submit(request, Mutation::Hold { inodes }).await {
             Ok(MutationResult::Held { inodes }) => inodes,
             other => {
                 tracing::debug!(

@@ -11,6 +11,7 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult};
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
 use self::existing_names::ChangedNames;
@@ -56,6 +57,7 @@ impl DelegationPolicy {
     /// Records that an application has created an entry, and requests a delegation of the directory if that is
     /// worthwhile. If the directory is delegated, also fetches the neighboring names and the default ACL, which the
     /// client needs to create the next entries locally.
+    #[boxed]
     pub(super) async fn record_create(&self, request: RequestId, directory: InodeId, name: &Name) {
         let is_wanted = self.shared.settings.delays_names
             && self.delegations.may_request(directory)

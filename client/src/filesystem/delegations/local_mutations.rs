@@ -1,6 +1,7 @@
 //! Performs mutations locally in delegated directories, and appends those mutations to the operation log.
 
 use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, OpenMode, TakenFor};
+use cairn_runtime::boxed;
 
 use super::Delegations;
 use super::operation_log::Waiting;
@@ -14,6 +15,7 @@ struct Unsettled;
 
 impl Delegations {
     /// Performs a mutation locally if this client is allowed to. Returns `None` if the cluster must perform it.
+    #[boxed]
     pub(crate) async fn perform_locally(
         &self,
         mutation: &Mutation,

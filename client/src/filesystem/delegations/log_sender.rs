@@ -7,6 +7,7 @@ use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, Query, QueryResult};
+use cairn_runtime::boxed;
 use cairn_runtime::telemetry::metric_names::MOUNT_REFUSED_OPERATIONS;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -30,6 +31,7 @@ pub(crate) fn signal_when_logged<F: Future>(logged: oneshot::Sender<()>, flush: 
 
 impl Delegations {
     /// Appends a mutation to the end of the operation log, and waits for the mutation's result.
+    #[boxed]
     pub(crate) async fn send_with_log(&self, inode: InodeId, mutation: Mutation) -> Result<Changed, ClientError> {
         let (answer_to, answer) = oneshot::channel();
         let is_certain = !refers_to_blocks(&mutation);
@@ -52,6 +54,7 @@ impl Delegations {
     }
 
     /// Waits until the cluster has stored all operations up to this number.
+    #[boxed]
     pub(crate) async fn store_log(&self, number: u64) -> Result<(), ClientError> {
         loop {
             let mut progress = self.log.progress();

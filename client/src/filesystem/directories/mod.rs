@@ -13,6 +13,7 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query, QueryResult};
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 
 use self::offset::{DOT, DOT_DOT, DirectoryOffset};
 use super::Caller;
@@ -405,6 +406,7 @@ impl Directories {
     /// listing from an offset that represents a name hash. When the offset was issued, no two names had the same hash.
     /// If two entries have the same hash now, the entry with the larger server cookie must have been created since
     /// then. The listing may therefore omit that entry.
+    #[boxed]
     async fn all_by_name_hash(&self, request: RequestId, inode: InodeId) -> Result<ListingEntries, ClientError> {
         if let Some(WholeListing::ByNameHash(entries)) = self.cached_listing(inode) {
             return Ok(entries);
@@ -423,6 +425,7 @@ impl Directories {
     /// Fetches the attributes of the next entry when no lease covers them. `fresh` means that the client has just
     /// fetched the page and the attributes are still missing. That happens when another client holds the inode's
     /// exclusive lease.
+    #[boxed]
     async fn fetch_attributes(
         &self,
         request: RequestId,
@@ -466,6 +469,7 @@ impl Directories {
     }
 
     /// Starts a new listing. Also returns whether its entries come with freshly fetched attributes.
+    #[boxed]
     async fn begin(&self, request: RequestId, inode: InodeId, plus: bool) -> Result<(Stream, bool), ClientError> {
         let first = async {
             match self.cached_listing(inode) {
@@ -506,6 +510,7 @@ impl Directories {
     }
 
     /// Returns a page with the entries that follow `after`. A page from the cache also includes the earlier entries.
+    #[boxed]
     async fn page(
         &self,
         request: RequestId,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
 use super::inventory;
@@ -37,6 +38,7 @@ struct Frozen {
 }
 
 /// Stores most of the buffered changes while applications are still served.
+#[boxed]
 pub(crate) async fn prepare(core: &Arc<Filesystem>) {
     core.shared.backend.space_reservation().throttle(Some(BUFFERED_BYTES));
     let writeback = core.writeback.clone();
@@ -47,6 +49,7 @@ pub(crate) async fn prepare(core: &Arc<Filesystem>) {
 }
 
 /// Freezes the session and returns its record. After an error, the `Filesystem` continues.
+#[boxed]
 pub(crate) async fn suspend(
     core: &Arc<Filesystem>,
     snapshots: &SnapshotTree,

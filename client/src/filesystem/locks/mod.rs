@@ -12,6 +12,7 @@ use cairn_proto::lock_spans::{self, LockSpan};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
+use cairn_runtime::boxed;
 use futures::future::join_all;
 use tokio::sync::OwnedMutexGuard;
 
@@ -141,6 +142,7 @@ impl Locks {
     }
 
     /// Requests a lock. Returns `None` if a lock of another owner conflicts.
+    #[boxed]
     async fn request_lock(
         &self,
         request: RequestId,

@@ -4,6 +4,7 @@
 mod mutation_properties;
 mod suspended_entries;
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use cairn_proto::protocol::metadata::{
 };
 use cairn_proto::protocol::quotas::InodeUsage;
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 
 use self::mutation_properties::{AfterTimeout, Follows, MutationProperties, Shortcut, Visible, WritesBack};
 use self::suspended_entries::{Before, SuspendedEntries};
@@ -43,6 +45,7 @@ impl Router {
     }
 
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
+    #[boxed]
     pub(super) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
         forbid_in_release("a query");
         let lease = !matches!(
@@ -91,7 +94,7 @@ impl Router {
         let are_missing = leases.read_cached(|cache, time| Some(cache.lacks_neighbors(parent, name, time)));
         if are_missing == Some(true) && self.delegations.inspect(|held| held.holds(parent)) {
             let query = Query::Neighbors { parent, name: name.clone(), limit: tunables().neighbor_names };
-            drop(Box::pin(self.query(request, query)).await);
+            drop(self.query(request, query).await);
         }
     }
 
@@ -101,13 +104,13 @@ impl Router {
         let is_missing = self.shared.leases.read_cached(|cache, time| Some(cache.lacks_default_acl(inode, time)));
         if is_missing == Some(true) && self.delegations.inspect(|held| held.holds(inode)) {
             let name = Bytes::from_static(AclKind::Default.xattr_name().as_bytes());
-            drop(Box::pin(self.query(request, Query::Xattr { inode, name })).await);
+            drop(self.query(request, Query::Xattr { inode, name }).await);
         }
     }
 
     /// Submits a mutation without trying to acquire new directory delegations for it. See [`Self::route`].
     pub(super) async fn submit(&self, request: RequestId, mutation: Mutation) -> Result<MutationResult, ClientError> {
-        self.route(request, &mutation, Vec::new(), std::future::ready(false)).await
+        self.route(request, &mutation, Vec::new(), pin!(std::future::ready(false))).await
     }
 
     /// Carries out a mutation by the first of these routes that is possible:
@@ -125,12 +128,13 @@ impl Router {
     /// `expected_dentries` are the directories that the mutation's file names refer to in the kernel's cache. If a name
     /// now refers to a different inode, the mutation changes nothing and fails with `Stale`. The kernel then looks up
     /// the names again.
+    #[boxed]
     pub(super) async fn route(
         &self,
         request: RequestId,
         mutation: &Mutation,
         expected_dentries: Vec<TakenFor>,
-        acquire: impl Future<Output = bool>,
+        acquire: Pin<&mut (dyn Future<Output = bool> + Send)>,
     ) -> Result<MutationResult, ClientError> {
         let properties = MutationProperties::of(mutation);
         if properties.after_timeout == AfterTimeout::Abandon {

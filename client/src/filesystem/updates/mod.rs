@@ -12,6 +12,7 @@ use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, MutationResult, XattrMode};
+use cairn_runtime::boxed;
 use tokio::time::Instant;
 
 use super::Caller;
@@ -62,6 +63,7 @@ impl Updates {
     /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
     /// mode and size again. Even the dirty bytes that a truncation will cut off are committed, because another client
     /// may read those bytes before the cluster has applied the truncation.
+    #[boxed]
     pub async fn set_attributes(
         &self,
         caller: Caller,
@@ -96,6 +98,7 @@ impl Updates {
     }
 
     /// Flushes an inode's buffered changes, and then submits a mutation that returns its new attributes.
+    #[boxed]
     async fn change_attributes(
         &self,
         request: RequestId,

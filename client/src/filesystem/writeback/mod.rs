@@ -16,6 +16,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
 use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult};
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -121,12 +122,13 @@ impl Writeback {
     /// Works like [`Self::flush_locked`], but does not flush a partly filled last block that is younger than `spared`.
     /// A flush would end that block at an arbitrary point. The block would then differ from the same block in another
     /// copy of the file, and could not be deduplicated.
-    async fn flush_sparing(
-        &self,
+    #[boxed]
+    async fn flush_sparing<'a>(
+        &'a self,
         request: RequestId,
         file: &Arc<FileState>,
         spared: Duration,
-        permits: FlushPermits<'_>,
+        permits: FlushPermits<'a>,
     ) -> Result<(), ClientError> {
         let result = self.store_and_commit(request, file, spared, permits).await;
         if let Err(error) = &result {
@@ -200,6 +202,7 @@ impl Writeback {
     }
 
     /// Handles a failed flush. Keeps the data if the flush can be retried, and discards it otherwise.
+    #[boxed]
     async fn flush_failed(&self, file: &Arc<FileState>, error: &ClientError) {
         match error {
             // A quota can refuse only data that outlasted its lease, because the write reserve was exhausted at the
@@ -272,6 +275,7 @@ impl Writeback {
     }
 
     /// Commits extents to the metadata group. Their data must be durable or inline.
+    #[boxed]
     async fn commit_extents(
         &self,
         request: RequestId,
@@ -318,6 +322,7 @@ impl Writeback {
 
     /// Sends the buffered attribute changes. They must be sent after the data, because a commit also sets some
     /// attributes.
+    #[boxed]
     async fn send_pending(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
         let pending = {
             let mut inner = file.lock();

@@ -4,10 +4,8 @@
 //! reader of our own sources for the house rules. No program links this crate.
 
 pub mod checker;
-pub mod generated_namespace;
 pub mod harness;
 pub mod house_rules;
-pub mod memory_cluster;
 pub mod oracle;
 pub mod power_loss;
 pub mod upper_bound;

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_cluster_tests::generated_namespace::{contents, generate, path};
+use cairn_in_process::generated_namespace::{contents, generate, path};
 use cairn_cluster_tests::harness::{DevCluster, Shape};
 use cairn_meta::namespace::{exists, invariants};
 use cairn_meta::raft::state_store::StateStore;

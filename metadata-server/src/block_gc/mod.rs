@@ -1,6 +1,6 @@
 //! Decides from the replicated state which blocks may be deleted. The functions are pure: they do not depend on tokio,
 //! a clock, randomness or the iteration order of a hash map. The model in
-//! `cluster-tests/tests/in_process/models/block_gc` checks them. The chunk servers implement the other half of the
+//! `cluster-tests/in-process/tests/models/block_gc` checks them. The chunk servers implement the other half of the
 //! protocol, which decides about individual replicas. `docs/design/chunk-store-and-gc.md` describes both halves.
 //!
 //! The protocol guarantees that every referenced block stays on a write quorum of its owners, no matter how late a put,

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use cairn_client::filesystem::locks::Locked;
-use cairn_cluster_tests::memory_cluster::{MemoryCluster, Mount, create, mount};
+use cairn_in_process::memory_cluster::{MemoryCluster, Mount, create, mount};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use tokio::task::JoinHandle;

@@ -1,0 +1,240 @@
+//! Creating and removing entries of a large directory takes few requests, and the client's partial knowledge of such a
+//! directory never yields a wrong result.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::directories::ListedEntry;
+use cairn_client::lease::CacheLimits;
+use cairn_client::settings::MountSettings;
+use cairn_cluster_tests::harness::{Seed, size};
+use cairn_in_process::memory_cluster::{MemoryCluster, caller, impatient, mount_as, name, until};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{NewNode, RenameMode};
+use cairn_proto::tunables::{Tunables, tunables};
+use rand::Rng;
+
+/// After this time, a client no longer avoids a directory that another client has used.
+const QUIET: Duration = Duration::from_secs(4);
+
+/// A cluster with one directory, which is delegated to the client that created it.
+struct Setup {
+    cluster: Arc<MemoryCluster>,
+    creator: Arc<Filesystem>,
+    directory: InodeId,
+}
+
+impl Setup {
+    async fn new(settings: MountSettings) -> Self {
+        let cluster = MemoryCluster::start().await;
+        cluster.listed_at_once.store(u32::MAX, Ordering::SeqCst);
+        let creator = mount_as(&cluster, settings).await.filesystem;
+        let made = creator.make_node(caller(), InodeId::ROOT, name("large"), NewNode::Directory, 0o755).await;
+        until("inode numbers are reserved", || creator.performs_mutations_locally()).await;
+        Self { cluster, creator, directory: made.expect("mkdir").inode }
+    }
+
+    async fn mount(&self) -> Arc<Filesystem> {
+        mount_as(&self.cluster, impatient(true)).await.filesystem
+    }
+
+    async fn find(&self, client: &Filesystem, text: &str) -> Option<InodeId> {
+        match client.lookup(caller(), self.directory, name(text)).await {
+            Ok(found) => Some(found.inode),
+            Err(ClientError::Fs(FsError::NotFound)) => None,
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    async fn make(&self, client: &Filesystem, text: &str) -> Result<InodeId, ClientError> {
+        Ok(client.make_node(caller(), self.directory, name(text), NewNode::File, 0o644).await?.inode)
+    }
+
+    /// Looks up and creates each name, as the kernel does. Returns the number of requests.
+    async fn create(&self, numbers: Range<usize>, text: fn(usize) -> String) -> u64 {
+        let before = self.cluster.requests();
+        for text in numbers.map(text) {
+            assert_eq!(self.find(&self.creator, &text).await, None);
+            self.make(&self.creator, &text).await.expect("create");
+        }
+        self.creator.sync_directory(caller()).await.expect("fsync");
+        self.cluster.requests() - before
+    }
+
+    async fn list(&self, client: &Filesystem) -> Vec<(InodeId, String)> {
+        let (handle, mut entries) = (client.open_directory(self.directory), Vec::new());
+        let (mut offset, mut before) = (0, u64::MAX);
+        while offset != before {
+            before = offset;
+            let take = |entry: &ListedEntry<'_>| {
+                entries.push((entry.inode, String::from_utf8_lossy(entry.name).into_owned()));
+                offset = entry.cookie;
+                true
+            };
+            client.list(caller(), handle, before, false, take).await.expect("list");
+        }
+        client.release_directory(handle);
+        entries.split_off(2)
+    }
+
+    /// Removes the directory as `rm -r` does, in the order of the inode numbers. Returns the number of requests.
+    async fn remove_all(&self, client: &Filesystem) -> u64 {
+        let before = self.cluster.requests();
+        let mut entries = self.list(client).await;
+        entries.sort_unstable();
+        for (number, (inode, text)) in entries.into_iter().enumerate() {
+            // Each removal takes 0.1 ms, so that the client's background tasks run.
+            if number % 50 == 49 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            assert_eq!(self.find(client, &text).await, Some(inode));
+            client.unlink(caller(), self.directory, name(&text)).await.expect("unlink");
+        }
+        client.remove_directory(caller(), InodeId::ROOT, name("large")).await.expect("rmdir");
+        assert_eq!(self.cluster.find(self.directory), None);
+        self.cluster.requests() - before
+    }
+}
+
+fn counted(number: usize) -> String {
+    number.to_string()
+}
+
+fn scattered(number: usize) -> String {
+    format!("{:08x}", (number as u32).wrapping_mul(0x9e37_79b1))
+}
+
+/// Returns the number of requests for 1,500 creates in a directory that another client has listed.
+async fn creates_after_a_listing(entries: usize, text: fn(usize) -> String, speaks_only_v2: bool) -> u64 {
+    let setup = Setup::new(impatient(true)).await;
+    setup.create(0..entries, text).await;
+    let other = setup.mount().await;
+    assert_eq!(setup.list(&other).await.len(), entries);
+    tokio::time::sleep(QUIET).await;
+    setup.cluster.speaks_only_v2.store(speaks_only_v2, Ordering::SeqCst);
+    let requests = setup.create(entries..entries + 1500, text).await;
+    assert!(matches!(setup.make(&setup.creator, &text(7)).await, Err(ClientError::Fs(FsError::Exists))));
+    assert_eq!(setup.list(&other).await.len(), entries + 1500);
+    eprintln!("{requests} requests for 1,500 creates among {entries} entries");
+    requests
+}
+
+#[tokio::test(start_paused = true)]
+async fn creates_in_a_large_directory_take_few_requests() {
+    let entries = size("CAIRN_DIRECTORY_ENTRIES", (8400, 84_000, 84_000));
+    assert!(creates_after_a_listing(entries, counted, false).await <= 30);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scattered_names_take_one_query_and_one_batch_for_each_range() {
+    Tunables { held_directory_entries: 100, neighbor_names: 100, ..Tunables::PRODUCTION }.install();
+    assert!(creates_after_a_listing(2000, scattered, false).await <= 30 + 2 * 2000 / 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_leader_is_fast_for_small_directories_and_correct_for_large_ones() {
+    Tunables { held_directory_entries: 100, prefetch_page_entries: 10, ..Tunables::PRODUCTION }.install();
+    assert!(creates_after_a_listing(90, counted, true).await <= 30);
+    assert!((1000..3100).contains(&creates_after_a_listing(110, counted, true).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn creates_stay_local_when_the_directory_outgrows_the_cache() {
+    Tunables { names_per_directory: 500, log_operations: 128, log_operations_due: 64, ..Tunables::PRODUCTION }
+        .install();
+    let setup = Setup::new(MountSettings { cache: CacheLimits { inodes: 400, names: 800 }, ..impatient(true) }).await;
+    let requests = setup.create(0..3000, scattered).await;
+    assert!(requests <= 60, "{requests} requests");
+    assert!(setup.creator.leases_held() <= 500, "{} inodes are cached", setup.creator.leases_held());
+    assert_eq!(setup.list(&*setup.mount().await).await.len(), 3000);
+}
+
+/// The remover is the creator, which may have evicted most inodes, or another client, which recalls every lease.
+#[tokio::test(start_paused = true)]
+async fn removing_a_large_directory_takes_few_requests() {
+    let entries = size("CAIRN_REMOVED_ENTRIES", (4000, 100_000, 100_000));
+    for (is_creator, inodes) in [(true, 2 * entries), (true, entries / 2), (false, 2 * entries)] {
+        let cache = CacheLimits { inodes, names: tunables().cached_names };
+        let setup = Setup::new(MountSettings { cache, ..impatient(true) }).await;
+        setup.create(0..entries, counted).await;
+        // An evicted inode cannot be cached again until its lease has been returned.
+        tokio::time::sleep(QUIET).await;
+        let remover = if is_creator { setup.creator.clone() } else { setup.mount().await };
+        let requests = setup.remove_all(&remover).await;
+        eprintln!("{requests} requests for {entries} files; by the creator: {is_creator}; {inodes} cached inodes");
+        assert!(requests <= 50 + entries as u64 / if is_creator { 100 } else { 16 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_leader_receives_each_acknowledgment_by_itself() {
+    let setup = Setup::new(impatient(true)).await;
+    setup.create(0..300, counted).await;
+    let (remover, begun) = (setup.mount().await, tokio::time::Instant::now());
+    setup.cluster.speaks_only_v2.store(true, Ordering::SeqCst);
+    assert!(setup.remove_all(&remover).await >= 300);
+    assert!(begun.elapsed() < Duration::from_millis(250), "the leader had to repeat a recall");
+}
+
+/// The listing waits for the operation log, and a create enters the log during that wait.
+#[tokio::test(start_paused = true)]
+async fn a_listing_does_not_hide_a_name_that_is_created_meanwhile() {
+    Tunables { numbered_listing_entries: 0, ..Tunables::PRODUCTION }.install();
+    let setup = Setup::new(impatient(true)).await;
+    setup.make(&setup.creator, "early").await.expect("create");
+    let mut listing = std::pin::pin!(setup.list(&setup.creator));
+    assert!(futures::poll!(&mut listing).is_pending());
+    let late = setup.make(&setup.creator, "late").await.expect("create");
+    assert_eq!(setup.cluster.find(late), None);
+    listing.await;
+    assert_eq!(setup.find(&setup.creator, "late").await, Some(late));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ranges_and_dropped_names_agree_with_a_model() {
+    let mut dice = Seed::new("large directories").rng(0);
+    for _ in 0..size("CAIRN_DIRECTORY_ROUNDS", (6, 30, 300)) {
+        let (neighbor_names, names_per_directory) = (dice.random_range(1..5), dice.random_range(2..40));
+        Tunables { neighbor_names, names_per_directory, held_directory_entries: 4, ..Tunables::PRODUCTION }.install();
+        let setup = Setup::new(impatient(true)).await;
+        let (other, mut model, mut local) = (setup.mount().await, BTreeMap::new(), 0);
+        for step in 0..800 {
+            let client = if step % 200 == 50 { &other } else { &setup.creator };
+            let [text, target] = [(); 2].map(|()| counted(dice.random_range(0..120)));
+            let (place, made) = ((setup.directory, name(&text)), client.log_position().made);
+            if dice.random_bool(0.7) {
+                assert_eq!(setup.find(client, &text).await, model.get(&text).copied(), "{text}");
+            }
+            match dice.random_range(0..40) {
+                0..24 => match setup.make(client, &text).await {
+                    Ok(inode) => assert_eq!(model.insert(text, inode), None),
+                    Err(error) => assert!(model.contains_key(&text), "{text}: {error}"),
+                },
+                24..35 => {
+                    assert_eq!(client.unlink(caller(), place.0, place.1).await.is_ok(), model.remove(&text).is_some())
+                }
+                35..39 => {
+                    let renamed = client.rename(caller(), place, (setup.directory, name(&target)), RenameMode::Replace);
+                    assert_eq!(renamed.await.is_ok(), model.contains_key(&text));
+                    if let Some(inode) = model.remove(&text) {
+                        model.insert(target, inode);
+                    }
+                }
+                _ => assert_eq!(setup.list(client).await.len(), model.len()),
+            }
+            local += client.log_position().made - made;
+            if step % 200 == 50 {
+                tokio::time::sleep(QUIET).await;
+            }
+        }
+        assert!(local > 100, "only {local} operations were local");
+        let listed = setup.list(&other).await.into_iter().map(|(inode, text)| (text, inode));
+        assert_eq!(listed.collect::<BTreeMap<_, _>>(), model);
+    }
+}

@@ -1,0 +1,544 @@
+//! A change that a client has acknowledged is kept through a revocation, an expiry and a crash. If it conflicts with
+//! another client's change, the application gets an error before it can build on it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::locks::Locked;
+use cairn_client::settings::MountSettings;
+use cairn_client::snapshots::SnapshotTree;
+use cairn_cluster_tests::harness::Seed;
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, Mount, caller, impatient, mount_as, name, read, read_write, sync, until, write,
+};
+use cairn_proto::ids::InodeId;
+use cairn_proto::limits::SESSION_TIMEOUT;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, RenameMode};
+use rand::Rng;
+use rustix::fs::{SeekFrom, seek};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use super::handover_support::{REQUEST, SECOND, is_stale, journal, list, lock, mapped_write, memory_file, open};
+
+/// The ways in which a client can be away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Absence {
+    /// It is silent for so long that its leases can be revoked.
+    Pause,
+    /// It is silent for so long that its session expires.
+    Expiry,
+    /// It dies, and a successor comes after the leases could be revoked.
+    Crash,
+}
+
+const ABSENCES: [Absence; 3] = [Absence::Pause, Absence::Expiry, Absence::Crash];
+
+/// A client with a journal and a recovery directory, which stores buffered changes only when it must.
+struct Client {
+    cluster: Arc<MemoryCluster>,
+    mount: Mount,
+    journal: File,
+    recovery: TempDir,
+}
+
+/// Copies the parts of a file that are not holes.
+fn sparse_copy(file: &File) -> File {
+    let (copy, mut offset) = (memory_file(), 0);
+    while let Ok(start) = seek(file, SeekFrom::Data(offset)) {
+        offset = seek(file, SeekFrom::Hole(start)).expect("a hole");
+        let mut bytes = vec![0; (offset - start) as usize];
+        file.read_exact_at(&mut bytes, start).and_then(|()| copy.write_all_at(&bytes, start)).expect("a copy");
+    }
+    copy
+}
+
+impl Client {
+    async fn start(cluster: &Arc<MemoryCluster>, flush_interval: Duration) -> Self {
+        let recovery = tempfile::tempdir().expect("a directory");
+        let recovery_directory = Some(recovery.path().to_owned());
+        let call_timeout = 60 * SECOND;
+        let mount =
+            mount_as(cluster, MountSettings { flush_interval, recovery_directory, call_timeout, ..impatient(true) })
+                .await;
+        let file = memory_file();
+        mount.filesystem.keep_journal(&journal(&file), &SnapshotTree::default());
+        Self { cluster: cluster.clone(), mount, journal: file, recovery }
+    }
+
+    fn core(&self) -> Arc<Filesystem> {
+        self.mount.filesystem.clone()
+    }
+
+    /// Stops the client. After a crash, the successor gets a copy of the journal, because the client's tasks still run.
+    async fn leave(&mut self, absence: Absence) {
+        if absence == Absence::Crash {
+            self.mount.kill();
+            self.journal = sparse_copy(&self.journal);
+        } else {
+            self.cluster.cut_off(self.mount.session, true);
+        }
+        sleep(if absence == Absence::Expiry { SESSION_TIMEOUT + 10 * SECOND } else { 12 * SECOND }).await;
+    }
+
+    /// Lets the client or its successor continue, as `Connector` does.
+    async fn come_back(&mut self, absence: Absence) {
+        if absence == Absence::Crash {
+            return self.recover().await;
+        }
+        self.cluster.cut_off(self.mount.session, false);
+        sleep(8 * SECOND).await;
+        assert!(absence == Absence::Pause || self.core().has_lost_its_session());
+        if self.core().has_lost_its_session() {
+            let successor = self.mount.reconnect(&self.core().remains()).await;
+            let leftovers = successor.filesystem.inherit(&self.core()).await.expect("a session");
+            successor.filesystem.drop_leftovers(leftovers).await;
+            self.mount = successor;
+        }
+    }
+
+    async fn recover(&mut self) {
+        let remains = journal(&self.journal).remains().expect("a readable journal");
+        self.mount = self.mount.reconnect(&remains).await;
+        let leftovers = self.core().recover(&remains, &SnapshotTree::default()).await.expect("a session");
+        self.core().drop_leftovers(leftovers).await;
+    }
+
+    /// Returns whether a file in the recovery directory contains these bytes.
+    fn has_recovered(&self, bytes: &[u8]) -> bool {
+        fn search(path: &Path, bytes: &[u8]) -> bool {
+            match std::fs::read_dir(path) {
+                Ok(mut entries) => entries.any(|entry| search(&entry.expect("an entry").path(), bytes)),
+                Err(_) => std::fs::read(path).expect("a file").windows(bytes.len()).any(|part| part == bytes),
+            }
+        }
+        search(self.recovery.path(), bytes)
+    }
+}
+
+/// A client that has a delegation on a directory and stored files there, and a second client.
+struct Scene {
+    client: Client,
+    other: Arc<Filesystem>,
+    directory: InodeId,
+}
+
+impl Scene {
+    async fn start(flush_interval: Duration) -> Self {
+        let cluster = MemoryCluster::start().await;
+        let client = Client::start(&cluster, flush_interval).await;
+        let other = Client::start(&cluster, SECOND).await.core();
+        let core = client.core();
+        let made = core.make_node(caller(), InodeId::ROOT, name("job"), NewNode::Directory, 0o755).await;
+        until("the client has inode numbers", || core.performs_mutations_locally()).await;
+        Self { client, other, directory: made.expect("mkdir").inode }
+    }
+
+    async fn lazy() -> Self {
+        Self::start(3600 * SECOND).await
+    }
+
+    /// Creates a file or opens it, and writes to its start.
+    async fn put(&self, core: &Arc<Filesystem>, text: &str, data: &[u8]) -> (InodeId, u64) {
+        let (made, handle) =
+            core.create(caller(), self.directory, name(text), 0o644, read_write()).await.expect("create");
+        write(core, handle, 0, data).await;
+        (made.inode, handle)
+    }
+
+    async fn rename(&self, from: &str, to: &str) -> Result<(), ClientError> {
+        let [from, to] = [from, to].map(|text| (self.directory, name(text)));
+        self.client.core().rename(caller(), from, to, RenameMode::Replace).await
+    }
+
+    /// Returns the files of the directory as the second client sees them.
+    async fn files(&self) -> BTreeMap<String, Vec<u8>> {
+        let (other, mut files) = (&self.other, BTreeMap::new());
+        let listing = other.open_directory(self.directory);
+        for text in list(other, listing, &mut 0, usize::MAX).await.into_iter().filter(|text| !text.starts_with('.')) {
+            let handle =
+                open(other, other.lookup(caller(), self.directory, name(&text)).await.expect("lookup").inode).await;
+            files.insert(text, read(other, handle).await);
+            other.release(handle);
+        }
+        other.release_directory(listing);
+        files
+    }
+}
+
+fn files<const N: usize>(files: [(&str, &[u8]); N]) -> BTreeMap<String, Vec<u8>> {
+    files.into_iter().map(|(text, bytes)| (text.to_owned(), bytes.to_vec())).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_and_locks_survive_a_client_that_only_reads() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let (core, large) = (scene.client.core(), vec![7; 100_000]);
+        let (config, handle) = scene.put(&core, "config", b"old").await;
+        core.release(scene.put(&core, "obsolete", b"old").await.1);
+        core.sync_directory(caller()).await.expect("fsync");
+        write(&core, handle, 0, b"new").await;
+        core.set_attributes(caller(), config, AttributeChanges { mode: Some(0o666), ..Default::default() })
+            .await
+            .expect("chmod");
+        core.lock(REQUEST, handle, lock(config, 7, 0)).await.expect("a free range");
+        core.release(scene.put(&core, "large", &large).await.1);
+        core.release(scene.put(&core, "draft", b"text").await.1);
+        scene.rename("draft", "final").await.expect("rename");
+        core.unlink(caller(), scene.directory, name("obsolete")).await.expect("unlink");
+        assert!(core.unsent_operations() > 0);
+
+        scene.client.leave(absence).await;
+        assert_eq!(scene.files().await, files([("config", b"old"), ("obsolete", b"old")]), "{absence:?}");
+        scene.other.release(scene.put(&scene.other, "theirs", b"unrelated").await.1);
+        scene.client.come_back(absence).await;
+
+        let now = scene.client.core();
+        assert!(absence != Absence::Pause || Arc::ptr_eq(&now, &core), "a revocation does not end the session");
+        assert_eq!((now.sync_directory(caller()).await, sync(&now, handle).await), (Ok(()), Ok(())), "{absence:?}");
+        let expected = files([("config", b"new"), ("final", b"text"), ("large", &large), ("theirs", b"unrelated")]);
+        assert_eq!(scene.files().await, expected, "{absence:?}");
+        assert_eq!(scene.other.attributes(REQUEST, config).await.expect("stat").mode, 0o666);
+        let theirs = scene.other.open(caller(), config, read_write()).await.expect("open");
+        assert_eq!(
+            scene.other.lock(REQUEST, theirs, lock(config, 8, 0)).await,
+            Err(FsError::Locked.into()),
+            "{absence:?}"
+        );
+        now.close_locks(REQUEST, config, 7).await;
+        scene.other.lock(REQUEST, theirs, lock(config, 8, 0)).await.expect("the restored lock is released");
+        now.release(handle);
+        // The releases of idle files wait in the operation log, which this client stores only when it must.
+        sleep(10 * SECOND).await;
+        now.sync_directory(caller()).await.expect("fsync");
+        assert_eq!(scene.client.cluster.open_files(scene.client.mount.session), 0, "{absence:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_that_conflicts_is_saved_and_nothing_builds_on_it() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let core = scene.client.core();
+        let (shared, handle) = scene.put(&core, "shared", b"the first version").await;
+        let (_, own) = scene.put(&core, "own", b"old").await;
+        core.sync_directory(caller()).await.expect("fsync");
+        write(&core, handle, 0, b"buffered and lost").await;
+        write(&core, own, 0, b"new").await;
+
+        scene.client.leave(absence).await;
+        scene.other.release(scene.put(&scene.other, "shared", b"the other version").await.1);
+        scene.client.come_back(absence).await;
+
+        let now = scene.client.core();
+        assert!(scene.client.has_recovered(b"buffered and lost"), "{absence:?}");
+        let reopened = now.open(caller(), shared, read_write()).await.expect("open");
+        for number in [handle, reopened] {
+            let written =
+                now.write(caller(), &now.handle(number).expect("a handle"), 20, Bytes::from_static(b"x")).await;
+            written.expect_err("the write would follow lost data");
+        }
+        scene.rename("shared", "published").await.expect_err("the name would present lost data");
+        now.link(caller(), shared, scene.directory, name("linked")).await.expect_err("so would a link");
+        now.sync_directory(caller()).await.expect_err("an fsync of any directory reports the loss");
+        sync(&now, reopened).await.expect_err("so does an fsync of the file");
+        sync(&now, handle).await.expect_err("and one of each handle that was open");
+        assert_eq!(
+            [sync(&now, handle).await, sync(&now, reopened).await, sync(&now, own).await],
+            [Ok(()), Ok(()), Ok(())]
+        );
+        now.sync_directory(caller()).await.expect("a loss is reported once");
+        scene.rename("shared", "published").await.expect("the loss has been reported");
+        assert_eq!(scene.files().await, files([("own", b"new"), ("published", b"the other version")]), "{absence:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_returning_client_never_shows_lost_data_on_top_of_newer_data() {
+    let mut scene = Scene::lazy().await;
+    let core = scene.client.core();
+    let (inode, handle) = scene.put(&core, "shared", b"old").await;
+    core.sync_directory(caller()).await.expect("fsync");
+    write(&core, handle, 2, b"buffered and lost").await;
+    scene.client.leave(Absence::Pause).await;
+    scene.other.release(scene.put(&scene.other, "shared", b"theirs").await.1);
+    scene.client.cluster.cut_off(scene.client.mount.session, false);
+    let (attributes, data) = tokio::join!(core.attributes(REQUEST, inode), read(&core, handle));
+    assert_eq!((attributes.expect("stat").size, &data[..]), (6, &b"theirs"[..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_is_stored_up_to_its_first_conflict() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let core = scene.client.core();
+        let (existing, handle) = scene.put(&core, "existing", b"old").await;
+        core.sync_directory(caller()).await.expect("fsync");
+        core.lock(REQUEST, handle, lock(existing, 7, 0)).await.expect("a free range");
+        for (text, data) in [("before", "first"), ("same", "the second file"), ("after", "the third file")] {
+            core.release(scene.put(&core, text, data.as_bytes()).await.1);
+        }
+        write(&core, handle, 0, b"new").await;
+
+        scene.client.leave(absence).await;
+        scene.other.release(scene.put(&scene.other, "same", b"theirs").await.1);
+        scene.client.come_back(absence).await;
+
+        let now = scene.client.core();
+        assert!(scene.client.has_recovered(b"the second file") && scene.client.has_recovered(b"the third file"));
+        now.sync_directory(caller()).await.expect_err("operations are lost");
+        sync(&now, handle).await.expect("this file has lost nothing");
+        scene.rename("same", "published").await.expect_err("this is not the file that the application has written");
+        let same = open(&now, now.lookup(caller(), scene.directory, name("same")).await.expect("lookup").inode).await;
+        assert_eq!([sync(&now, same).await.is_err(), sync(&now, same).await.is_err()], [true, false], "{absence:?}");
+        now.release(scene.put(&now, "later", b"works").await.1);
+        now.sync_directory(caller()).await.expect("the conflict is over");
+        let expected = files([("before", b"first"), ("existing", b"new"), ("later", b"works"), ("same", b"theirs")]);
+        assert_eq!(scene.files().await, expected, "{absence:?}");
+        assert_eq!(scene.client.cluster.held_locks(existing), 1, "{absence:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_removal_spares_a_file_that_another_client_has_written() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let core = scene.client.core();
+        core.release(scene.put(&core, "file", b"mine").await.1);
+        core.sync_directory(caller()).await.expect("fsync");
+        core.unlink(caller(), scene.directory, name("file")).await.expect("unlink");
+        assert!(core.unsent_operations() > 0);
+        scene.client.leave(absence).await;
+        scene.other.release(scene.put(&scene.other, "file", b"theirs").await.1);
+        sleep(3 * SECOND).await;
+        scene.client.come_back(absence).await;
+        scene.client.core().sync_directory(caller()).await.expect_err("the removal is lost");
+        assert_eq!(scene.files().await, files([("file", b"theirs")]), "{absence:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_is_saved_if_another_client_has_replaced_or_removed_the_file() {
+    for (absence, replaces) in ABSENCES.into_iter().flat_map(|absence| [(absence, true), (absence, false)]) {
+        let mut scene = Scene::lazy().await;
+        let (core, other, directory) = (scene.client.core(), scene.other.clone(), scene.directory);
+        let (_, handle) = scene.put(&core, "file", b"old").await;
+        core.sync_directory(caller()).await.expect("fsync");
+        write(&core, handle, 0, b"a buffered line").await;
+        scene.client.leave(absence).await;
+        if replaces {
+            other.release(scene.put(&other, "new", b"theirs").await.1);
+            let [from, to] = ["new", "file"].map(|text| (directory, name(text)));
+            other.rename(caller(), from, to, RenameMode::Replace).await.expect("rename");
+        } else {
+            other.unlink(caller(), directory, name("file")).await.expect("unlink");
+        }
+        other.sync_directory(caller()).await.expect("fsync");
+        scene.client.come_back(absence).await;
+        scene.client.core().sync_directory(caller()).await.expect_err("the line is in no file");
+        assert!(scene.client.has_recovered(b"a buffered line"), "{absence:?}");
+    }
+}
+
+/// SQLite commits by removing its journal. If that is lost, another client rolls the transaction back.
+#[tokio::test(start_paused = true)]
+async fn a_database_gets_no_lock_after_its_commit_was_undone() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let (core, other, directory) = (scene.client.core(), scene.other.clone(), scene.directory);
+        let [(database, handle), (unrelated, usable)] =
+            [scene.put(&core, "database", b"new").await, scene.put(&core, "unrelated", b"new").await];
+        core.release(scene.put(&core, "journal", b"old").await.1);
+        core.sync_directory(caller()).await.expect("fsync");
+        core.unlink(caller(), directory, name("journal")).await.expect("unlink");
+        assert!(core.unsent_operations() > 0);
+        scene.client.leave(absence).await;
+        other.release(scene.put(&other, "database", b"old").await.1);
+        other.unlink(caller(), directory, name("journal")).await.expect("the journal still exists");
+        other.sync_directory(caller()).await.expect("fsync");
+        scene.client.come_back(absence).await;
+
+        let now = scene.client.core();
+        let refused = now.lock(REQUEST, handle, lock(database, 7, 0)).await;
+        assert_eq!(refused, Err(FsError::Conflict.into()), "{absence:?}");
+        now.lock(REQUEST, usable, lock(unrelated, 7, 0)).await.expect("nobody has changed this file");
+        let reopened = now.open(caller(), database, read_write()).await.expect("open");
+        now.lock(REQUEST, reopened, lock(database, 7, 0)).await.expect("a new connection has no cached pages");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_rename_of_a_directory_can_be_repeated() {
+    let mut scene = Scene::lazy().await;
+    let core = scene.client.core();
+    core.make_node(caller(), scene.directory, name("old"), NewNode::Directory, 0o755).await.expect("mkdir");
+    core.sync_directory(caller()).await.expect("fsync");
+    scene.rename("old", "new").await.expect("rename");
+    assert!(core.unsent_operations() > 0);
+    scene.client.cluster.end(scene.client.mount.session).await;
+    scene.client.come_back(Absence::Expiry).await;
+    scene.client.core().sync_directory(caller()).await.expect_err("the rename is lost");
+    scene.rename("old", "new").await.expect("no fsync could report a loss of this directory alone");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_lock_that_another_client_has_taken_is_lost() {
+    for absence in ABSENCES {
+        let mut scene = Scene::lazy().await;
+        let core = scene.client.core();
+        let [(taken, stale), (kept, handle)] =
+            [scene.put(&core, "taken", b"old").await, scene.put(&core, "kept", b"old").await];
+        core.sync_directory(caller()).await.expect("fsync");
+        for (inode, number) in [(taken, stale), (kept, handle)] {
+            core.lock(REQUEST, number, lock(inode, 7, 0)).await.expect("a free range");
+            write(&core, number, 0, b"written under the lock").await;
+        }
+        scene.client.leave(absence).await;
+        let theirs = scene.other.open(caller(), taken, read_write()).await.expect("open");
+        if absence != Absence::Expiry {
+            let early = scene.other.lock(REQUEST, theirs, lock(taken, 8, 0)).await;
+            assert_eq!(early, Err(FsError::Locked.into()), "a local lock lasts as long as any other");
+        }
+        let late = scene.other.lock_waiting(REQUEST, theirs, lock(taken, 8, 0), std::future::pending()).await;
+        assert_eq!(late, Ok(Locked::Granted), "{absence:?}");
+        scene.other.close_locks(REQUEST, taken, 8).await;
+        scene.client.come_back(absence).await;
+
+        let now = scene.client.core();
+        assert!(is_stale(&now.handle(stale)), "{absence:?}");
+        sync(&now, handle).await.expect("nothing of this file is lost");
+        assert_eq!(scene.files().await, files([("kept", b"written under the lock"), ("taken", b"old")]), "{absence:?}");
+        assert_eq!([taken, kept].map(|inode| scene.client.cluster.held_locks(inode)), [0, 1], "{absence:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mapping_is_written_back_unless_another_client_has_changed_the_file() {
+    for (absence, is_changed) in [Absence::Expiry, Absence::Crash].into_iter().flat_map(|at| [(at, false), (at, true)])
+    {
+        let mut scene = Scene::lazy().await;
+        let core = scene.client.core();
+        let (inode, handle) = scene.put(&core, "mapped", b"old").await;
+        core.sync_directory(caller()).await.expect("fsync");
+        scene.client.leave(absence).await;
+        if is_changed {
+            scene.other.release(scene.put(&scene.other, "mapped", b"theirs").await.1);
+        }
+        scene.client.cluster.cut_off(scene.client.mount.session, false);
+        sleep(8 * SECOND).await;
+        let remains = if absence == Absence::Crash {
+            journal(&scene.client.journal).remains().expect("a journal")
+        } else {
+            core.remains()
+        };
+        let now = scene.client.mount.reconnect(&remains).await.filesystem;
+        let leftovers = match absence {
+            Absence::Crash => now.recover(&remains, &SnapshotTree::default()).await,
+            _ => now.inherit(&core).await,
+        };
+        let page = now.write_for_kernel(caller(), mapped_write(inode, handle), Bytes::from_static(b"the mapped page"));
+        drop(tokio::join!(page, now.drop_leftovers(leftovers.expect("a session"))));
+        assert_eq!(sync(&now, handle).await.is_err(), is_changed, "{absence:?}");
+        assert_eq!(scene.client.has_recovered(b"the mapped page"), is_changed, "{absence:?}");
+        let expected = if is_changed { "theirs" } else { "the mapped page" };
+        assert_eq!(scene.files().await["mapped"], expected.as_bytes(), "{absence:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_evicted_client_replays_nothing_and_reports_closed_files() {
+    let mut scene = Scene::lazy().await;
+    let core = scene.client.core();
+    let (inode, handle) = scene.put(&core, "file", b"old").await;
+    core.sync_directory(caller()).await.expect("fsync");
+    write(&core, handle, 0, b"closed and lost").await;
+    core.release(handle);
+    core.release(scene.put(&core, "new", b"never created").await.1);
+    scene.client.cluster.end(scene.client.mount.session).await;
+    scene.client.come_back(Absence::Expiry).await;
+    assert!(scene.client.has_recovered(b"closed and lost") && scene.client.has_recovered(b"never created"));
+
+    scene.client.leave(Absence::Crash).await;
+    scene.client.come_back(Absence::Crash).await;
+    let now = scene.client.core();
+    now.sync_directory(caller()).await.expect_err("a crash does not hide the loss");
+    scene.rename("file", "published").await.expect_err("the file is incomplete");
+    now.set_attributes(caller(), inode, AttributeChanges { size: Some(0), ..Default::default() })
+        .await
+        .expect("truncate");
+    scene.rename("file", "published").await.expect("an emptied file builds on nothing");
+    assert_eq!(scene.files().await, files([("published", b"")]));
+}
+
+/// The client and its successors die at random moments, while batches and commits are in flight. Repeating a rename or
+/// a removal, or replaying a write on top of a later truncation, makes the files differ from the model.
+#[tokio::test(start_paused = true)]
+async fn crashes_at_any_moment_lose_nothing_and_repeat_nothing() {
+    let mut dice = Seed::new("crashes at any moment").rng(0);
+    let mut scene = Scene::start(Duration::from_millis(15)).await;
+    scene.client.cluster.jitter_ms.store(4, Ordering::SeqCst);
+    let mut model: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+    for round in 0..40 {
+        let core = scene.client.core();
+        let made = core.make_node(caller(), InodeId::ROOT, name(&format!("{round}")), NewNode::Directory, 0o755).await;
+        scene.directory = made.expect("mkdir").inode;
+        until("the client buffers", || core.performs_mutations_locally() && core.granted_bytes() > 0).await;
+        model.clear();
+        for step in 0..dice.random_range(1..60_u8) {
+            let [text, other] = [(); 2].map(|()| format!("file{}", dice.random_range(0..4)));
+            match (dice.random_range(0..10), model.contains_key(&text)) {
+                (0, true) => {
+                    core.unlink(caller(), scene.directory, name(&text)).await.expect("unlink");
+                    model.remove(&text);
+                }
+                (1..3, true) => {
+                    scene.rename(&text, &other).await.expect("rename");
+                    let moved = model.remove(&text).expect("a file");
+                    model.insert(other, moved);
+                }
+                (3, true) => {
+                    let inode = core.lookup(caller(), scene.directory, name(&text)).await.expect("lookup").inode;
+                    let changes = AttributeChanges { size: Some(50), ..Default::default() };
+                    core.set_attributes(caller(), inode, changes).await.expect("truncate");
+                    model.entry(text).or_default().resize(50, 0);
+                }
+                (4, _) => sleep(Duration::from_millis(dice.random_range(0..120))).await,
+                (choice, _) => {
+                    let (_, handle) = scene.put(&core, &text, &[step]).await;
+                    let (offset, length) = (dice.random_range(1..9000), dice.random_range(1..20_000));
+                    write(&core, handle, offset as u64, &vec![step; length]).await;
+                    if choice == 5 {
+                        sync(&core, handle).await.expect("fsync");
+                    }
+                    core.release(handle);
+                    let bytes = model.entry(text).or_default();
+                    bytes.resize(bytes.len().max(offset + length), 0);
+                    bytes[0] = step;
+                    bytes[offset..offset + length].fill(step);
+                }
+            }
+        }
+        sleep(Duration::from_micros(dice.random_range(0..20_000))).await;
+        loop {
+            scene.client.mount.kill();
+            scene.client.journal = sparse_copy(&scene.client.journal);
+            let lifetime =
+                if dice.random_bool(0.5) { 60 * SECOND } else { Duration::from_millis(dice.random_range(10..60)) };
+            if tokio::time::timeout(lifetime, scene.client.recover()).await.is_ok() {
+                break;
+            }
+        }
+        assert_eq!(scene.client.core().sync_directory(caller()).await, Ok(()), "round {round}");
+        assert!(scene.files().await == model, "round {round}");
+    }
+}

@@ -1,0 +1,122 @@
+//! Several clients lock and unlock at random while the lock limits are small. A request may fail with ENOLCK, but a lock
+//! that was granted is never lost, so no two owners ever hold conflicting locks.
+
+use std::collections::BTreeMap;
+
+use cairn_client::cluster::ClientError;
+use cairn_cluster_tests::harness::{Seed, size};
+use cairn_in_process::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until, write};
+use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
+use cairn_proto::tunables::Tunables;
+use rand::Rng;
+
+const CLIENTS: usize = 3;
+/// The files that each client creates. It holds their exclusive leases until another client locks them.
+const FILES: usize = 4;
+/// Locks cover the bytes below this offset.
+const BYTES: u64 = 64;
+const STEPS: usize = 200;
+
+/// The locks that applications were granted, one entry for each byte.
+#[derive(Default)]
+struct Model(BTreeMap<InodeId, Vec<HeldLock>>);
+
+impl Model {
+    fn conflict(&self, session: SessionId, lock: &LockRequest) -> Option<HeldLock> {
+        self.0.get(&lock.inode)?.iter().copied().find(|held| held.blocks(session, lock))
+    }
+
+    fn unlock(&mut self, session: SessionId, lock: &LockRequest) {
+        let is_unlocked =
+            |held: &HeldLock| (held.session, held.owner) == (session, lock.owner) && held.range.overlaps(lock.range);
+        self.0.entry(lock.inode).or_default().retain(|held| !is_unlocked(held));
+    }
+
+    fn lock(&mut self, session: SessionId, lock: &LockRequest) {
+        self.unlock(session, lock);
+        let LockRequest { inode, owner, range, write, pid } = *lock;
+        let bytes = (range.start..=range.end).map(|byte| LockRange { start: byte, end: byte });
+        self.0.entry(inode).or_default().extend(bytes.map(|range| HeldLock { session, owner, range, write, pid }));
+    }
+}
+
+/// Makes one request and compares its result with the model. Returns whether it failed with ENOLCK.
+async fn change(model: &mut Model, client: &Mount, lock: LockRequest, unlocks: bool) -> bool {
+    let (Mount { filesystem, session, .. }, request) = (client, RequestId::random());
+    let result = match unlocks {
+        true => filesystem.unlock(request, lock.inode, lock.owner, lock.range).await,
+        false => filesystem.lock(request, 0, lock).await,
+    };
+    match result {
+        Ok(()) if unlocks => model.unlock(*session, &lock),
+        Ok(()) => {
+            assert_eq!(model.conflict(*session, &lock), None, "session {session} was granted {lock:?}");
+            model.lock(*session, &lock);
+        }
+        Err(ClientError::Fs(FsError::Locked)) => {
+            assert!(model.conflict(*session, &lock).is_some(), "session {session} was refused {lock:?}");
+        }
+        Err(ClientError::Fs(FsError::NoLocks)) => return true,
+        Err(error) => panic!("{lock:?}: {error}"),
+    }
+    false
+}
+
+/// Returns the number of requests that failed with ENOLCK.
+async fn run(seed: Seed) -> usize {
+    let mut dice = seed.rng(0);
+    let cluster = MemoryCluster::start().await;
+    let (mut clients, mut files) = (Vec::new(), Vec::new());
+    for number in 0..CLIENTS {
+        let client = mount(&cluster).await;
+        for file in 0..FILES {
+            let (inode, handle) = create(&client.filesystem, &format!("{number}-{file}")).await;
+            write(&client.filesystem, handle, 0, b"x").await;
+            files.push(inode);
+        }
+        clients.push(client);
+    }
+    let mut model = Model::default();
+    // A client grants locks locally only once it knows that the servers support that, and its first lock finds out.
+    for (client, inode) in clients.iter().zip(files.iter().step_by(FILES)) {
+        let owner = LockOwner { kind: LockKind::Posix, id: 1 };
+        let lock = LockRequest { inode: *inode, owner, range: LockRange { start: 0, end: 0 }, write: true, pid: 1 };
+        change(&mut model, client, lock, false).await;
+        until("the client may grant locks", || client.filesystem.performs_mutations_locally()).await;
+    }
+    let mut at_limit = 0;
+    for _ in 0..STEPS {
+        let client = dice.random_range(0..CLIENTS);
+        let creator = if dice.random_ratio(1, 30) { dice.random_range(0..CLIENTS) } else { client };
+        let inode = files[creator * FILES + dice.random_range(0..FILES)];
+        let start = dice.random_range(0..BYTES);
+        let end = if dice.random_ratio(1, 4) { dice.random_range(start..BYTES) } else { start };
+        let owner = LockOwner { kind: LockKind::Posix, id: dice.random_range(1..3) };
+        let lock = LockRequest { inode, owner, range: LockRange { start, end }, write: dice.random(), pid: 1 };
+        at_limit += usize::from(change(&mut model, &clients[client], lock, dice.random_ratio(1, 3)).await);
+    }
+    // A further client, which has room for a lock, tries to take every locked byte.
+    let last = mount(&cluster).await;
+    for (inode, held) in model.0.clone() {
+        last.filesystem.open(caller(), inode, read_only()).await.expect("the file exists");
+        for HeldLock { owner, range, .. } in held {
+            change(&mut model, &last, LockRequest { inode, owner, range, write: true, pid: 1 }, false).await;
+        }
+    }
+    at_limit
+}
+
+#[test]
+fn a_granted_lock_survives_every_limit() {
+    let first = Seed::new("lock limits").0;
+    let mut at_limit = 0;
+    for seed in (0..size("CAIRN_LOCK_SEEDS", (10, 500)) as u64).map(|number| first.wrapping_add(number)) {
+        eprintln!("lock limits: seed {seed}");
+        Tunables::small(seed).install();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        at_limit += runtime.block_on(run(Seed(seed)));
+    }
+    assert!(at_limit > 0, "no seed reached a limit");
+}

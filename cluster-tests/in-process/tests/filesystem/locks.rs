@@ -1,0 +1,185 @@
+//! Locks in the core: what is sent, what is given back, and what a late answer does not change.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_client::cluster::ClientError;
+use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::locks::Locked;
+use cairn_in_process::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until};
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
+
+const PROCESS: u64 = 11;
+
+fn lock(inode: InodeId, owner: LockOwner, start: u64, end: u64) -> LockRequest {
+    LockRequest { inode, owner, range: LockRange { start, end }, write: true, pid: 1 }
+}
+
+fn process(id: u64) -> LockOwner {
+    LockOwner { kind: LockKind::Posix, id }
+}
+
+fn request() -> RequestId {
+    RequestId::random()
+}
+
+fn held(cluster: &MemoryCluster, inode: InodeId) -> usize {
+    cluster.held_locks(inode)
+}
+
+/// Changes of locks that were sent so far.
+fn sent(cluster: &MemoryCluster) -> u64 {
+    cluster.lock_changes()
+}
+
+async fn two_mounts() -> (Arc<MemoryCluster>, Mount, Mount, InodeId, u64) {
+    let cluster = MemoryCluster::start().await;
+    let (one, two) = (mount(&cluster).await, mount(&cluster).await);
+    let (inode, handle) = create(&one.filesystem, "f").await;
+    (cluster, one, two, inode, handle)
+}
+
+async fn take(filesystem: &Arc<Filesystem>, handle: u64, lock: LockRequest) {
+    filesystem.lock(request(), handle, lock).await.expect("nobody else has it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_not_held_costs_nothing() {
+    let (cluster, one, _, inode, handle) = two_mounts().await;
+    let filesystem = &one.filesystem;
+    filesystem.close_locks(request(), inode, PROCESS).await;
+    filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap();
+    assert_eq!(sent(&cluster), 0);
+    take(filesystem, handle, lock(inode, process(PROCESS), 0, 9)).await;
+    assert!(filesystem.closes_locks(inode, PROCESS) && !filesystem.closes_locks(inode, PROCESS + 1));
+    filesystem.unlock(request(), inode, process(PROCESS), LockRange { start: 10, end: 99 }).await.unwrap();
+    filesystem.close_locks(request(), inode, PROCESS + 1).await;
+    assert_eq!((sent(&cluster), held(&cluster, inode)), (1, 1));
+    filesystem.close_locks(request(), inode, PROCESS).await;
+    assert_eq!((sent(&cluster), held(&cluster, inode)), (2, 0));
+    assert!(!filesystem.concerns_locks(inode));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_file_takes_its_own_locks_along() {
+    let (cluster, one, _, inode, handle) = two_mounts().await;
+    let (_, other) = create(&one.filesystem, "f").await;
+    for (kind, id, at) in [(LockKind::Flock, handle, 0), (LockKind::Ofd, handle, 10), (LockKind::Ofd, other, 20)] {
+        let through = id;
+        take(&one.filesystem, through, lock(inode, LockOwner { kind, id }, at, at + 9)).await;
+    }
+    assert_eq!(held(&cluster, inode), 3);
+    one.filesystem.release(handle);
+    until("they are gone", || held(&cluster, inode) == 1).await;
+    one.filesystem.release(other);
+    until("all are gone", || held(&cluster, inode) == 0).await;
+}
+
+/// The unlock is still in flight when the next request comes, from the same client or from another one.
+#[tokio::test(start_paused = true)]
+async fn a_release_that_is_under_way_causes_no_refusal() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    one.filesystem.release(handle);
+    cluster.jitter_ms.store(3, Ordering::SeqCst);
+    let clients = [&one.filesystem, &one.filesystem, &two.filesystem];
+    let mut handles = Vec::new();
+    for filesystem in clients.into_iter().cycle().take(60) {
+        handles.push((filesystem, filesystem.open(caller(), inode, read_only()).await.unwrap()));
+    }
+    for (round, (filesystem, handle)) in handles.into_iter().enumerate() {
+        let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
+        if round % 2 == 0 {
+            assert_eq!(filesystem.lock_in_the_way(request(), wanted).await, Ok(None), "round {round}");
+        }
+        assert_eq!(filesystem.lock(request(), handle, wanted).await, Ok(()), "round {round}");
+        filesystem.release(handle);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_that_does_not_respond_keeps_its_lock() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    let wanted = lock(inode, LockOwner { kind: LockKind::Ofd, id: handle }, 0, 9);
+    take(&one.filesystem, handle, wanted).await;
+    for is_cut_off in [false, true, true] {
+        cluster.cut_off(one.session, is_cut_off);
+        assert_eq!(two.filesystem.lock(request(), 0, wanted).await, Err(ClientError::Fs(FsError::Locked)));
+    }
+}
+
+/// The call has failed with ETIMEDOUT, so the application continues without the lock.
+#[tokio::test(start_paused = true)]
+async fn a_lock_that_comes_too_late_is_given_back() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    cluster.cut_off(one.session, true);
+    let asked = one.filesystem.lock(request(), handle, lock(inode, process(PROCESS), 0, 9));
+    let answer = tokio::time::timeout(Duration::from_millis(100), asked).await;
+    assert!(answer.is_err(), "the cluster cannot be reached");
+    cluster.cut_off(one.session, false);
+    until("it was carried out", || sent(&cluster) == 2).await;
+    assert_eq!(held(&cluster, inode), 0);
+    until("nothing is remembered", || !one.filesystem.concerns_locks(inode)).await;
+    take(&two.filesystem, 0, lock(inode, process(PROCESS), 0, 9)).await;
+}
+
+/// The upgrade has failed, so the application still relies on its read lock.
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_that_comes_too_late_leaves_the_read_lock() {
+    let (cluster, one, two, inode, handle) = two_mounts().await;
+    let read = |start, end| LockRequest { write: false, ..lock(inode, process(PROCESS), start, end) };
+    // The second client's lock keeps the first one from granting locks locally.
+    take(&two.filesystem, 0, read(50, 59)).await;
+    take(&one.filesystem, handle, read(0, 9)).await;
+    cluster.cut_off(one.session, true);
+    let upgrade = one.filesystem.lock(request(), handle, lock(inode, process(PROCESS), 0, 19));
+    assert!(tokio::time::timeout(Duration::from_millis(100), upgrade).await.is_err(), "the cluster cannot be reached");
+    cluster.cut_off(one.session, false);
+    // This waits for the owner's earlier change and for its undoing.
+    let elsewhere = LockRange { start: 99, end: 99 };
+    one.filesystem.unlock(request(), inode, process(PROCESS), elsewhere).await.unwrap();
+    let refused = two.filesystem.lock(request(), 0, lock(inode, process(PROCESS), 0, 9)).await;
+    assert_eq!(refused, Err(ClientError::Fs(FsError::Locked)));
+    take(&two.filesystem, 0, read(0, 9)).await;
+    take(&two.filesystem, 0, lock(inode, process(PROCESS), 10, 19)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_ends_with_the_lock_or_by_an_interruption() {
+    let (_, one, two, inode, handle) = two_mounts().await;
+    let wanted = lock(inode, process(PROCESS), 0, 9);
+    take(&one.filesystem, handle, wanted).await;
+    let refused = two.filesystem.lock(request(), 0, wanted).await;
+    assert_eq!(refused, Err(ClientError::Fs(FsError::Locked)));
+    let soon = tokio::time::sleep(Duration::from_millis(30));
+    assert_eq!(two.filesystem.lock_waiting(request(), 0, wanted, soon).await, Ok(Locked::Interrupted));
+    assert!(!two.filesystem.concerns_locks(inode), "it has nothing to release");
+    let never = std::future::pending();
+    let unlock = async {
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        one.filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap();
+    };
+    let (waited, ()) = tokio::join!(two.filesystem.lock_waiting(request(), 0, wanted, never), unlock);
+    assert_eq!(waited, Ok(Locked::Granted));
+    assert!(two.filesystem.concerns_locks(inode));
+}
+
+/// Another mount may have the lock by then: nothing is pretended.
+#[tokio::test(start_paused = true)]
+async fn a_mount_that_lost_its_session_fails_every_call_about_locks() {
+    let (cluster, one, _, inode, handle) = two_mounts().await;
+    let wanted = lock(inode, process(PROCESS), 0, 9);
+    take(&one.filesystem, handle, wanted).await;
+    cluster.end(one.session).await;
+    let filesystem = &one.filesystem;
+    let fenced = |error: ClientError| assert!(matches!(error, ClientError::SessionFenced { .. }), "{error}");
+    fenced(filesystem.lock(request(), handle, wanted).await.unwrap_err());
+    fenced(filesystem.lock_in_the_way(request(), wanted).await.unwrap_err());
+    let never = std::future::pending();
+    fenced(filesystem.lock_waiting(request(), handle, wanted, never).await.unwrap_err());
+    fenced(filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap_err());
+    filesystem.close_locks(request(), inode, PROCESS).await;
+    assert!(!filesystem.concerns_locks(inode), "what is lost is forgotten");
+}

@@ -1,0 +1,237 @@
+//! Tests what an open registers with the cluster, and that the registration is released. An unlinked file exists for as
+//! long as the cluster believes that a client has it open.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_client::cluster::ClientError;
+use cairn_client::detached_call::run_detached;
+use cairn_client::open_files::OpenOptions;
+use cairn_client::settings::MountSettings;
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
+    until, write,
+};
+use cairn_proto::ids::{InodeId, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{NewNode, RenameMode, XattrMode};
+use futures::FutureExt;
+
+const ROOT: InodeId = InodeId::ROOT;
+
+#[tokio::test(start_paused = true)]
+async fn what_another_mount_removes_goes_with_the_close_of_its_writer() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (inode, handle) = create(&a, "log").await;
+    write(&a, handle, 0, b"line").await;
+    b.unlink(caller(), ROOT, name("log")).await.unwrap();
+    write(&a, handle, 4, b"line").await;
+    assert_eq!(read(&a, handle).await, b"lineline");
+    a.release(handle);
+    until("the file goes", || cluster.find(inode).is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_was_removed_while_a_mount_was_silent_goes_when_it_answers_again() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount(&cluster).await, mount(&cluster).await);
+    let mut files = Vec::new();
+    for text in ["unused", "open"] {
+        let (inode, handle) = create(&b.filesystem, text).await;
+        write(&b.filesystem, handle, 0, b"bytes").await;
+        b.filesystem.release(handle);
+        a.filesystem.lookup(caller(), ROOT, name(text)).await.unwrap();
+        files.push(inode);
+    }
+    let handle = a.filesystem.open(caller(), files[1], read_only()).await.unwrap();
+    cluster.cut_off(a.session, true);
+    for text in ["unused", "open"] {
+        b.filesystem.unlink(caller(), ROOT, name(text)).await.unwrap();
+    }
+    let exists = |inode| cluster.find(inode).is_some();
+    assert!(exists(files[0]) && exists(files[1]), "the silent mount may have them open");
+    cluster.cut_off(a.session, false);
+    until("what nobody has open goes", || !exists(files[0])).await;
+    assert_eq!(read(&a.filesystem, handle).await, b"bytes");
+    a.filesystem.release(handle);
+    until("the other goes with its close", || !exists(files[1])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_is_opened_under_the_exclusive_lease_stays_when_that_ends() {
+    let cluster = MemoryCluster::start().await;
+    let settings = MountSettings { write_release_delay: Duration::from_secs(2), ..impatient(false) };
+    let (a, b) = (mount_as(&cluster, settings).await, mount(&cluster).await.filesystem);
+    let (inode, writer) = create(&a.filesystem, "file").await;
+    let (marker, marker_writer) = create(&a.filesystem, "marker").await;
+    write(&a.filesystem, writer, 0, b"bytes").await;
+    sync(&a.filesystem, writer).await.unwrap();
+    a.filesystem.release(writer);
+    a.filesystem.release(marker_writer);
+    // The exclusive lease outlasts the leader, and the shared one does not.
+    let before = a.leases.checked_in();
+    cluster.change_leader().await;
+    until("it checks in", || a.leases.checked_in() != before && a.leases.read().shared_valid()).await;
+    let reader = a.filesystem.open(caller(), inode, read_only()).await.unwrap();
+    until("idle writers are released", || cluster.exclusive_holder(marker).is_none()).await;
+    b.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(read(&a.filesystem, reader).await, b"bytes");
+    a.filesystem.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_file_survives_its_unlink_after_another_mount_failed_to_replace_it() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount_with(&cluster, false).await.filesystem, mount_with(&cluster, false).await.filesystem);
+    let (inode, writer) = create(&b, "file").await;
+    write(&b, writer, 0, b"bytes").await;
+    b.release(writer);
+    b.release(create(&b, "other").await.1);
+    until("the writers are released", || cluster.all_open_files() == 0).await;
+    let reader = a.open(caller(), inode, read_only()).await.unwrap();
+    b.rename(caller(), (ROOT, name("other")), (ROOT, name("file")), RenameMode::NoReplace).await.unwrap_err();
+    a.lookup(caller(), ROOT, name("file")).await.unwrap();
+    a.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(read(&a, reader).await, b"bytes");
+    a.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+/// The leader does not ask the reader about the removal, because the client has returned its shared lease. Only the
+/// registration for writing keeps the file, and a lease that the client obtains after the removal cannot replace it.
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_that_was_opened_under_the_exclusive_lease_stays_after_a_new_shared_lease() {
+    let cluster = MemoryCluster::start().await;
+    let delay = Duration::from_secs(2);
+    let mut settings = MountSettings { write_release_delay: delay, ..impatient(false) };
+    settings.cache.inodes = 2;
+    let (a, b) = (mount_as(&cluster, settings).await.filesystem, mount_with(&cluster, false).await.filesystem);
+    let others = ["0", "1", "2", "3", "4", "5"];
+    for text in others {
+        b.make_node(caller(), ROOT, name(text), NewNode::Fifo, 0o644).await.unwrap();
+    }
+    let (inode, writer) = create(&a, "file").await;
+    write(&a, writer, 0, b"bytes").await;
+    sync(&a, writer).await.unwrap();
+    a.release(writer);
+    // The other inodes evict the file from the cache. The kernel's TTL delays the return of the lease until the recall.
+    assert!(!a.attribute_ttl(inode).is_zero());
+    for text in others {
+        a.lookup(caller(), ROOT, name(text)).await.unwrap();
+    }
+    assert!(a.attribute_ttl(inode).is_zero(), "the file is evicted");
+    let reader = a.open(caller(), inode, read_only()).await.unwrap();
+    b.lookup(caller(), ROOT, name("file")).await.unwrap();
+    tokio::time::sleep(delay / 4).await;
+    b.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(a.attributes(RequestId::random(), inode).await.unwrap().links, 0);
+    tokio::time::sleep(2 * delay).await;
+    assert!(cluster.find(inode).is_some(), "the open file was deleted");
+    assert_eq!(read(&a, reader).await, b"bytes");
+    a.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+/// A removal that fails after its recall registers nobody. The next leader knows only the files that were open when the
+/// client reclaimed its leases.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_is_opened_again_after_a_failed_removal_and_a_failover_survives_its_unlink() {
+    let cluster = MemoryCluster::start().await;
+    let settings = MountSettings { read_release_delay: Duration::from_secs(8), ..impatient(false) };
+    let (a, b) = (mount_as(&cluster, settings).await, mount_with(&cluster, false).await.filesystem);
+    let (inode, writer) = create(&b, "file").await;
+    write(&b, writer, 0, b"bytes").await;
+    b.release(writer);
+    b.release(create(&b, "other").await.1);
+    until("the writers are released", || cluster.all_open_files() == 0).await;
+    let reader = a.filesystem.open(caller(), inode, read_only()).await.unwrap();
+    b.rename(caller(), (ROOT, name("other")), (ROOT, name("file")), RenameMode::NoReplace).await.unwrap_err();
+    a.filesystem.release(reader);
+    let before = a.leases.checked_in();
+    cluster.change_leader().await;
+    until("it checks in", || a.leases.checked_in() != before && a.leases.read().shared_valid()).await;
+    let reader = a.filesystem.open(caller(), inode, read_only()).await.unwrap();
+    b.unlink(caller(), ROOT, name("file")).await.unwrap();
+    assert_eq!(read(&a.filesystem, reader).await, b"bytes");
+    a.filesystem.release(reader);
+    until("the file goes with its close", || cluster.find(inode).is_none()).await;
+}
+
+/// The removal registers the reader, and the second open registers the reader once more.
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_that_is_opened_again_goes_with_its_last_close() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    for remover in [&a, &b] {
+        let (inode, writer) = create(&b, "file").await;
+        write(&b, writer, 0, b"bytes").await;
+        b.release(writer);
+        until("the writer is released", || cluster.all_open_files() == 0 && cluster.attributes(inode).size > 0).await;
+        let first = a.open(caller(), inode, read_only()).await.unwrap();
+        remover.unlink(caller(), ROOT, name("file")).await.unwrap();
+        let second = a.open(caller(), inode, read_only()).await.unwrap();
+        a.release(first);
+        assert_eq!(read(&a, second).await, b"bytes");
+        a.release(second);
+        until("the file goes with its close", || cluster.find(inode).is_none()).await;
+    }
+}
+
+// On one thread: no answer can be there before the open waits for it.
+#[tokio::test(start_paused = true)]
+async fn an_open_whose_program_has_given_up_is_given_back() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (inode, handle) = create(&a, "file").await;
+    sync(&a, handle).await.unwrap();
+    a.release(handle);
+    let opens = cluster.opens();
+    let (opening, closing) = (b.clone(), b.clone());
+    let open = async move { opening.open(caller(), inode, read_write()).await };
+    let opened = run_detached(Duration::from_secs(60), "open", open, |number| async move { closing.release(number) });
+    assert!(opened.now_or_never().is_none(), "it has to ask");
+    until("the cluster has opened it", || cluster.opens() > opens).await;
+    a.unlink(caller(), ROOT, name("file")).await.unwrap();
+    until("the file goes", || cluster.find(inode).is_none()).await;
+}
+
+/// Linux drops O_TRUNC when it is told that it has made the file.
+#[tokio::test(start_paused = true)]
+async fn a_create_that_finds_a_file_truncates_it() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (inode, handle) = create(&a, "file").await;
+    write(&a, handle, 0, b"of the other mount").await;
+    let options = OpenOptions { truncate: true, ..read_write() };
+    let (found, number) = b.create(caller(), ROOT, name("file"), 0o644, options).await.unwrap();
+    assert_eq!((found.inode, found.size), (inode, 0));
+    write(&b, number, 0, b"x").await;
+    assert_eq!(read(&a, handle).await, b"x");
+    // Without it the file stays as it is.
+    let (found, _) = b.create(caller(), ROOT, name("file"), 0o644, read_write()).await.unwrap();
+    assert_eq!((found.inode, found.size), (inode, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_capability_that_was_set_before_the_lease_is_told_under_it() {
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let capability = Bytes::from_static(b"security.capability");
+    let (inode, handle) = create(&b, "program").await;
+    sync(&b, handle).await.unwrap();
+    b.release(handle);
+    until("its writer has given it back", || cluster.all_open_files() == 0).await;
+    cluster.no_leases.store(true, Ordering::SeqCst);
+    let reader = a.open(caller(), inode, read_only()).await.unwrap();
+    let before = a.xattr(caller(), inode, capability.clone()).await;
+    assert!(matches!(before, Err(ClientError::Fs(FsError::NoAttribute))), "{before:?}");
+    b.set_xattr(caller(), inode, capability.clone(), Bytes::from_static(b"v"), XattrMode::Any).await.unwrap();
+    cluster.no_leases.store(false, Ordering::SeqCst);
+    let writer = a.open(caller(), inode, read_write()).await.unwrap();
+    assert_eq!(a.xattr(caller(), inode, capability).await.unwrap(), "v");
+    a.release(reader);
+    a.release(writer);
+}

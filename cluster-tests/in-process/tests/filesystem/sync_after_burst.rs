@@ -1,0 +1,120 @@
+//! An fsync after a burst of writes to other files. The fsync waits for all earlier namespace operations, but only for
+//! a limited number of background flushes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, caller, impatient, mount_as, name, read_write, sync, until, write,
+};
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::NewNode;
+use cairn_proto::tunables::Tunables;
+
+/// The time after which the background flush has found every dirty file.
+const ALL_DUE: Duration = Duration::from_millis(400);
+
+/// A client with one upload slot, and a directory that is delegated to the client.
+struct Client {
+    cluster: Arc<MemoryCluster>,
+    filesystem: Arc<Filesystem>,
+    directory: InodeId,
+}
+
+impl Client {
+    /// Starts a client whose batches hold eight operations or four files of 4 KiB.
+    async fn start() -> Self {
+        Tunables { batch_bytes: 18 << 10, operations_per_batch: 8, ..Tunables::PRODUCTION }.install();
+        let cluster = MemoryCluster::start().await;
+        let filesystem = mount_as(&cluster, MountSettings { uploads_at_once: 1, ..impatient(true) }).await.filesystem;
+        let made = filesystem.make_node(caller(), InodeId::ROOT, name("own"), NewNode::Directory, 0o755).await;
+        until("inode numbers are reserved", || filesystem.performs_mutations_locally()).await;
+        Self { cluster, filesystem, directory: made.expect("mkdir").inode }
+    }
+
+    /// Creates files with this content, and leaves them open.
+    async fn create(&self, prefix: &str, count: usize, content: &[u8]) -> Vec<(InodeId, u64)> {
+        let mut files = Vec::new();
+        for number in 0..count {
+            let text = name(&format!("{prefix}{number}"));
+            let created = self.filesystem.create(caller(), self.directory, text, 0o644, read_write()).await;
+            let (attributes, handle) = created.expect("create");
+            write(&self.filesystem, handle, 0, content).await;
+            files.push((attributes.inode, handle));
+        }
+        files
+    }
+
+    /// Returns how many of these files have data in the cluster.
+    fn stored(&self, files: &[(InodeId, u64)]) -> usize {
+        files.iter().filter(|(inode, _)| self.cluster.find(*inode).is_some_and(|known| known.size > 0)).count()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_flushes_fill_at_most_one_batch() {
+    for (count, bytes, admitted) in [(3, 4096, 3), (20, 4096, 4), (7, 1, 7), (20, 1, 8)] {
+        let client = Client::start().await;
+        let held_back = client.cluster.batches.lock().await;
+        let files = client.create("file", count, &vec![7; bytes]).await;
+        tokio::time::sleep(ALL_DUE).await;
+        assert_eq!(client.filesystem.unsent_operations(), count as u64 + admitted, "{count} files of {bytes} bytes");
+        drop(held_back);
+        until("every file is flushed", || client.stored(&files) == count).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fsync_waits_for_earlier_names_but_not_for_the_data_of_a_burst() {
+    let client = Client::start().await;
+    let held_back = client.cluster.batches.lock().await;
+    let burst = client.create("file", 100, &[7; 4096]).await;
+    tokio::time::sleep(ALL_DUE).await;
+    let late = client.create("late", 1, b"").await;
+    // The background flush of this file is due, too.
+    let (inode, handle) = burst[50];
+    write(&client.filesystem, handle, 4096, b"tail").await;
+    drop(held_back);
+    sync(&client.filesystem, handle).await.expect("fsync");
+
+    assert_eq!(client.cluster.contents(inode), [&[7; 4096][..], b"tail"].concat());
+    assert!(burst.iter().chain(&late).all(|(inode, _)| client.cluster.find(*inode).is_some()), "an earlier name");
+    let stored = client.stored(&burst);
+    assert!(stored <= 20, "the fsync waited for {stored} files");
+    until("every file is flushed", || client.stored(&burst) == burst.len()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn fsync_does_not_wait_for_the_blocks_of_a_burst() {
+    let client = Client::start().await;
+    client.cluster.put_ms.store(100, Ordering::SeqCst);
+    let burst = client.create("file", 80, &[7; 8192]).await;
+    tokio::time::sleep(ALL_DUE).await;
+    let before = client.cluster.puts.load(Ordering::SeqCst);
+    let (inode, handle) = client.create("synced", 1, &[8; 20_000]).await[0];
+    sync(&client.filesystem, handle).await.expect("fsync");
+
+    assert_eq!(client.cluster.contents(inode), [8; 20_000]);
+    // Eight blocks were ahead of the synced block, and three were uploaded together with it.
+    let puts = client.cluster.puts.load(Ordering::SeqCst) - before;
+    assert!(puts <= 12, "the fsync waited for {puts} blocks");
+    until("every file is flushed", || client.stored(&burst) == burst.len()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_uploads_and_background_commits_do_not_wait_for_each_other() {
+    let client = Client::start().await;
+    let held_back = client.cluster.batches.lock().await;
+    client.create("early", 20, &[7; 8192]).await;
+    until("all blocks are stored without a commit", || client.cluster.puts.load(Ordering::SeqCst) == 20).await;
+    drop(held_back);
+
+    client.cluster.put_ms.store(60_000, Ordering::SeqCst);
+    client.create("stalled", 20, &[8; 8192]).await;
+    tokio::time::sleep(ALL_DUE).await;
+    let inline = client.create("inline", 20, b"small").await;
+    until("inline files are flushed without an upload", || client.stored(&inline) == inline.len()).await;
+}

@@ -1,0 +1,139 @@
+//! Ways in which a modified client could get more than its grant through requests that are allowed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_in_process::memory_cluster::{MemoryCluster, name};
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
+use cairn_proto::protocol::metadata::{
+    Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
+};
+use cairn_proto::protocol::{FsError, ServiceError};
+
+use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod, create, open, rename};
+use super::requests::{commit, set_xattr, writes};
+
+/// Returns a cluster, a client without limits, the directory `/team`, and a client that is confined to it.
+async fn team(users: (u32, u32)) -> (Arc<MemoryCluster>, Client, InodeId, Client) {
+    let cluster = MemoryCluster::start().await;
+    let mut owner = Client::open(&cluster, "owner").await;
+    let team = owner.make(InodeId::ROOT, "team", NewNode::Directory, 0, 0o777).await;
+    cluster.grant("guest", "/team", false, users).await;
+    let guest = Client::open(&cluster, "guest").await;
+    (cluster, owner, team, guest)
+}
+
+fn extents(inode: InodeId) -> Query {
+    Query::Extents { inode, from: 0, to: 10 }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_without_root_makes_no_program_that_runs_as_others() {
+    let (cluster, mut owner, team, mut guest) = team(NOT_ROOT).await;
+    let mode = |inode| cluster.attributes(inode).mode;
+    let shared = owner.make(team, "shared", NewNode::Directory, 0, 0o2777).await;
+    let program = guest.make(shared, "program", NewNode::File, 1000, 0o2755).await;
+    assert_eq!((cluster.attributes(program).gid, mode(program)), (0, 0o755));
+    guest.mutate(chmod(program, 0o6755)).await.expect("it owns the file");
+    assert_eq!(mode(program), 0o4755);
+    assert_eq!(mode(guest.make(team, "own group", NewNode::File, 1000, 0o2755).await), 0o2755);
+    assert_eq!(mode(guest.make(shared, "directory", NewNode::Directory, 1000, 0o755).await), 0o2755);
+
+    let writable = owner.make(team, "writable", NewNode::File, 0, 0o777).await;
+    guest.mutate(commit(program)).await.expect("it may write");
+    for write in writes(program, writable) {
+        owner.mutate(chmod(writable, 0o6777)).await.expect("chmod");
+        owner.mutate(write.clone()).await.expect("root may write");
+        assert_eq!(mode(writable), 0o6777, "root keeps the bits: {write:?}");
+        guest.mutate(write.clone()).await.expect("everybody may write");
+        assert_eq!(mode(writable), 0o777, "{write:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn responses_show_nothing_that_the_client_may_not_read() {
+    let (_cluster, mut owner, team, mut guest) = team(NOT_ROOT).await;
+    let inode = owner.make(team, "drop box", NewNode::File, 0, 0o622).await;
+    for step in [commit(inode), set_xattr(inode, "trusted.note"), set_xattr(inode, "user.note")] {
+        owner.mutate(step).await.expect("root may do it");
+    }
+    assert_eq!(guest.query(Query::Xattrs { inode }).await, Ok(QueryResult::Names(vec!["user.note".into()])));
+    for (mode, shows_data) in [(0o622, false), (0o666, true)] {
+        owner.mutate(chmod(inode, mode)).await.expect("chmod");
+        let opened = guest.mutate(open(inode, OpenMode::Write)).await;
+        let Ok(MutationResult::Opened { extents, .. }) = opened else { panic!("{opened:?}") };
+        assert_eq!(extents.is_some(), shows_data, "mode {mode:o}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_file_is_kept_only_for_clients_that_could_read_it() {
+    let (cluster, mut owner, team, mut guest) = team(NOT_ROOT).await;
+    // The client claims to have a file open that it removes.
+    for (mode, is_kept) in [(0o600, false), (0o644, true)] {
+        let inode = owner.make(team, "claimed", NewNode::File, 0, mode).await;
+        let unlink = Mutation::Unlink { parent: team, name: name("claimed") };
+        guest.mutate_covering(unlink, vec![Covered { inode, open: true }]).await.expect("the directory is writable");
+        assert_eq!(guest.query(extents(inode)).await.is_ok(), is_kept, "mode {mode:o}");
+    }
+    // A client that does not check in with a new leader may have any file open.
+    let inside = owner.make(team, "file", NewNode::File, 0, 0o644).await;
+    let outside = owner.make(InodeId::ROOT, "file", NewNode::File, 0, 0o644).await;
+    cluster.change_leader().await;
+    for parent in [team, InodeId::ROOT] {
+        owner.mutate(Mutation::Unlink { parent, name: name("file") }).await.expect("unlink");
+    }
+    assert!(guest.query(extents(inside)).await.is_ok());
+    assert_eq!(guest.query(extents(outside)).await, Err(Failure::Fs(FsError::Stale)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operation_is_checked_against_what_the_batch_has_done_before() {
+    let (cluster, mut owner, team, mut guest) = team(NOT_ROOT).await;
+    // The name is free before the batch, and then belongs to a file of root in a sticky directory.
+    let sticky = owner.make(team, "sticky", NewNode::Directory, 0, 0o1777).await;
+    let inode = owner.make(team, "of root", NewNode::File, 0, 0o644).await;
+    let unlink = Mutation::Unlink { parent: sticky, name: name("moved") };
+    let failures = guest.batch(vec![(None, rename(team, "of root", sticky, "moved")), (None, unlink)]).await;
+    assert_eq!(failures, [None, Some(Failure::Forbidden)]);
+    assert_eq!(cluster.attributes(inode).links, 1);
+    // Another client could get the next number first.
+    let next = InodeId(inode.0 + 1);
+    let make = create(team, "new", NewNode::File, 1000, 0o600);
+    assert_eq!(
+        guest.batch(vec![(None, make), (None, chmod(next, 0o777))]).await,
+        [None, Some(Failure::Fs(FsError::Stale))]
+    );
+    assert_eq!(cluster.attributes(next).mode, 0o600);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_gets_its_result_although_the_change_is_not_allowed_any_more() {
+    let (cluster, mut owner, team, mut guest) = team(ALL_USERS).await;
+    let inode = owner.make(team, "file", NewNode::File, 0, 0o644).await;
+    let first = guest.mutate(chmod(inode, 0o640)).await.expect("it is inside");
+    owner.mutate(rename(team, "file", InodeId::ROOT, "file")).await.expect("rename");
+    guest.stamp.sequence -= 1;
+    assert_eq!(guest.mutate(chmod(inode, 0o777)).await, Ok(first));
+    assert_eq!(guest.mutate(chmod(inode, 0o777)).await, Err(Failure::Forbidden));
+    assert_eq!(cluster.attributes(inode).mode, 0o640);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_cannot_shorten_or_anticipate_the_session_of_another_certificate() {
+    let cluster = MemoryCluster::start().await;
+    let (text, mut idle) = ("laptop:/mnt", Vec::new());
+    for certificate in ["owner", "guest", "guest"] {
+        idle.push(Client::open_as(&cluster, certificate, text).await);
+    }
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let statfs = |session| MetadataRequest::Query { session, query: Query::Statfs, lease: false };
+    let of_owner = idle[0].ask(&statfs(idle[0].session())).await;
+    assert!(matches!(of_owner, Ok(MetadataReply::Answered { .. })), "{of_owner:?}");
+    let replaced = idle[1].session();
+    assert_eq!(idle[1].ask(&statfs(replaced)).await, Err(ServiceError::SessionFenced { session: replaced }));
+
+    let session = SessionId(idle[2].session().0 + 1);
+    let close = MetadataRequest::CloseSession { session, epoch: SessionEpoch(1) };
+    assert_eq!(idle[2].ask(&close).await, Err(ServiceError::SessionFenced { session }), "it may be opened meanwhile");
+}

@@ -3,7 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::{lifetime, mount_table};
+use cairn_runtime::mount_table;
+
+use crate::lifetime;
 
 /// Returns the socket that the client of a user's mount has unless `--handover-socket` is given.
 pub fn default_path(user: u32, device: &str) -> PathBuf {
@@ -15,8 +17,8 @@ pub fn find(given: Option<&Path>, mount_point: &Path) -> io::Result<PathBuf> {
     if let Some(given) = given {
         return Ok(given.to_owned());
     }
-    match mount_table::find(&mount_table::real_path(mount_point)?)? {
-        Some(mount) if mount.kind == mount_table::CAIRN => Ok(default_path(mount.user, &mount.device)),
+    match mount_table::at(&mount_table::real_path(mount_point)?)? {
+        Some(mount) if mount.is_cairn() => Ok(default_path(mount.user(), &mount.device)),
         _ => Err(io::Error::other("no Cairn file system is mounted there")),
     }
 }

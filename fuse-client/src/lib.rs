@@ -9,7 +9,6 @@ pub mod handover_socket;
 pub mod idle_memory;
 pub mod lifetime;
 pub mod mount_helper;
-pub mod mount_table;
 pub mod own_command;
 pub mod program;
 pub mod protected_directory;

@@ -5,10 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use crate::background;
+use cairn_runtime::supervision::TAKE_OVER;
 
-/// The flag that makes a client take an existing mount over.
-pub const TAKE_OVER: &str = "--take-over";
+use crate::background;
 
 /// The command line of this process.
 #[derive(Clone, Debug)]

@@ -22,7 +22,7 @@ use cairn_proto::ids::InodeId;
 use cairn_runtime::mount_control::{self, Ending};
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::metric_names;
-use cairn_runtime::{config, descriptor_store, listen_address, telemetry, workers};
+use cairn_runtime::{config, descriptor_store, listen_address, mount_table, telemetry, workers};
 use clap::Parser;
 use rustix::process::geteuid;
 
@@ -37,7 +37,7 @@ use crate::lifetime::Lifetime;
 use crate::own_command::OwnCommand;
 use crate::signals::{Received, Signals};
 use crate::supervisor::Supervisor;
-use crate::{handover_socket, idle_memory, mount_helper, mount_table, protected_directory, recovery_directory};
+use crate::{handover_socket, idle_memory, mount_helper, protected_directory, recovery_directory};
 
 /// The maximum time that the client waits for the kernel to unmount. After this time, the final flush starts anyway.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -378,7 +378,7 @@ async fn leave(mounted: Mounted, ending: Ending, observers: Observers) -> anyhow
 fn readiness(serving: &Serving, device: Option<&str>) -> Result<(), String> {
     // After `umount -l`, the client keeps running until the last file is closed. Only the mount table shows that the
     // file system was unmounted.
-    if device.is_some_and(|device| mount_table::has(device).is_ok_and(|is_mounted| !is_mounted)) {
+    if device.is_some_and(|device| mount_table::has_device(device).is_ok_and(|is_mounted| !is_mounted)) {
         return Err("the file system was unmounted".to_owned());
     }
     if serving.core().may_have_lost_its_session() {

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use cairn_runtime::mount_table::{self, Mount, real_path};
 use rustix::fs::{IFlags, StatVfsMountFlags, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount};
 
 use crate::lifetime::Server;
-use crate::mount_table::{self, real_path};
 
 /// A mount whose client has died reports that at once. If a mount without a client does not respond within this time,
 /// another process holds its connection for a successor.
@@ -61,18 +61,18 @@ fn boot_mount_points(fstab: &str) -> impl Iterator<Item = PathBuf> {
         let mut options = fields.next().unwrap_or_default().split(',');
         let is_manual = options.any(|option| matches!(option, "noauto" | "user" | "users" | "owner" | "group"));
         let is_cairn = !source.starts_with('#') && matches!(kind, "cairn" | mount_table::CAIRN);
-        (is_cairn && !is_manual).then(|| mount_table::unescape(point).into())
+        (is_cairn && !is_manual).then(|| mount_table::unescape(point.as_bytes()).into())
     })
 }
 
 fn has_dead_mount(path: &Path) -> io::Result<bool> {
-    let Some(mount) = mount_table::find(path)?.filter(|mount| mount.kind == mount_table::CAIRN) else {
+    let Some(mount) = mount_table::at(path)?.filter(Mount::is_cairn) else {
         return Ok(false);
     };
     // A mount also counts as dead if its client is stuck while exiting. Such a process has an empty command line. This
     // happens if the client is killed while one of its threads is waiting for a response from the client's own mount.
     // The response never arrives, so the process cannot exit. The mount then hangs until a forced unmount.
-    let client = Server::find(mount.user, &mount.device);
+    let client = Server::find(mount.user(), &mount.device);
     if client.as_ref().and_then(Server::command_line).is_some_and(|line| line.is_empty()) {
         return Ok(true);
     }
@@ -85,7 +85,7 @@ fn has_dead_mount(path: &Path) -> io::Result<bool> {
 
 /// Returns whether this is an empty directory on a writable file system, with nothing mounted on it.
 fn is_unused(path: &Path) -> io::Result<bool> {
-    Ok(mount_table::find(path)?.is_none()
+    Ok(mount_table::at(path)?.is_none()
         && fs::read_dir(path)?.next().is_none()
         && !rustix::fs::statvfs(path)?.f_flag.contains(StatVfsMountFlags::RDONLY))
 }

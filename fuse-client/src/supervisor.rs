@@ -7,20 +7,21 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+use std::pin::pin;
 use std::time::Duration;
 
 use cairn_net::exit_status::CONFIGURATION;
-use cairn_runtime::held_mount::{HeldMount, SAVE_CHANGES, SUCCESSOR_TIMEOUT};
+use cairn_runtime::held_mount::{HeldMount, SUCCESSOR_TIMEOUT};
 use cairn_runtime::mount_control::{self, Ending, Watch};
+use cairn_runtime::mount_table::{self, Mount};
+use cairn_runtime::supervision::{self, ClientProcess, SAVE_CHANGES, TAKE_OVER};
 use cairn_runtime::{descriptor_store, service_notify};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::Child;
-use tokio::time::{Instant, sleep, sleep_until};
+use rustix::process::Signal;
+use tokio::time::{Instant, sleep_until};
 
-use crate::own_command::{OwnCommand, TAKE_OVER};
+use crate::handover_socket;
+use crate::own_command::OwnCommand;
 use crate::signals::{Received, Signals};
-use crate::{handover_socket, mount_table};
 
 /// The flag that starts a supervisor, and the flag that its clients get instead.
 const SUPERVISE: &str = "--supervise";
@@ -97,7 +98,7 @@ impl Supervisor {
         }
     }
 
-    fn spawn(&self, held: Option<&HeldMount>) -> io::Result<Child> {
+    fn spawn(&self, held: Option<&HeldMount>) -> io::Result<ClientProcess> {
         let mut command = match held {
             Some(_) => self.command.command(&[SUPERVISED, TAKE_OVER], &[SUPERVISE]),
             None => self.command.command(&[SUPERVISED], &[SUPERVISE]),
@@ -106,10 +107,7 @@ impl Supervisor {
         for variable in ["WATCHDOG_PID", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"] {
             command.env_remove(variable);
         }
-        if let Some(held) = held {
-            held.pass_to(&mut command)?;
-        }
-        tokio::process::Command::from(command).spawn()
+        ClientProcess::spawn(command, held)
     }
 
     async fn watch(&self) -> Option<(HeldMount, Watch)> {
@@ -117,29 +115,25 @@ impl Supervisor {
     }
 
     /// Waits until a new client serves the mount or has exited.
-    async fn until_serving(&mut self, client: &mut Child) -> io::Result<Started> {
-        loop {
-            if let Ok(socket) = handover_socket::find(self.socket.as_deref(), &self.mount_point)
-                && let Ok((held, watch)) = mount_control::watch(&socket).await
-                // Before the first client has mounted, the socket can belong to another mount at the same path.
-                && Some(watch.pid()) == client.id()
-            {
-                self.socket = Some(socket);
-                return Ok(Started::Serves(held, watch));
-            }
+    async fn until_serving(&mut self, client: &mut ClientProcess) -> io::Result<Started> {
+        let (pid, given, path) = (client.pid(), self.socket.clone(), self.mount_point.clone());
+        let mut serving =
+            pin!(client.until_serving(POLL_INTERVAL, || handover_socket::find(given.as_deref(), &path).ok()));
+        let outcome = loop {
             tokio::select! {
-                status = client.wait() => return Ok(Started::Failed(self.status_of(status?))),
+                outcome = &mut serving => break outcome?,
                 received = self.signals.next() => if received == Received::Stop {
-                    self.forward(received, client.id());
+                    self.forward(received, Some(pid));
                 },
-                () = sleep(POLL_INTERVAL) => {}
             }
-        }
-    }
-
-    /// Returns the exit status for a client that has exited before it served the mount.
-    fn status_of(&self, status: ExitStatus) -> u8 {
-        status.code().map_or(u8::from(!self.stops), |code| code as u8)
+        };
+        Ok(match outcome {
+            Ok((socket, held, watch)) => {
+                self.socket = Some(socket);
+                Started::Serves(held, watch)
+            }
+            Err(status) => Started::Failed(status.code().map_or(u8::from(!self.stops), |code| code as u8)),
+        })
     }
 
     /// Starts successors until one of them serves the mount, for at most [`SUCCESSOR_TIMEOUT`].
@@ -152,7 +146,7 @@ impl Supervisor {
             match self.spawn(Some(&held)) {
                 Ok(mut client) => tokio::select! {
                     result = self.until_serving(&mut client) => started = result?,
-                    () = sleep_until(deadline) => client.start_kill()?,
+                    () = sleep_until(deadline) => client.kill()?,
                 },
                 Err(error) => tracing::error!(%error, "cannot start a successor"),
             }
@@ -181,13 +175,11 @@ impl Supervisor {
 
     /// Gives a mount up, and has its buffered changes saved in the recovery directory.
     async fn save_changes(&self, held: HeldMount) {
-        let start = move || {
+        let saving = async {
             descriptor_store::clear()?;
-            let mut command = self.command.command(&[SAVE_CHANGES], &[SUPERVISE]);
-            held.pass_to(&mut command)?;
-            tokio::process::Command::from(command).spawn()
+            supervision::save_changes(self.command.command(&[SAVE_CHANGES], &[SUPERVISE]), held).await
         };
-        if let Err(error) = async { start()?.wait().await }.await {
+        if let Err(error) = saving.await {
             tracing::error!(%error, "cannot save the buffered changes of the client; if it had any, they are lost");
         }
     }
@@ -198,7 +190,7 @@ impl Supervisor {
         if self.stops {
             self.forward(Received::Stop, Some(pid));
         }
-        let mut ended = std::pin::pin!(watch.ended());
+        let mut ended = pin!(watch.ended());
         loop {
             tokio::select! {
                 biased;
@@ -210,9 +202,9 @@ impl Supervisor {
 
     fn forward(&mut self, received: Received, client: Option<u32>) {
         self.stops |= received == Received::Stop;
-        if let Some(client) = client.and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+        if let Some(client) = client {
             // If the client has just exited, the supervisor learns that from the client's connection.
-            let _ = kill_process(client, if received == Received::Stop { Signal::TERM } else { Signal::HUP });
+            supervision::signal(client, if received == Received::Stop { Signal::TERM } else { Signal::HUP });
         }
     }
 }
@@ -221,8 +213,8 @@ impl Supervisor {
 /// the dead client is waiting in the kernel with a descriptor of its own.
 fn abort_connection(mount_point: &Path) {
     let abort = || {
-        let mount = mount_table::find(&mount_table::real_path(mount_point)?)?;
-        let mount = mount.filter(|mount| mount.kind == mount_table::CAIRN).ok_or(io::ErrorKind::NotFound)?;
+        let mount = mount_table::at(&mount_table::real_path(mount_point)?)?;
+        let mount = mount.filter(Mount::is_cairn).ok_or(io::ErrorKind::NotFound)?;
         let minor = mount.device.trim_start_matches("0:");
         let file = std::fs::File::options().write(true).open(format!("/sys/fs/fuse/connections/{minor}/abort"))?;
         Ok::<_, io::Error>(rustix::io::write(file, b"1")?)

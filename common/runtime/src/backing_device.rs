@@ -10,7 +10,9 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, major, makedev, minor};
+use rustix::fs::{Mode, OFlags, major, minor};
+
+use crate::mount_table::{self, Mount};
 
 /// The file system that a directory is on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,22 +73,21 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
 fn mount_of(file: &File) -> Option<BackingDevice> {
     let information = fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_raw_fd())).ok()?;
     let mount = information.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
-    find_mount(&String::from_utf8_lossy(&fs::read("/proc/thread-self/mountinfo").ok()?), mount)
+    find_mount(mount_table::all().ok()?, mount.parse().ok()?)
 }
 
-/// Finds a mount by its ID in a table in the format of proc_pid_mountinfo(5).
-fn find_mount(table: &str, mount: &str) -> Option<BackingDevice> {
-    let line = table.lines().find(|line| line.split(' ').next() == Some(mount))?;
-    let (major, minor) = line.split(' ').nth(2)?.split_once(':')?;
-    let source = line.split_once(" - ")?.1.split(' ').nth(1).map(PathBuf::from);
-    Some(BackingDevice { number: makedev(major.parse().ok()?, minor.parse().ok()?), source })
+fn find_mount(mounts: Vec<Mount>, id: u64) -> Option<BackingDevice> {
+    let mount = mounts.into_iter().find(|mount| mount.id == id)?;
+    Some(BackingDevice { number: mount.device_number()?, source: Some(mount.source.into()) })
 }
 
 #[cfg(test)]
 mod tests {
+    use rustix::fs::makedev;
+
     use super::*;
 
-    const TABLE: &str = "\
+    const TABLE: &[u8] = b"\
         3 1 8:1 / / rw shared:1 - ext4 /dev/cairn-a1 rw\n\
         30 3 0:41 /one /mnt/a\\040-\\040b rw shared:2 master:1 - btrfs /dev/cairn-b rw,subvol=/one\n\
         31 3 0:41 /two /mnt/two rw - btrfs /dev/cairn-b rw,subvol=/two\n\
@@ -96,11 +97,11 @@ mod tests {
 
     #[test]
     fn subvolumes_are_one_file_system() {
-        let number = |mount| find_mount(TABLE, mount).map(|device| device.number());
-        assert_eq!(number("3"), Some(makedev(8, 1)));
-        assert_eq!([number("30"), number("31")], [Some(makedev(0, 41)); 2]);
-        assert_eq!(number("32"), Some(makedev(0, 42)));
-        assert_eq!(number("1"), None);
+        let number = |mount| find_mount(mount_table::parse(TABLE), mount).map(|device| device.number());
+        assert_eq!(number(3), Some(makedev(8, 1)));
+        assert_eq!([number(30), number(31)], [Some(makedev(0, 41)); 2]);
+        assert_eq!(number(32), Some(makedev(0, 42)));
+        assert_eq!(number(1), None);
     }
 
     #[test]
@@ -120,10 +121,10 @@ mod tests {
         }
         fs::write(sys.path().join("fs/btrfs/second/devices/dm-3/dm/name"), "cairn-secret\n").unwrap();
         let names = |mount| {
-            let mut devices = find_mount(TABLE, mount).unwrap().block_devices_in(sys.path());
+            let mut devices = find_mount(mount_table::parse(TABLE), mount).unwrap().block_devices_in(sys.path());
             devices.sort();
             devices.iter().map(|device| device.file_name().unwrap().to_str().unwrap()).collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(["3", "30", "32", "33", "34"].map(names), ["8:1", "cairn-b cairn-c", "dm-3", "", "cairn-d"]);
+        assert_eq!([3, 30, 32, 33, 34].map(names), ["8:1", "cairn-b cairn-c", "dm-3", "", "cairn-d"]);
     }
 }

@@ -16,9 +16,12 @@ use crate::descriptor_passing::{receive_now, send_now};
 /// How long a holder keeps the descriptors of a mount that has no client. The holder must then close them, so that
 /// applications get an error instead of waiting forever.
 pub const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
-/// The flag with which a holder that gives a mount up starts `cairn-mount` a last time. That process gets the
-/// descriptors, saves the buffered changes in the recovery directory, and exits.
-pub const SAVE_CHANGES: &str = "--save-changes";
+
+/// Returns false if the file system of a FUSE device has been unmounted everywhere, or its connection has been aborted.
+pub fn is_connected(device: BorrowedFd<'_>) -> bool {
+    let mut polled = [PollFd::new(&device, PollFlags::empty())];
+    poll(&mut polled, Some(&Timespec::default())).is_err() || !polled[0].revents().contains(PollFlags::ERR)
+}
 
 /// The descriptors of a mount: first the FUSE connection, and then the memory files in which the client keeps what a
 /// successor must know. A holder does not interpret the files, so it also works with later versions of the client.
@@ -52,11 +55,9 @@ impl HeldMount {
         self.0.iter().map(OwnedFd::try_clone).collect::<io::Result<_>>().map(Self)
     }
 
-    /// Returns false if the file system has been unmounted everywhere, or if its connection has been aborted.
+    /// Returns whether the FUSE device [`is_connected`].
     pub fn is_connected(&self) -> bool {
-        let mut device = [PollFd::new(&self.0[0], PollFlags::empty())];
-        let polled = poll(&mut device, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
-        polled.is_err() || !device[0].revents().contains(PollFlags::ERR)
+        is_connected(self.0[0].as_fd())
     }
 
     /// Gives copies of the descriptors to a `cairn-mount --take-over` that is about to start. They are queued in a

@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod backing_device;
+pub mod backoff;
 pub mod blocking;
 pub mod config;
 pub mod descriptor_passing;
@@ -14,10 +15,12 @@ pub mod listen_address;
 pub mod locked_storage;
 pub mod memory_limit;
 pub mod mount_control;
+pub mod mount_table;
 pub mod page_cache;
 pub mod persistent;
 pub mod program_version;
 pub mod service_notify;
+pub mod supervision;
 pub mod telemetry;
 mod unwritten_ranges;
 pub mod workers;

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_runtime::held_mount::HeldMount;
-use cairn_runtime::{durable_file, mount_control};
+use cairn_runtime::backoff::Backoff;
+use cairn_runtime::durable_file;
+use cairn_runtime::supervision::{self, ClientProcess, SAVE_CHANGES, TAKE_OVER};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
-use super::launcher::{Launcher, Start};
+use super::launcher::Launcher;
 use crate::holding::peer::Order;
 use crate::holding::{Client, Holder, Staging, Volume, mount_table};
 use crate::pending::Pending;
@@ -22,8 +23,8 @@ use crate::pending::Pending;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a new mount may take. The process itself gives up after 30 s without a session.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The first and the longest delay after a successor has failed.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// The delays after a successor has failed.
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// How long the process of an unmounted volume may take to notice the unmount.
 const UNMOUNT_GRACE: Duration = Duration::from_secs(2);
 /// How long a process may take to store its data and exit.
@@ -98,14 +99,15 @@ impl Supervisor {
         let socket = self.holder.mount_socket(&staging.path);
         // The process of an earlier mount may still listen there, if it serves a file that is open.
         durable_file::remove(&socket).map_err(io::Error::other)?;
-        let (mut child, pid) = self.launcher.start(&staging, &socket, Start::Mount)?;
-        let outcome = tokio::select! {
-            served = timeout(MOUNT_TIMEOUT, served_by(&socket, pid)) => served.map_err(|_| "timed out".to_owned()),
-            status = child.wait() => Err(format!("failed ({})", status?)),
+        let mut child = ClientProcess::spawn(self.launcher.command(&staging, &socket, None), None)?;
+        let pid = child.pid();
+        let outcome = match timeout(MOUNT_TIMEOUT, child.until_serving(POLL_INTERVAL, || Some(socket.clone()))).await {
+            Ok(served) => served?.map_err(|status| format!("failed ({status})")),
+            Err(_) => Err("timed out".to_owned()),
         };
-        let held = outcome.map_err(|how| {
+        let (_, held, _) = outcome.map_err(|how| {
             // The process may have exited already.
-            let _ = child.start_kill();
+            let _ = child.kill();
             io::Error::other(format!("cairn-mount {how}; the log of the mounts pod on this node has the reason"))
         })?;
         let mount = mount_table::at(&staging.path)?.ok_or_else(|| io::Error::other("the new mount has vanished"))?;
@@ -133,12 +135,11 @@ impl Supervisor {
     }
 
     fn signal(&self, volume: &Volume, signal: Signal) -> bool {
-        let child = self.own_child(volume).and_then(|pid| Pid::from_raw(pid as i32));
-        child.is_some_and(|pid| kill_process(pid, signal).is_ok())
+        self.own_child(volume).is_some_and(|pid| supervision::signal(pid, signal))
     }
 
     async fn keep_served(self: Arc<Self>, volume: Arc<Volume>, mut child: Option<u32>) {
-        let (mut delay, mut is_active) = (RETRY_DELAYS.0, self.is_active.subscribe());
+        let (mut delays, mut is_active) = (RETRY_DELAYS, self.is_active.subscribe());
         // The descriptors of the mount, while this process tries to start a successor for a process that has died.
         let mut unserved = None;
         loop {
@@ -160,51 +161,40 @@ impl Supervisor {
             }
             match self.start_successor(&volume, client).await {
                 Ok(pid) => {
-                    (child, delay) = (Some(pid), RETRY_DELAYS.0);
+                    (child, delays) = (Some(pid), RETRY_DELAYS);
                     unserved = unserved.filter(|_| volume.client() == Client::Ended);
                 }
                 Err(error) => {
                     tracing::warn!(volume = volume.staging.id, %error, "a new mount process has not taken over");
-                    sleep(delay).await;
-                    delay = (2 * delay).min(RETRY_DELAYS.1);
+                    sleep(delays.next_delay()).await;
                 }
             }
         }
         self.children.lock().retain(|_, (known, _)| !Arc::ptr_eq(known, &volume));
         let Some(held) = unserved else { return };
-        let saving =
-            async { self.launcher.start(&volume.staging, &volume.socket, Start::SaveChanges(held))?.0.wait().await };
-        if let Err(error) = saving.await {
+        let command = self.launcher.command(&volume.staging, &volume.socket, Some(SAVE_CHANGES));
+        if let Err(error) = supervision::save_changes(command, held).await {
             tracing::error!(volume = volume.staging.id, %error, "cannot save the volume's buffered changes");
         }
     }
 
     /// Starts a process, and waits until it serves the volume.
     async fn start_successor(&self, volume: &Volume, client: Client) -> io::Result<u32> {
-        let start = if client == Client::Missing { Start::Resume(volume.descriptors()?) } else { Start::TakeOver };
-        let (mut child, pid) = self.launcher.start(&volume.staging, &volume.socket, start)?;
+        let command = self.launcher.command(&volume.staging, &volume.socket, Some(TAKE_OVER));
+        let held = (client == Client::Missing).then(|| volume.descriptors()).transpose()?;
+        let mut child = ClientProcess::spawn(command, held.as_ref())?;
+        drop(held);
+        let pid = child.pid();
         if let Some((_, newest)) = self.children.lock().get_mut(&volume.staging.path) {
             *newest = Some(pid);
         }
-        let client = tokio::select! {
-            client = volume.wait_until(|client| client == Client::Serving(pid)) => client,
-            status = child.wait() => return Err(io::Error::other(format!("cairn-mount failed ({})", status?))),
-        };
+        let client = child.until(volume.wait_until(|client| client == Client::Serving(pid))).await?;
+        let client = client.map_err(|status| io::Error::other(format!("cairn-mount failed ({status})")))?;
         if client == Client::Ended {
-            child.start_kill()?;
+            child.kill()?;
         } else {
             tracing::info!(volume = volume.staging.id, pid, "a new mount process has taken over");
         }
         Ok(pid)
-    }
-}
-
-/// Waits until a process serves at a socket, and returns the descriptors of its mount.
-async fn served_by(socket: &Path, pid: u32) -> HeldMount {
-    loop {
-        match mount_control::watch(socket).await {
-            Ok((held, watch)) if watch.pid() == pid => return held,
-            _ => sleep(POLL_INTERVAL).await,
-        }
     }
 }

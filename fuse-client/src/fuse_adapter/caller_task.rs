@@ -12,12 +12,12 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use cairn_runtime::backoff::Backoff;
 use cairn_runtime::blocking;
 use serde::{Deserialize, Serialize};
 
-/// The initial and the maximum pause between checks of a task that is still running on a CPU.
-const FIRST_POLL_INTERVAL: Duration = Duration::from_micros(100);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The pauses between checks of a task that is still running on a CPU.
+const POLL_INTERVALS: Backoff = Backoff::new(Duration::from_micros(100), Duration::from_millis(5));
 /// If the client does not see a task sleeping within this time, it assumes that the task is not waiting for a response.
 const SLEEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The intervals between checks for signals. `SIGNAL_INTERVAL` applies to the first `FIRST_CHECKS` checks, and
@@ -82,16 +82,16 @@ impl CallerTask {
         if let Ok(Seen::Call(call)) = line.as_deref().map(lock_call_of) {
             return call;
         }
-        let (mut pause, mut waited) = (FIRST_POLL_INTERVAL, Duration::ZERO);
+        let (mut pauses, mut waited) = (POLL_INTERVALS, Duration::ZERO);
         while waited < SLEEP_TIMEOUT {
             match self.read("syscall").await.as_deref().map(lock_call_of) {
                 Some(Seen::Call(call)) => return call,
                 Some(Seen::Running) => {}
                 Some(Seen::Other) | None => return LockCall::Unseen,
             }
+            let pause = pauses.next_delay();
             tokio::time::sleep(pause).await;
             waited += pause;
-            pause = (pause * 2).min(MAX_POLL_INTERVAL);
         }
         LockCall::Unseen
     }

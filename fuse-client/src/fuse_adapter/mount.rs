@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use cairn_client::serving::Serving;
 use cairn_client::snapshots::SnapshotTree;
+use cairn_runtime::mount_table;
 use cairn_runtime::service_notify::Probe;
 use fuser::{BackgroundSession, Session};
 
@@ -20,7 +21,6 @@ use super::notifier::Notifier;
 use super::pause::{Pause, Traffic};
 use super::{FuseAdapter, adoption, mount_call, mount_point};
 use crate::mount_helper::unmount::with_fusermount;
-use crate::mount_table;
 
 /// The kernel's read-ahead in KiB, which equals one block.
 const READ_AHEAD_KIB: u32 = 4096;
@@ -55,7 +55,7 @@ pub fn mount(adapter: FuseAdapter, path: &Path, is_transferable: bool) -> io::Re
         let config = mount_call::config(settings, is_transferable);
         mount_call::mount(adapter, &path, settings, config).map_err(mount_point::explained)
     })?;
-    mounted.device = mount_table::find(&path)?.map(|entry| entry.device);
+    mounted.device = mount_table::at(&path)?.map(|entry| entry.device);
     if let Some(Err(error)) = mounted.device().map(set_read_ahead) {
         tracing::warn!(%error, "cannot set the kernel's read-ahead; sequential reads will be slower");
     }
@@ -172,7 +172,7 @@ impl Mounted {
 
     /// Returns whether the path still leads to this mount.
     fn is_at_its_path(&self) -> bool {
-        let top = mount_table::find(&self.path).ok().flatten();
+        let top = mount_table::at(&self.path).ok().flatten();
         top.is_some_and(|entry| Some(entry.device) == self.device)
     }
 

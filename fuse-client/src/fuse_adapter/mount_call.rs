@@ -8,13 +8,13 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use cairn_proto::protocol::metadata::AccessRule;
+use cairn_runtime::mount_table;
 use fuser::{Config, MountOption, Session, SessionACL};
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::{geteuid, getgid, getuid};
 
 use super::guarded::Guarded;
 use super::readers::THREADS;
-use crate::mount_table;
 use cairn_client::settings::MountSettings;
 
 /// Returns the configuration of the fuser library, without mount options. If the mount `is_transferable` to another
@@ -99,7 +99,7 @@ fn mount_directly(
 
 /// Checks that `nosymfollow` took effect, because Linux silently ignores unknown mount flags.
 fn check_symlink_flag(path: &Path, settings: &MountSettings) -> io::Result<()> {
-    if settings.no_symlinks && !mount_table::find(path)?.is_some_and(|entry| entry.has_option("nosymfollow")) {
+    if settings.no_symlinks && !mount_table::at(path)?.is_some_and(|entry| entry.has_option("nosymfollow")) {
         return Err(io::Error::other("nosymfollow needs Linux 5.10 or later"));
     }
     Ok(())

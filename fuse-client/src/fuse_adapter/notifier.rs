@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use cairn_client::release_task::forbid_in_release;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use cairn_runtime::held_mount::is_connected;
 use rustix::io::Errno;
 use rustix::thread::{Pid, gettid};
 use tokio::sync::{Semaphore, oneshot};
@@ -312,12 +312,7 @@ fn write(device: &File, message: &[u8]) -> io::Result<InvalidateResult> {
         // The kernel does not have the inode or entry, or the file system is unmounted and nothing is cached.
         Err(Errno::NOENT | Errno::NODEV | Errno::NOTCONN) => Ok(InvalidateResult::Unknown),
         // Newer kernels report an ended connection with the same error as a malformed message.
-        Err(Errno::INVAL) if is_disconnected(device) => Ok(InvalidateResult::Unknown),
+        Err(Errno::INVAL) if !is_connected(device.as_fd()) => Ok(InvalidateResult::Unknown),
         Err(error) => Err(error.into()),
     }
-}
-
-fn is_disconnected(device: &File) -> bool {
-    let mut polled = [PollFd::new(device, PollFlags::empty())];
-    poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().contains(PollFlags::ERR)
 }

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_runtime::mount_table;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::mount_table;
 use cairn_client::serving::Serving;
 
 /// The minimum interval between two reads of the mount table. The table is large on machines that mount and unmount
@@ -26,18 +26,14 @@ pub async fn follow(path: PathBuf, serving: Arc<Serving>) {
 }
 
 async fn try_to_follow(path: &Path, serving: &Serving) -> io::Result<()> {
-    // The kernel signals this file whenever the mount table changes.
-    let table = File::open("/proc/self/mountinfo")?;
+    let table = File::open(mount_table::PATH)?;
     // SAFETY: The `AsyncFd` owns the file, so the file stays open until the `AsyncFd` is dropped.
     let table = unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?;
-    while let Some(entry) = mount_table::find(path)? {
+    while let Some(entry) = mount_table::at(path)? {
         let core = serving.core();
-        if core.settings().relatime.set(!entry.is_noatime && !entry.is_read_only) {
-            tracing::info!(
-                read_only = entry.is_read_only,
-                noatime = entry.is_noatime,
-                "the file system is now mounted with other options"
-            );
+        let (read_only, noatime) = (entry.is_read_only(), entry.has_option("noatime"));
+        if core.settings().relatime.set(!noatime && !read_only) {
+            tracing::info!(read_only, noatime, "the file system is now mounted with other options");
             // Send the access times of the reads that happened before the remount.
             core.send_accesses(Duration::ZERO).await;
         }

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use cairn_runtime::mount_table::{self, Mount};
 use cairn_runtime::telemetry;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount_remount};
@@ -12,15 +13,14 @@ use rustix::mount::{MountFlags, mount_remount};
 use super::Failure;
 use super::options::Options;
 use crate::lifetime::Server;
-use crate::mount_table::{self, TableEntry};
 
 pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
     let shown = point.display();
     let failed = |reason: String| Failure::Mount(format!("{shown}: {reason}"));
-    let found = point.canonicalize().and_then(|point| mount_table::find(&point));
+    let found = point.canonicalize().and_then(|point| mount_table::at(&point));
     let mounted = found.map_err(|error| failed(error.to_string()))?;
     let mounted = mounted.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
-    let command_line = Server::find(mounted.user, &mounted.device).and_then(|client| client.command_line());
+    let command_line = Server::find(mounted.user(), &mounted.device).and_then(|client| client.command_line());
     check_changes(&mounted, command_line.as_deref(), options).map_err(failed)?;
     let is_strict = command_line.iter().flatten().any(|argument| argument == "--strictatime");
     // An fsync on a Cairn directory stores all of the client's pending changes.
@@ -40,7 +40,7 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
         (options.noexec, MountFlags::NOEXEC),
         (options.nosymfollow, MountFlags::NOSYMFOLLOW),
         (mounted.has_option("nodiratime"), MountFlags::NODIRATIME),
-        (mounted.has_option("sync"), MountFlags::SYNCHRONOUS),
+        (mounted.has_shared_option("sync"), MountFlags::SYNCHRONOUS),
     ];
     let flags = flags.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag).collect();
     mount_remount(point, flags, c"").map_err(|error| {
@@ -54,8 +54,8 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
         })
     })?;
     // The helper checks that `nosymfollow` took effect, because Linux silently ignores unknown mount flags.
-    let follows_symlinks = |entry: Option<TableEntry>| entry.is_some_and(|entry| !entry.has_option("nosymfollow"));
-    if options.nosymfollow && mount_table::find(point).is_ok_and(follows_symlinks) {
+    let follows_symlinks = |entry: Option<Mount>| entry.is_some_and(|entry| !entry.has_option("nosymfollow"));
+    if options.nosymfollow && mount_table::at(point).is_ok_and(follows_symlinks) {
         return Err(failed("nosymfollow needs Linux 5.10 or later".to_owned()));
     }
     stored(store())
@@ -63,7 +63,7 @@ pub(super) fn remount(point: &Path, options: &Options) -> Result<(), Failure> {
 
 /// Rejects changed options that would need a restart of the client. Unchanged options are accepted, because mount(8)
 /// also passes on the options from /etc/fstab.
-fn check_changes(mounted: &TableEntry, command_line: Option<&[String]>, options: &Options) -> Result<(), String> {
+fn check_changes(mounted: &Mount, command_line: Option<&[String]>, options: &Options) -> Result<(), String> {
     let mut changed = options.unchangeable(command_line.unwrap_or_default());
     // If an ordinary user mounts with `strictatime`, the mount table still shows `relatime`. mount(8) copies `relatime`
     // from the table, so that option does not mean that the user wants a change.
@@ -72,7 +72,7 @@ fn check_changes(mounted: &TableEntry, command_line: Option<&[String]>, options:
         let unknown = std::mem::take(&mut changed).join(", ");
         telemetry::print_warning(format!("mount.cairn: a remount does not change {unknown}"));
     }
-    if options.allow_other && !mounted.has_option("allow_other") {
+    if options.allow_other && !mounted.has_shared_option("allow_other") {
         changed.push("allow_other".to_owned());
     }
     if changed.is_empty() {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use cairn_runtime::mount_table;
 use clap::Parser;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount as unmount_here};
@@ -12,7 +13,6 @@ use rustix::mount::{UnmountFlags, unmount as unmount_here};
 use super::options::Options;
 use super::{Failure, enter, remount};
 use crate::lifetime::{Ended, Server};
-use crate::mount_table;
 
 /// The maximum time that the helper waits for a client that is still transferring data. A client that makes no progress
 /// stops trying after several seconds.
@@ -50,9 +50,9 @@ pub(super) struct UnmountCall {
 pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
     enter(call.namespace.as_deref())?;
     let failed = |reason: String| Failure::Mount(format!("{}: {reason}", call.directory.display()));
-    let found = mount_table::find(&call.directory).map_err(|error| failed(error.to_string()))?;
+    let found = mount_table::at(&call.directory).map_err(|error| failed(error.to_string()))?;
     let mounted = found.ok_or_else(|| failed("nothing is mounted there".to_owned()))?;
-    let server = Server::find(mounted.user, &mounted.device);
+    let server = Server::find(mounted.user(), &mounted.device);
     // The client recognizes a statfs from this helper, and stores all changes before it responds. Errors other than
     // EBUSY do not prevent the unmount. Such errors mean that the client is dead, or that the client has nothing to
     // store and cannot reach the cluster.
@@ -65,7 +65,7 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
     }
     match detach(&call) {
         Err(Errno::BUSY) if call.read_only => {
-            let current = Options::parse(&[mounted.options], true).map_err(failed)?;
+            let current = Options::parse(&[mounted.options, mounted.shared_options], true).map_err(failed)?;
             return remount::remount(&call.directory, &Options { read_only: true, ..current });
         }
         Err(Errno::BUSY) => {
@@ -78,7 +78,7 @@ pub(super) fn unmount(call: UnmountCall) -> Result<(), Failure> {
         other => other.map_err(|error| failed(error.to_string()))?,
     }
     // Do not wait for the client if the file system may still be in use, because it can stay in use indefinitely.
-    let is_elsewhere = call.lazy || mount_table::has(&mounted.device).unwrap_or(false);
+    let is_elsewhere = call.lazy || mount_table::has_device(&mounted.device).unwrap_or(false);
     let Some(server) = server.filter(|_| !is_elsewhere) else { return Ok(()) };
     match server.wait(BOUND) {
         Ended::Stored | Ended::Serves => Ok(()),

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use cairn_runtime::backoff::Backoff;
+
 /// How long the FUSE threads stop yielding after they have been starved of CPU time for the first time.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum time for which the FUSE threads stop yielding. It is reached after repeated starvation.
@@ -17,13 +19,13 @@ const ENOUGH: u32 = 25;
 pub(super) struct Yielding {
     /// The earliest time at which the threads may yield again.
     due: Option<Instant>,
-    pause: Duration,
+    pauses: Backoff,
     well: u32,
 }
 
 impl Default for Yielding {
     fn default() -> Self {
-        Self { due: None, pause: FIRST_BACKOFF, well: 0 }
+        Self { due: None, pauses: Backoff::new(FIRST_BACKOFF, MAX_BACKOFF), well: 0 }
     }
 }
 
@@ -49,7 +51,7 @@ impl Yielding {
 
     /// Records that the threads got no CPU time while they yielded.
     pub(super) fn starved(&mut self, now: Instant) {
-        *self = Self { due: Some(now + self.pause), pause: (self.pause * 2).min(MAX_BACKOFF), well: 0 };
+        (self.due, self.well) = (Some(now + self.pauses.next_delay()), 0);
     }
 }
 

@@ -1,0 +1,97 @@
+//! Starts and watches the `cairn-mount` processes of a holder (`docs/design/handover.md`). Each holder decides for
+//! itself when it starts a successor, and when it gives a mount up.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::Child;
+use tokio::time::sleep;
+
+use crate::held_mount::HeldMount;
+use crate::mount_control::{self, Watch};
+
+/// The flag that makes a client take an existing mount over.
+pub const TAKE_OVER: &str = "--take-over";
+/// The flag of the process that [`save_changes`] starts.
+pub const SAVE_CHANGES: &str = "--save-changes";
+
+/// A client that is a child of this process. It continues to run if this value is dropped.
+#[derive(Debug)]
+pub struct ClientProcess {
+    child: Child,
+    pid: u32,
+}
+
+/// A client's socket, the descriptors of its mount, and the connection that reports its ending.
+pub type Served = (PathBuf, HeldMount, Watch);
+
+impl ClientProcess {
+    /// Starts a client. `held` has the descriptors of its mount, if no running client can pass them on.
+    pub fn spawn(mut command: Command, held: Option<&HeldMount>) -> io::Result<Self> {
+        if let Some(held) = held {
+            held.pass_to(&mut command)?;
+        }
+        let program = PathBuf::from(command.get_program());
+        let child = tokio::process::Command::from(command).spawn();
+        let child = child.map_err(|error| io::Error::other(format!("cannot run {}: {error}", program.display())))?;
+        Ok(Self { pid: child.id().expect("a child has an ID until it is waited for"), child })
+    }
+
+    /// Returns the process ID.
+    pub fn pid(&self) -> u32 {
+        self.pid
+    }
+
+    /// Kills the process without waiting for its exit, which a thread that hangs in the kernel can delay.
+    pub fn kill(&mut self) -> io::Result<()> {
+        self.child.start_kill()
+    }
+
+    /// Waits for an event. Returns the exit status instead if the process exits first.
+    pub async fn until<T>(&mut self, event: impl Future<Output = T>) -> io::Result<Result<T, ExitStatus>> {
+        tokio::select! {
+            biased;
+            outcome = event => Ok(Ok(outcome)),
+            status = self.child.wait() => status.map(Err),
+        }
+    }
+
+    /// Waits until the process serves a mount or exits. `socket` returns its socket, if that is known by now.
+    pub async fn until_serving(
+        &mut self,
+        interval: Duration,
+        socket: impl Fn() -> Option<PathBuf>,
+    ) -> io::Result<Result<Served, ExitStatus>> {
+        let pid = self.pid;
+        let serving = async move {
+            loop {
+                if let Some(socket) = socket()
+                    && let Ok((held, watch)) = mount_control::watch(&socket).await
+                    // Until the process has mounted, the socket can belong to another mount at the same path.
+                    && watch.pid() == pid
+                {
+                    return (socket, held, watch);
+                }
+                sleep(interval).await;
+            }
+        };
+        self.until(serving).await
+    }
+}
+
+/// Gives a mount up, and has its buffered changes saved in the recovery directory. `command` must have the flag
+/// [`SAVE_CHANGES`].
+pub async fn save_changes(command: Command, held: HeldMount) -> io::Result<()> {
+    let mut process = ClientProcess::spawn(command, Some(&held))?;
+    // The calls of applications may be waiting until every copy of the connection is closed.
+    drop(held);
+    process.child.wait().await.map(drop)
+}
+
+/// Sends a signal to a client, and returns whether the process has received it.
+pub fn signal(pid: u32, signal: Signal) -> bool {
+    Pid::from_raw(pid.cast_signed()).is_some_and(|pid| kill_process(pid, signal).is_ok())
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::held_mount::HeldMount;
 use crate::mount_control::{self, Watch};
@@ -17,6 +17,9 @@ use crate::mount_control::{self, Watch};
 pub const TAKE_OVER: &str = "--take-over";
 /// The flag of the process that [`save_changes`] starts.
 pub const SAVE_CHANGES: &str = "--save-changes";
+/// How long a process that saves changes may go without reading or writing anything. Its longest silent step is a sync,
+/// and a disk that writes 6 MB/s syncs the data of a full journal within this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A client that is a child of this process. It continues to run if this value is dropped.
 #[derive(Debug)]
@@ -80,18 +83,75 @@ impl ClientProcess {
         };
         self.until(serving).await
     }
+
+    /// Waits for a process that saves changes. Kills it if `progress` returns the same value after [`STALL_TIMEOUT`].
+    async fn until_saved(mut self, mut progress: impl FnMut(u32) -> Vec<u8>) -> io::Result<()> {
+        let mut before = progress(self.pid);
+        let how = loop {
+            if let Ok(status) = timeout(STALL_TIMEOUT, self.child.wait()).await {
+                match status? {
+                    status if status.success() => return Ok(()),
+                    status => break format!("has failed ({status}); see its messages in this log"),
+                }
+            }
+            let now = progress(self.pid);
+            if now == before {
+                self.kill()?;
+                break format!("has written nothing for {STALL_TIMEOUT:?}; check the disk of the recovery directory");
+            }
+            before = now;
+        };
+        let remedy = "have the applications write the files again that they had not synced";
+        Err(io::Error::other(format!("cairn-mount {SAVE_CHANGES} {how}, and {remedy}")))
+    }
 }
 
 /// Gives a mount up, and has its buffered changes saved in the recovery directory. `command` must have the flag
-/// [`SAVE_CHANGES`].
+/// [`SAVE_CHANGES`]. The wait has no limit as long as the process makes progress.
 pub async fn save_changes(command: Command, held: HeldMount) -> io::Result<()> {
-    let mut process = ClientProcess::spawn(command, Some(&held))?;
+    let process = ClientProcess::spawn(command, Some(&held))?;
     // The calls of applications may be waiting until every copy of the connection is closed.
     drop(held);
-    process.child.wait().await.map(drop)
+    process.until_saved(io_counters).await
+}
+
+/// Returns a text that changes whenever a process reads or writes. It is empty if the kernel does not count that.
+fn io_counters(pid: u32) -> Vec<u8> {
+    std::fs::read(format!("/proc/{pid}/io")).unwrap_or_default()
 }
 
 /// Sends a signal to a client, and returns whether the process has received it.
 pub fn signal(pid: u32, signal: Signal) -> bool {
     Pid::from_raw(pid.cast_signed()).is_some_and(|pid| kill_process(pid, signal).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    fn shell(script: &str) -> ClientProcess {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        ClientProcess::spawn(command, None).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_save_that_fails_is_reported_with_its_status() {
+        shell("exit 0").until_saved(io_counters).await.unwrap();
+        let error = shell("exit 3").until_saved(io_counters).await.unwrap_err().to_string();
+        assert!(error.contains("exit status: 3") && error.contains("write the files again"), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_save_is_ended_only_when_it_makes_no_progress() {
+        for busy_periods in [0, 5] {
+            let (begun, mut periods) = (Instant::now(), 0..=u8::MAX);
+            let progress = |_| vec![periods.next().unwrap().min(busy_periods)];
+            let error = shell("exec sleep 60").until_saved(progress).await.unwrap_err().to_string();
+            assert!(error.contains("has written nothing"), "{error}");
+            assert_eq!(begun.elapsed().as_secs(), STALL_TIMEOUT.as_secs() * u64::from(busy_periods + 1));
+        }
+    }
 }

@@ -74,6 +74,7 @@ use crate::cluster::{ClientError, ClientEvent};
 use crate::detached_call::Bound;
 use crate::handover::{HandoverError, Journal};
 use crate::kernel_caches::KernelCaches;
+use crate::open_files::data_reader::DataReader;
 use crate::open_files::{FileHandle, OpenOptions};
 use crate::settings::MountSettings;
 use crate::snapshots::{SnapshotReader, SnapshotTree};
@@ -126,7 +127,8 @@ impl Filesystem {
         is_paused: bool,
     ) -> Arc<Self> {
         let blocks = BlockReader::new(backend.clone(), settings.block_cache_bytes);
-        let snapshots = SnapshotReader::new(backend.clone(), blocks.clone(), settings.read_ahead_blocks);
+        let data = DataReader { blocks: blocks.clone(), read_ahead_blocks: settings.read_ahead_blocks };
+        let snapshots = SnapshotReader::new(backend.clone(), data.clone());
         let shared = Shared::new(backend, settings, is_paused);
         let cache = MetadataCache::new(&shared);
         let delegations = Delegations::new(&shared, &cache);
@@ -143,7 +145,7 @@ impl Filesystem {
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
-        let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &blocks);
+        let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, data);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);

@@ -37,6 +37,8 @@ use crate::open_files::{FileHandle, OpenReference};
 use crate::settings::MountSettings;
 use crate::snapshots::SnapshotTree;
 
+pub use super::handover::replay::save_abandoned_changes;
+
 /// The number of files that are recovered concurrently.
 const FILES_AT_ONCE: usize = 64;
 /// The delay before the recovery of a file is retried.
@@ -65,11 +67,6 @@ enum Fate {
     Usable,
     Gone,
     LostLocks,
-}
-
-/// Saves the buffered changes of a client that has died in the recovery directory, and logs them as lost.
-pub async fn save_abandoned_changes(remains: &Remains, settings: &MountSettings) {
-    replay::save(remains, settings).await;
 }
 
 impl Filesystem {

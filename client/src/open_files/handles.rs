@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use super::file_state::FileState;
 use super::open_options::OpenOptions;
 use super::references::{OpenFiles, OpenReference};
+use super::unreported_losses::is_loss;
 use crate::handover::{Entry, KernelPages, SavedHandle};
 use crate::open_files::read_pattern::ReadPattern;
 
@@ -122,8 +123,7 @@ impl FileHandle {
     pub(crate) fn check_before_locking(&self) -> Result<(), ClientError> {
         let inner = self.file().lock();
         let is_pending = inner.failures > self.reported_failures.load(Ordering::Acquire);
-        let is_loss = |error: &ClientError| is_pending && *error != FsError::QuotaExceeded.into();
-        inner.last_failure.clone().filter(is_loss).map_or(Ok(()), Err)
+        inner.last_failure.clone().filter(|error| is_pending && is_loss(error)).map_or(Ok(()), Err)
     }
 
     /// Works like [`Self::pending_failure`], and records that the failure has been reported.

@@ -6,13 +6,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::OpenMode;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::file_state::{FileInner, FileState};
-use super::unreported_losses::UnreportedLosses;
+use super::unreported_losses::{UnreportedLosses, is_loss};
 use crate::cluster::ClientError;
 use crate::handover::{Changes, Entry, JournalLink, Key};
 use crate::lease_manager::LeaseManager;
@@ -119,9 +118,8 @@ impl OpenFiles {
         let mut inner = file.lock();
         let (changes, attributes) = (inner.changes(), inner.buffered_attributes());
         let FileInner { in_journal, kept, noted_failures, dirty, last_failure, .. } = &mut *inner;
-        // A quota refuses only the pages of a mapping, which the client has never acknowledged.
-        let is_loss = *last_failure != Some(FsError::QuotaExceeded.into());
-        if std::mem::replace(noted_failures, changes.failures) != changes.failures && is_loss {
+        let has_failed = std::mem::replace(noted_failures, changes.failures) != changes.failures;
+        if has_failed && last_failure.as_ref().is_none_or(is_loss) {
             self.losses.record([file.inode]);
         }
         if changes.is_unstored {

@@ -4,12 +4,20 @@
 use std::collections::BTreeSet;
 
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
 use parking_lot::RwLock;
 
+use crate::cluster::ClientError;
 use crate::handover::{Entry, JournalLink, Key};
 
 /// Stands for the whole mount, whose losses the next fsync of any directory reports. No inode has this number.
 pub(crate) const WHOLE_MOUNT: InodeId = InodeId(0);
+
+/// Returns whether a failure of a file has lost an acknowledged change. A quota refuses only the pages of a mapping,
+/// which the client has never acknowledged.
+pub(crate) fn is_loss(failure: &ClientError) -> bool {
+    *failure != FsError::QuotaExceeded.into()
+}
 
 /// The inodes with unreported losses.
 #[derive(Debug)]

@@ -1,14 +1,10 @@
 //! Reads the data of a file in a snapshot. The bytes of such a file never change, but defragmentation and the
 //! conversion to another pool can move them to other blocks, and then delete the old blocks.
 
-use std::collections::HashSet;
-use std::ops::{ControlFlow, Range};
-use std::time::Duration;
+use std::ops::Range;
 
-use cairn_proto::block::BlockId;
-use cairn_proto::extent::{Extent, ExtentContent};
+use async_trait::async_trait;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId, SnapshotId};
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
@@ -19,14 +15,11 @@ use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::extent_page::ExtentPage;
 use crate::handover::SavedSnapshotFile;
-use crate::open_files::extent_map::{ExtentMap, seek_among};
+use crate::open_files::data_reader::{self, ExtentSource, Read};
+use crate::open_files::extent_map::ExtentMap;
 use crate::open_files::read_pattern::ReadPattern;
 
 type Result<T> = std::result::Result<T, ClientError>;
-
-/// When a read takes longer than this, the client checks whether the data has moved. The read may be waiting for a
-/// former owner that is down, or for a pool that no longer exists.
-const SLOW_READ: Duration = Duration::from_millis(500);
 
 /// An open file in a snapshot. The cluster does not know that it is open, so it can be read through any session.
 #[derive(Debug)]
@@ -80,32 +73,15 @@ impl SnapshotFile {
             return Ok(Vec::new());
         }
         let sequential = self.pattern.lock().observe(offset, end - offset);
-        let cached = self.extents.lock().lookup(self.version, offset, end);
-        let mut extents = match cached {
-            Some(extents) => extents,
-            None => self.fetch_range(reader, request, offset..end).await?,
-        };
+        let extents = SnapshotExtents { file: self, reader, request };
         loop {
             let mut buffer = vec![0; (end - offset) as usize];
-            let moved = tokio::select! {
-                biased;
-                read = reader.blocks.read_extents(request, &extents, offset, &mut buffer, sequential) => match read {
-                    Ok(()) => None,
-                    Err(error @ ClientError::NoReplica { .. }) => {
-                        Some(self.moved(reader, request, offset..end, &extents).await?.ok_or(error)?)
-                    }
-                    Err(error) => return Err(error),
-                },
-                moved = self.until_moved(reader, request, offset..end, &extents) => Some(moved?),
-            };
-            match moved {
-                Some(current) => extents = current,
-                None => {
-                    if sequential {
-                        self.read_ahead(reader, request, end);
-                    }
-                    return Ok(buffer);
+            let read = reader.data.read(request, (&extents, Some(self.version)), offset, &mut buffer, sequential);
+            if read.await? == Read::Complete {
+                if sequential {
+                    reader.data.read_ahead(request, &extents, end);
                 }
+                return Ok(buffer);
             }
         }
     }
@@ -113,99 +89,45 @@ impl SnapshotFile {
     /// Returns the first offset at or after `offset` that contains data. If `data` is false, returns the first such
     /// offset that is in a hole instead. The end of the file counts as a hole.
     pub async fn seek(&self, reader: &SnapshotReader, request: RequestId, offset: u64, data: bool) -> Result<u64> {
-        if offset >= self.size {
-            return Err(FsError::NoSuchOffset.into());
-        }
-        let mut at = offset;
-        let found = loop {
-            let cached = self.extents.lock().seek(self.version, at, data);
-            let step = match cached {
-                Some(step) => step,
-                None => {
-                    let page = self.fetch_page(reader, request, at..at + 1, self.size).await?;
-                    seek_among(page.extents(), at..page.covered().end, data)
-                }
-            };
-            match step {
-                ControlFlow::Continue(next) if next < self.size => at = next,
-                ControlFlow::Continue(end) | ControlFlow::Break(end) => break end.min(self.size),
-            }
-        };
-        self.extents.lock().sought(self.version, offset..found, data);
-        if data && found == self.size { Err(FsError::NoSuchOffset.into()) } else { Ok(found) }
+        let extents = SnapshotExtents { file: self, reader, request };
+        data_reader::seek(&extents, (self.version, self.size), offset, data).await
+    }
+}
+
+/// The extents of a file in a snapshot.
+struct SnapshotExtents<'r> {
+    file: &'r SnapshotFile,
+    reader: &'r SnapshotReader,
+    request: RequestId,
+}
+
+#[async_trait]
+impl ExtentSource for SnapshotExtents<'_> {
+    fn with_cache<T>(&self, call: impl FnOnce(&mut ExtentMap, Option<DataVersion>, u64) -> T) -> T {
+        call(&mut self.file.extents.lock(), Some(self.file.version), self.file.size)
     }
 
-    /// Returns the current extents of a range, if they no longer use all the blocks of `known`.
-    async fn moved(
-        &self,
-        reader: &SnapshotReader,
-        request: RequestId,
-        range: Range<u64>,
-        known: &[Extent],
-    ) -> Result<Option<Vec<Extent>>> {
-        let current = self.fetch_range(reader, request, range).await?;
-        Ok((!blocks(known).is_subset(&blocks(&current))).then_some(current))
+    fn search<T>(&self, _version: DataVersion, search: impl Fn(&ExtentMap) -> Option<T>) -> Option<T> {
+        search(&self.file.extents.lock())
     }
 
-    /// Repeats [`Self::moved`] at growing intervals, until the data has moved or the snapshot has been deleted.
-    async fn until_moved(
-        &self,
-        reader: &SnapshotReader,
-        request: RequestId,
-        range: Range<u64>,
-        known: &[Extent],
-    ) -> Result<Vec<Extent>> {
-        let mut pause = Duration::ZERO;
-        loop {
-            pause += SLOW_READ;
-            tokio::time::sleep(pause).await;
-            match self.moved(reader, request, range.clone(), known).await {
-                Ok(Some(current)) => return Ok(current),
-                Err(error @ ClientError::Fs(FsError::Stale)) => return Err(error),
-                // The read can still succeed while the leader is unreachable.
-                Ok(None) | Err(_) => {}
-            }
+    async fn fetch(&self, needed: Range<u64>, to: u64, spare: u32) -> Result<ExtentPage> {
+        let SnapshotFile { snapshot, inode, size, version, .. } = *self.file;
+        let query = Query::SomeExtents { inode, from: needed.start, to, needed_to: needed.end, spare };
+        let page = query_page(self.reader, self.request, snapshot, query).await?;
+        if (page.version(), page.file_size()) != (version, size) {
+            return Err(ClientError::Protocol { reason: format!("inode {inode} has changed in snapshot {snapshot}") });
         }
-    }
-
-    /// Queries the extents of a range, and returns them clipped to that range.
-    async fn fetch_range(&self, reader: &SnapshotReader, request: RequestId, range: Range<u64>) -> Result<Vec<Extent>> {
-        let (mut found, mut at, window) = (Vec::new(), range.start, tunables().extent_window_bytes);
-        while at < range.end {
-            let page =
-                self.fetch_page(reader, request, at..range.end, range.end.max((at / window + 1) * window)).await?;
-            found.extend(page.extents().iter().filter_map(|extent| extent.slice(at, range.end)));
-            at = page.covered().end;
-        }
-        Ok(found)
-    }
-
-    /// Queries and caches one page of extents. The page begins with the range `needed`, and may continue up to `to`.
-    async fn fetch_page(
-        &self,
-        reader: &SnapshotReader,
-        request: RequestId,
-        needed: Range<u64>,
-        to: u64,
-    ) -> Result<ExtentPage> {
-        let spare = self.extents.lock().spare_for(self.version, needed.start) as u32;
-        let query = Query::SomeExtents { inode: self.inode, from: needed.start, to, needed_to: needed.end, spare };
-        let page = query_page(reader, request, self.snapshot, query).await?;
-        if (page.version(), page.file_size()) != (self.version, self.size) {
-            let reason = format!("inode {} has changed in snapshot {}", self.inode, self.snapshot);
-            return Err(ClientError::Protocol { reason });
-        }
-        self.extents.lock().insert_page(&page);
+        self.file.extents.lock().insert_page(&page);
         Ok(page)
     }
 
-    /// Starts to fetch the blocks that follow `from`, as far as their extents are known.
-    fn read_ahead(&self, reader: &SnapshotReader, request: RequestId, from: u64) {
-        let to = self.size.min(from + u64::from(reader.read_ahead_blocks) * tunables().block_bytes);
-        let blocks = self.extents.lock().first_blocks(self.version, from, to, reader.read_ahead_blocks as usize + 1);
-        for reference in blocks {
-            reader.blocks.fetch_ahead(request, reference);
-        }
+    async fn recheck(&self, range: Range<u64>) -> Result<Option<ExtentPage>> {
+        self.fetch(range.clone(), range.end, 0).await.map(Some)
+    }
+
+    fn drop_cache(&self) {
+        *self.file.extents.lock() = ExtentMap::default();
     }
 }
 
@@ -217,12 +139,4 @@ async fn query_page(
 ) -> Result<ExtentPage> {
     let result = reader.backend.query_at(request, snapshot, query.clone()).await?;
     ExtentPage::of(&query, &result).ok_or_else(|| unexpected("a query for extents"))
-}
-
-fn blocks(extents: &[Extent]) -> HashSet<BlockId> {
-    let block = |extent: &Extent| match extent.content {
-        ExtentContent::Block(reference) => Some(reference.block),
-        ExtentContent::Inline(_) | ExtentContent::Unwritten => None,
-    };
-    extents.iter().filter_map(block).collect()
 }

@@ -6,16 +6,17 @@ use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::mode::{CAPABILITY_XATTR, SETGID, SETUID};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, Query};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use parking_lot::Mutex;
 
 use super::xattr_kinds::XattrKinds;
-use crate::backend::{Backend, unexpected};
-use crate::blocks::block_reader::BlockReader;
+use crate::backend::Backend;
 use crate::cluster::ClientError;
+use crate::open_files::data_reader::DataReader;
 use crate::xattr_names::{check_name, join_names};
 
 type Result<T> = std::result::Result<T, ClientError>;
@@ -26,14 +27,13 @@ const GROUP_EXECUTE: u32 = 0o010;
 /// Reads snapshots through one session. A query in a snapshot that has been deleted fails with `Stale`.
 pub struct SnapshotReader {
     pub(super) backend: Arc<dyn Backend>,
-    pub(super) blocks: Arc<BlockReader>,
-    pub(super) read_ahead_blocks: u32,
+    pub(super) data: DataReader,
     xattr_kinds: Mutex<XattrKinds>,
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(backend: Arc<dyn Backend>, blocks: Arc<BlockReader>, read_ahead_blocks: u32) -> Self {
-        Self { backend, blocks, read_ahead_blocks, xattr_kinds: Mutex::default() }
+    pub(crate) fn new(backend: Arc<dyn Backend>, data: DataReader) -> Self {
+        Self { backend, data, xattr_kinds: Mutex::default() }
     }
 
     /// Returns the snapshots that a directory shows, oldest first, or only the one with the given name.
@@ -54,23 +54,30 @@ impl SnapshotReader {
         parent: InodeId,
         name: Name,
     ) -> Result<Attributes> {
-        self.query_attributes(request, snapshot, Query::Lookup { parent, name }).await
+        self.query_attributes(request, snapshot, typed!(Query::Lookup { parent, name })).await
     }
 
     /// Returns the attributes of an inode. This always asks the leader, so it detects that the snapshot was deleted.
     pub async fn attributes(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Attributes> {
-        self.query_attributes(request, snapshot, Query::Attributes { inode }).await
+        self.query_attributes(request, snapshot, typed!(Query::Attributes { inode })).await
     }
 
     /// Returns the attributes of a directory's parent. The directory of the snapshot is its own parent.
     pub async fn parent(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Attributes> {
-        self.query_attributes(request, snapshot, Query::Parent { inode }).await
+        self.query_attributes(request, snapshot, typed!(Query::Parent { inode })).await
     }
 
-    async fn query_attributes(&self, request: RequestId, snapshot: SnapshotId, query: Query) -> Result<Attributes> {
-        let QueryResult::Attributes(attributes) = self.backend.query_at(request, snapshot, query).await? else {
-            return Err(unexpected("a query for attributes"));
-        };
+    async fn ask<T>(&self, request: RequestId, snapshot: SnapshotId, query: Typed<Query, T>) -> Result<T> {
+        Ok(query.expected.of(self.backend.query_at(request, snapshot, query.message).await?)?)
+    }
+
+    async fn query_attributes(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        query: Typed<Query, Attributes>,
+    ) -> Result<Attributes> {
+        let attributes = self.ask(request, snapshot, query).await?;
         self.xattr_kinds.lock().insert(snapshot, &attributes);
         Ok(attributes)
     }
@@ -85,10 +92,8 @@ impl SnapshotReader {
         after: u64,
     ) -> Result<(Vec<DirectoryEntry>, bool)> {
         let limit = tunables().first_page_entries;
-        let query = Query::ReadDirectory { inode, after, up_to: u64::MAX, limit, attributes: true };
-        let QueryResult::Entries { entries, end, .. } = self.backend.query_at(request, snapshot, query).await? else {
-            return Err(unexpected("a listing"));
-        };
+        let query = typed!(Query::ReadDirectory { inode, after, up_to: u64::MAX, limit, attributes: true });
+        let (entries, end, _) = self.ask(request, snapshot, query).await?;
         let mut kinds = self.xattr_kinds.lock();
         entries.iter().flat_map(|entry| &entry.attributes).for_each(|attributes| kinds.insert(snapshot, attributes));
         Ok((entries, end))
@@ -96,10 +101,7 @@ impl SnapshotReader {
 
     /// Returns the target of a symlink.
     pub async fn read_link(&self, request: RequestId, snapshot: SnapshotId, inode: InodeId) -> Result<Bytes> {
-        match self.backend.query_at(request, snapshot, Query::ReadLink { inode }).await? {
-            QueryResult::Bytes(target) => Ok(target),
-            _ => Err(unexpected("a readlink request")),
-        }
+        self.ask(request, snapshot, typed!(Query::ReadLink { inode })).await
     }
 
     /// Returns the value of an extended attribute.
@@ -108,10 +110,7 @@ impl SnapshotReader {
         if self.xattr_kinds.lock().get(snapshot, inode).is_some_and(|kinds| !kinds.may_have(&name)) {
             return Err(FsError::NoAttribute.into());
         }
-        match self.backend.query_at(request, snapshot, Query::Xattr { inode, name }).await? {
-            QueryResult::Bytes(value) => Ok(value),
-            _ => Err(unexpected("a query for an extended attribute")),
-        }
+        self.ask(request, snapshot, typed!(Query::Xattr { inode, name })).await
     }
 
     /// Returns the names of all extended attributes, each followed by a NUL. Names in the `trusted.` namespace are
@@ -126,10 +125,7 @@ impl SnapshotReader {
         if self.xattr_kinds.lock().get(snapshot, inode).is_some_and(|kinds| !kinds.any()) {
             return Ok(Bytes::new());
         }
-        match self.backend.query_at(request, snapshot, Query::Xattrs { inode }).await? {
-            QueryResult::Names(names) => Ok(join_names(&names, shows_trusted)),
-            _ => Err(unexpected("a query for extended attribute names")),
-        }
+        Ok(join_names(&self.ask(request, snapshot, typed!(Query::Xattrs { inode })).await?, shows_trusted))
     }
 
     /// Returns whether executing a file would change the user, the group or the capabilities of the process.

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::lock_spans::{self, LockSpan};
 use cairn_proto::protocol::locks::{LockOwner, LockRange, LockRequest};
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode};
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, MutationResult, OpenMode};
 use cairn_proto::protocol::resumption::Holding;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::filesystem::Filesystem;
 use crate::handover::SavedLocks;
@@ -25,14 +25,13 @@ impl Holdings {
     pub(crate) async fn fetch(core: &Filesystem) -> Result<Self, ClientError> {
         let (backend, mut all, mut after) = (&core.shared.backend, BTreeMap::new(), None);
         loop {
-            let message = MetadataRequest::Holdings { session: backend.session(), after };
-            match backend.ask(RequestId::random(), "list the session's open files", message).await {
-                Ok(MetadataReply::Holdings(page)) if page.is_empty() => return Ok(Self(all)),
-                Ok(MetadataReply::Holdings(page)) => {
+            let message = typed!(MetadataRequest::Holdings { session: backend.session(), after });
+            match backend.request(RequestId::random(), "list the session's open files", message).await {
+                Ok(page) if page.is_empty() => return Ok(Self(all)),
+                Ok(page) => {
                     after = page.last().map(|last| last.inode);
                     all.extend(page.into_iter().map(|holding| (holding.inode, holding)));
                 }
-                Ok(_) => return Err(unexpected("a request for the session's open files")),
                 Err(error @ ClientError::TimedOut { .. }) => {
                     tracing::warn!(%error, "the recovery waits for the leader")
                 }

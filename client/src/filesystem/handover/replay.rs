@@ -54,8 +54,9 @@ pub(crate) async fn give_up(core: &Filesystem, remains: &Remains) -> Vec<Mutatio
     lost
 }
 
-/// Saves all buffered changes in the recovery directory, because no client will serve their mount again.
-pub(crate) async fn save(remains: &Remains, settings: &MountSettings) {
+/// Saves all buffered changes in the recovery directory and logs them as lost, because no client will serve their mount
+/// again.
+pub async fn save_abandoned_changes(remains: &Remains, settings: &MountSettings) {
     let (operations, files) = unstored(remains);
     let reason = "the client has died, and no other client has taken its mount over";
     loss_reports::report_without_session(remains.session.id, settings, reason, losses(operations, files)).await;

@@ -3,11 +3,11 @@
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
+use cairn_proto::typed;
 use futures::future::join_all;
 
 use super::Locks;
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::lock_table::{Decision, ToReport, Using};
 
@@ -108,10 +108,8 @@ impl Locks {
     async fn is_unlocked(&self, request: RequestId, inode: InodeId) -> Result<bool, ClientError> {
         let owner = LockOwner { kind: LockKind::Unseen, id: u64::MAX };
         let lock = LockRequest { inode, owner, range: LockRange::WHOLE, write: true, pid: 0 };
-        match self.router.query(request, Query::LockInTheWay { session: self.shared.backend.session(), lock }).await? {
-            QueryResult::Lock(held) => Ok(held.is_none()),
-            _ => Err(unexpected("a query for a lock")),
-        }
+        let query = typed!(Query::LockInTheWay { session: self.shared.backend.session(), lock });
+        Ok(self.router.ask(request, query).await?.is_none())
     }
 
     /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.

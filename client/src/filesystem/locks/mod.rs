@@ -11,7 +11,8 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::lock_spans::{self, LockSpan};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
+use cairn_proto::typed;
 use cairn_runtime::boxed;
 use futures::future::join_all;
 use tokio::sync::OwnedMutexGuard;
@@ -267,10 +268,8 @@ impl Locks {
         self.finish_releases(request, lock.inode, Some(&lock)).await;
         self.report_locks(request, lock.inode).await?;
         let session = self.shared.backend.session();
-        match self.router.query(request, Query::LockInTheWay { session, lock }).await? {
-            QueryResult::Lock(held) => Ok(held.map(|held| (held, held.session == session))),
-            _ => Err(unexpected("a query for a lock")),
-        }
+        let held = self.router.ask(request, typed!(Query::LockInTheWay { session, lock })).await?;
+        Ok(held.map(|held| (held, held.session == session)))
     }
 
     /// Returns whether an application on this client holds or is requesting a lock on the file.

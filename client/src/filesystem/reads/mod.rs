@@ -1,9 +1,7 @@
 //! Reads files. A read resolves the extents of the newest known data version, fetches their blocks, and overlays this
 //! client's dirty bytes on the result.
 
-mod converted_blocks;
 mod extents;
-mod seek;
 
 use std::sync::Arc;
 
@@ -11,17 +9,16 @@ use bytes::Bytes;
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::protocol::metadata::Attributes;
-use cairn_proto::tunables::tunables;
 
-use self::extents::ExtentFinder;
+use self::extents::LiveExtents;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
+use crate::open_files::data_reader::{self, DataReader, ExtentSource, Read};
 use crate::open_files::{FileHandle, FileState};
 
 /// Reads that end at or before this offset may be served without considering read-ahead.
@@ -39,11 +36,11 @@ struct View {
 pub struct Reader {
     shared: Arc<Shared>,
     cache: Arc<MetadataCache>,
-    finder: ExtentFinder,
+    router: Arc<Router>,
     access_times: Arc<AccessTimes>,
     lookups: Arc<Lookups>,
     writeback: Arc<Writeback>,
-    blocks: Arc<BlockReader>,
+    data: DataReader,
 }
 
 impl Reader {
@@ -54,16 +51,16 @@ impl Reader {
         access_times: &Arc<AccessTimes>,
         lookups: &Arc<Lookups>,
         writeback: &Arc<Writeback>,
-        blocks: &Arc<BlockReader>,
+        data: DataReader,
     ) -> Arc<Self> {
         Arc::new(Self {
             shared: shared.clone(),
             cache: cache.clone(),
-            finder: ExtentFinder { shared: shared.clone(), router: router.clone() },
+            router: router.clone(),
             access_times: access_times.clone(),
             lookups: lookups.clone(),
             writeback: writeback.clone(),
-            blocks: blocks.clone(),
+            data,
         })
     }
 
@@ -92,6 +89,7 @@ impl Reader {
         length: u32,
     ) -> Result<Vec<u8>, ClientError> {
         let file = handle.file();
+        let extents = self.extents(request, file);
         self.access_times.handle_accessed(handle);
         let (view, mut buffer, sequential) = loop {
             // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
@@ -106,21 +104,15 @@ impl Reader {
             let remote_end = view.end.min(view.remote_size);
             if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
                 let target = &mut buffer[..(remote_end - offset) as usize];
-                let extents = self.finder.extents(request, file, view.version, (offset, remote_end)).await?;
-                let Some(extents) = extents else {
-                    // The file was truncated after its length was read. The read starts again, because otherwise the
-                    // truncated range would be returned as zeros.
-                    continue;
-                };
-                let reading = self.blocks.read_extents(request, &extents, offset, target, sequential);
-                let Some(read) = self.unless_converted(request, file, &extents, reading).await else { continue };
-                match read {
+                match self.data.read(request, (&extents, view.version), offset, target, sequential).await {
+                    Ok(Read::Complete) => {}
+                    Ok(Read::Restart) => continue,
                     // If the file has changed during the read, the block may have been deleted because the file no
                     // longer references it. The read then starts again with the new data version.
                     Err(ClientError::NoReplica { .. }) if self.has_changed(request, file, view.version).await? => {
                         continue;
                     }
-                    other => other?,
+                    Err(error) => return Err(error),
                 }
             }
             break (view, buffer, sequential);
@@ -130,9 +122,28 @@ impl Reader {
             buffer[at..at + bytes.len()].copy_from_slice(bytes);
         }
         if sequential {
-            self.read_ahead(request, file, view.end);
+            self.data.read_ahead(request, &extents, view.end);
         }
         Ok(buffer)
+    }
+
+    /// Implements lseek(2) with SEEK_DATA or, if `data` is false, with SEEK_HOLE. Dirty bytes are committed first, so
+    /// that the extents describe the whole file.
+    pub async fn seek(
+        &self,
+        request: RequestId,
+        handle: &FileHandle,
+        offset: u64,
+        data: bool,
+    ) -> Result<u64, ClientError> {
+        let file = handle.file();
+        self.writeback.flush_file(request, file).await?;
+        let Attributes { data_version, size, .. } = self.lookups.attributes(request, file.inode).await?;
+        data_reader::seek(&self.extents(request, file), (data_version, size), offset, data).await
+    }
+
+    fn extents<'r>(&'r self, request: RequestId, file: &'r FileState) -> LiveExtents<'r> {
+        LiveExtents { shared: &self.shared, router: &self.router, request, file }
     }
 
     /// Returns whether the file's current data version differs from `version`.
@@ -158,12 +169,14 @@ impl Reader {
         let mut buffer = vec![0; (view.end - offset) as usize];
         let remote_end = view.end.min(view.remote_size);
         if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
-            for extent in self.finder.known_extents(file, view.version?, offset, remote_end)? {
+            // A search in memory sends no request, so it needs no ID.
+            let (extents, version) = (self.extents(RequestId(0), file), view.version?);
+            for extent in extents.search(version, |map| map.lookup(version, offset, remote_end))? {
                 let part = &mut buffer[(extent.offset - offset) as usize..][..extent.length as usize];
                 match extent.content {
                     ExtentContent::Inline(bytes) => part.copy_from_slice(&bytes),
                     ExtentContent::Unwritten => {}
-                    ExtentContent::Block(reference) if self.blocks.read_cached(reference, part) => {}
+                    ExtentContent::Block(reference) if self.data.blocks.read_cached(reference, part) => {}
                     ExtentContent::Block(_) => return None,
                 }
             }
@@ -175,20 +188,6 @@ impl Reader {
         handle.pattern.lock().observe(offset, view.end - offset);
         self.access_times.handle_accessed(handle);
         Some(buffer)
-    }
-
-    /// Starts to fetch the blocks that follow `from`, as far as their extents are known.
-    fn read_ahead(&self, request: RequestId, file: &Arc<FileState>, from: u64) {
-        let span = u64::from(self.shared.settings.read_ahead_blocks) * tunables().block_bytes;
-        let blocks = {
-            let inner = file.lock();
-            let to = (from + span).min(inner.remote_size());
-            let Some(version) = inner.version() else { return };
-            inner.extents.first_blocks(version, from, to, self.shared.settings.read_ahead_blocks as usize + 1)
-        };
-        for reference in blocks {
-            self.blocks.fetch_ahead(request, reference);
-        }
     }
 }
 

@@ -1,0 +1,206 @@
+//! Reads the stored data of live files and of files in snapshots: pages through the extents, seeks, reads ahead, and
+//! notices blocks that have moved. The leader replaces blocks to defragment them or to convert them to another pool.
+//! The file's bytes and data version then stay the same, so the client may still have the old extents.
+
+use std::collections::HashSet;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use cairn_proto::block::BlockId;
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{DataVersion, RequestId};
+use cairn_proto::protocol::FsError;
+use cairn_proto::tunables::tunables;
+
+use super::extent_map::{ExtentMap, seek_among};
+use crate::blocks::block_reader::BlockReader;
+use crate::cluster::ClientError;
+use crate::extent_page::ExtentPage;
+
+type Result<T> = std::result::Result<T, ClientError>;
+
+/// When a read takes longer than this, the client suspects that the block has moved. The read may be waiting for a
+/// former owner that is down, or for a pool that no longer exists.
+const SLOW_READ: Duration = Duration::from_millis(500);
+/// The client checks repeatedly whether the blocks of a slow read have been replaced. If the file was overwritten, the
+/// read is not restarted until this many checks have been made, which takes 5 s. If the read were restarted at once, a
+/// reader on a slow link could never finish while another client keeps writing.
+const CHECKS_BEFORE_RESTART: u32 = 4;
+
+/// The extents of one file, as one request reads them.
+#[async_trait]
+pub(crate) trait ExtentSource: Sync {
+    /// Calls a function with the cached extents, the newest known data version, and the stored length of that version.
+    fn with_cache<T>(&self, call: impl FnOnce(&mut ExtentMap, Option<DataVersion>, u64) -> T) -> T;
+
+    /// Searches everything that the client has in memory about the extents of a data version.
+    fn search<T>(&self, version: DataVersion, search: impl Fn(&ExtentMap) -> Option<T>) -> Option<T>;
+
+    /// Queries one page of extents and caches it. The page begins with as many of the extents in `needed` as fit into
+    /// one response. It may also include `spare` extents that are not needed yet, up to the offset `to`.
+    async fn fetch(&self, needed: Range<u64>, to: u64, spare: u32) -> Result<ExtentPage>;
+
+    /// Queries the first page of a range's current extents. This call may be cancelled. `None` means that the leader
+    /// cannot tell, and the error `Stale` means that the data can never be read again.
+    async fn recheck(&self, range: Range<u64>) -> Result<Option<ExtentPage>>;
+
+    /// Drops the cached extents, because blocks have moved.
+    fn drop_cache(&self);
+}
+
+/// The outcome of [`DataReader::read`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Read {
+    Complete,
+    /// The read must start again with a zeroed buffer, because the data has moved or the file has been truncated.
+    Restart,
+}
+
+/// Reads the blocks of files.
+#[derive(Clone)]
+pub(crate) struct DataReader {
+    pub(crate) blocks: Arc<BlockReader>,
+    pub(crate) read_ahead_blocks: u32,
+}
+
+impl DataReader {
+    /// Fills a zeroed `target` with the bytes at `offset`, as of `version` or a newer data version.
+    pub(crate) async fn read(
+        &self,
+        request: RequestId,
+        (file, version): (&impl ExtentSource, Option<DataVersion>),
+        offset: u64,
+        target: &mut [u8],
+        sequential: bool,
+    ) -> Result<Read> {
+        let Some(extents) = find_extents(file, version, offset, offset + target.len() as u64).await? else {
+            // The truncated range would otherwise be returned as zeros.
+            return Ok(Read::Restart);
+        };
+        let version = file.with_cache(|_, newest, _| newest);
+        tokio::select! {
+            biased;
+            read = self.blocks.read_extents(request, &extents, offset, target, sequential) => match read {
+                // If the query fails, its error is returned, because the client cannot conclude that the data is lost.
+                Err(ClientError::NoReplica { .. }) if have_moved(file, &extents, None).await? => {}
+                read => return read.map(|()| Read::Complete),
+            },
+            moved = until_moved(file, &extents, version) => moved?,
+        }
+        file.drop_cache();
+        Ok(Read::Restart)
+    }
+
+    /// Starts to fetch the blocks that follow `from`, as far as their extents are known.
+    pub(crate) fn read_ahead(&self, request: RequestId, file: &impl ExtentSource, from: u64) {
+        let to = from + u64::from(self.read_ahead_blocks) * tunables().block_bytes;
+        let most = self.read_ahead_blocks as usize + 1;
+        let blocks = file.with_cache(|map, version, size| Some(map.first_blocks(version?, from, to.min(size), most)));
+        blocks.into_iter().flatten().for_each(|reference| self.blocks.fetch_ahead(request, reference));
+    }
+}
+
+/// Returns the first offset at or after `offset` that contains data, in a file with this data version and length. If
+/// `data` is false, returns the first such offset that is in a hole instead. The end of the file counts as a hole.
+pub(crate) async fn seek(
+    file: &impl ExtentSource,
+    (version, size): (DataVersion, u64),
+    offset: u64,
+    data: bool,
+) -> Result<u64> {
+    if offset >= size {
+        return Err(FsError::NoSuchOffset.into());
+    }
+    let (mut at, mut is_one_version) = (offset, true);
+    let found = loop {
+        let step = match file.search(version, |map| map.seek(version, at, data)) {
+            Some(step) => step,
+            None => {
+                let page = fetch_page(file, at..at + 1, size).await?;
+                is_one_version &= page.version() == version;
+                seek_among(page.extents(), at..page.covered().end, data)
+            }
+        };
+        match step {
+            ControlFlow::Continue(next) if next < size => at = next,
+            ControlFlow::Continue(end) | ControlFlow::Break(end) => break end.min(size),
+        }
+    };
+    if is_one_version {
+        file.with_cache(|map, _, _| map.sought(version, offset..found, data));
+    }
+    if data && found == size { Err(FsError::NoSuchOffset.into()) } else { Ok(found) }
+}
+
+/// Returns the extents within `[from, to)`, clipped to that range. The extents belong to `version` or to a newer data
+/// version. Returns `None` if a response shows that the file was truncated to less than `to` bytes.
+async fn find_extents(
+    file: &impl ExtentSource,
+    version: Option<DataVersion>,
+    from: u64,
+    to: u64,
+) -> Result<Option<Vec<Extent>>> {
+    let (mut found, mut at) = (Vec::new(), from);
+    while at < to {
+        // If only a part of the range is cached, the whole range is queried. Otherwise the read could see one half of a
+        // concurrent write.
+        if let Some(known) = version.and_then(|version| file.search(version, |map| map.lookup(version, at, to))) {
+            found.extend(known);
+            break;
+        }
+        let window_end = (at / tunables().extent_window_bytes + 1) * tunables().extent_window_bytes;
+        let page = fetch_page(file, at..to, to.max(window_end)).await?;
+        // The size must come from the page, because the client may already know that the file has grown again.
+        if Some(page.version()) > version && page.file_size() < to {
+            return Ok(None);
+        }
+        found.extend(page.extents().iter().filter_map(|extent| extent.slice(at, to)));
+        at = page.covered().end;
+    }
+    Ok(Some(found))
+}
+
+async fn fetch_page(file: &impl ExtentSource, needed: Range<u64>, to: u64) -> Result<ExtentPage> {
+    let spare = file.with_cache(|map, version, _| map.spare_for(version.unwrap_or_default(), needed.start));
+    file.fetch(needed, to, spare as u32).await
+}
+
+/// Repeats [`have_moved`] at growing intervals, until the data has moved or can never be read again.
+async fn until_moved(file: &impl ExtentSource, extents: &[Extent], version: Option<DataVersion>) -> Result<()> {
+    let mut round = 0;
+    loop {
+        round += 1;
+        tokio::time::sleep(SLOW_READ * round).await;
+        match have_moved(file, extents, version.filter(|_| round < CHECKS_BEFORE_RESTART)).await {
+            Ok(true) => return Ok(()),
+            Err(error @ ClientError::Fs(FsError::Stale)) => return Err(error),
+            // The read can still succeed while the leader is unreachable.
+            Ok(false) | Err(_) => {}
+        }
+    }
+}
+
+/// Returns whether any block of `extents` is no longer used in the range that they cover. If `only_in` is given and the
+/// file now has a different data version, returns false.
+async fn have_moved(file: &impl ExtentSource, extents: &[Extent], only_in: Option<DataVersion>) -> Result<bool> {
+    let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(false) };
+    let (mut now, mut from) = (HashSet::new(), first.offset);
+    while from < last.end() {
+        let page = file.recheck(from..last.end()).await?;
+        let Some(page) = page.filter(|page| only_in.is_none_or(|version| version == page.version())) else {
+            return Ok(false);
+        };
+        now.extend(blocks(page.extents()));
+        from = page.covered().end;
+    }
+    Ok(blocks(extents).any(|old| !now.contains(&old)))
+}
+
+fn blocks(extents: &[Extent]) -> impl Iterator<Item = BlockId> {
+    extents.iter().filter_map(|extent| match extent.content {
+        ExtentContent::Block(reference) => Some(reference.block),
+        ExtentContent::Inline(_) | ExtentContent::Unwritten => None,
+    })
+}

@@ -1,7 +1,8 @@
-//! Walks from an inode towards the root. A directory records its parent, and [`search`] follows these links. A file can
-//! have several parents, which [`entries_of`] finds in the index of directory entries. [`path`] also collects the names
+//! Walks from an inode towards the root. A directory records its parent, and [`walk`] follows these links. A file can
+//! have several parents, which [`parents_of`] finds in the index of directory entries. [`path`] also collects the names
 //! along the way.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -17,14 +18,24 @@ use crate::storage::{ReadView, StorageError};
 /// requires a new feature level.
 pub(super) const MAX_DEPTH: usize = 65_536;
 
-/// The result of a [`search`].
+/// What a [`walk`] does after it has visited a directory.
+pub(super) enum Step<T> {
+    /// It ends with this value.
+    Found(T),
+    /// It continues with this parent, unless the directory is the root.
+    Up(InodeId),
+    /// It ends without a value.
+    End,
+}
+
+/// The result of a [`walk`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Search<T> {
     /// The value for the nearest directory that has one.
     Found(T),
     /// No directory up to and including the root has a value.
     NotFound,
-    /// The search stopped after [`MAX_DEPTH`] directories.
+    /// The search stopped at its limit.
     TooDeep,
 }
 
@@ -38,22 +49,68 @@ impl<T> Search<T> {
     }
 }
 
+/// Visits a directory and then its ancestors, but at most `limit` directories.
+pub(super) fn walk<T>(
+    mut directory: InodeId,
+    limit: usize,
+    mut visit: impl FnMut(InodeId) -> Result<Step<T>, StorageError>,
+) -> Result<Search<T>, StorageError> {
+    for _ in 0..limit {
+        match visit(directory)? {
+            Step::Found(value) => return Ok(Search::Found(value)),
+            Step::Up(parent) if directory != InodeId::ROOT => directory = parent,
+            Step::Up(_) | Step::End => return Ok(Search::NotFound),
+        }
+    }
+    Ok(Search::TooDeep)
+}
+
 /// Visits an existing directory and then its ancestors, until `visit` returns a value.
 pub(super) fn search<T>(
     view: &dyn ReadView,
-    mut directory: InodeId,
+    directory: InodeId,
     mut visit: impl FnMut(InodeId) -> Result<Option<T>, StorageError>,
 ) -> Result<Search<T>, StorageError> {
-    for _ in 0..MAX_DEPTH {
-        if let Some(value) = visit(directory)? {
-            return Ok(Search::Found(value));
+    walk(directory, MAX_DEPTH, |at| {
+        Ok(match visit(at)? {
+            Some(value) => Step::Found(value),
+            None if at == InodeId::ROOT => Step::End,
+            None => Step::Up(read::named_inode(view, at)?.parent),
+        })
+    })
+}
+
+/// Returns whether a directory lies in a subtree of a snapshot. `known` has the answers for some directories, among
+/// them the top of the subtree, and gains those for the visited ones. A missing record means that the path leads
+/// outside. The depth has no limit, because a file that could not be found would be lost.
+pub(super) fn is_in_subtree(
+    view: &dyn ReadView,
+    directory: InodeId,
+    known: &mut BTreeMap<InodeId, bool>,
+) -> Result<bool, StorageError> {
+    let mut visited = Vec::new();
+    let end = walk(directory, usize::MAX, |at| {
+        if let Some(is_inside) = known.get(&at) {
+            return Ok(Step::Found(*is_inside));
         }
-        if directory == InodeId::ROOT {
-            return Ok(Search::NotFound);
-        }
-        directory = read::named_inode(view, directory)?.parent;
-    }
-    Ok(Search::TooDeep)
+        let inode = read::inode(view, at)?;
+        // This preliminary answer ends the walk if damaged records form a cycle.
+        known.insert(at, false);
+        visited.push(at);
+        Ok(inode.map_or(Step::End, |inode| Step::Up(inode.parent)))
+    })?;
+    let is_inside = end == Search::Found(true);
+    known.extend(visited.into_iter().map(|at| (at, is_inside)));
+    Ok(is_inside)
+}
+
+/// Returns the directories of an inode's first `limit` entries. The root and a missing inode have none.
+pub(super) fn parents_of(view: &dyn ReadView, id: InodeId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
+    Ok(match read::inode(view, id)? {
+        Some(inode) if inode.is_directory() => Vec::from_iter((id != InodeId::ROOT).then_some(inode.parent)),
+        Some(_) => entries_of(view, id, limit)?.into_iter().map(|(parent, _)| parent).collect(),
+        None => Vec::new(),
+    })
 }
 
 /// Returns whether an inode is the directory `top`, or has a directory entry in the subtree of `top`. An inode that is
@@ -68,21 +125,12 @@ pub fn lies_within(
     if top == InodeId::ROOT || inode == top {
         return Ok(true);
     }
-    let reaches_top = |parent| {
-        search(view, parent, |at| Ok((at == top || is_known(at)).then_some(()))).map(|end| end == Search::Found(()))
-    };
-    match read::inode(view, inode)? {
-        None => Ok(false),
-        Some(directory) if directory.is_directory() => reaches_top(directory.parent),
-        Some(_) => {
-            for (parent, _) in entries_of(view, inode, usize::MAX)? {
-                if reaches_top(parent)? {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
+    for parent in parents_of(view, inode, usize::MAX)? {
+        if search(view, parent, |at| Ok((at == top || is_known(at)).then_some(())))? == Search::Found(()) {
+            return Ok(true);
         }
     }
+    Ok(false)
 }
 
 /// Returns whether a directory lies strictly below the granted directory of a manager. `None` stands for an

@@ -76,9 +76,7 @@ pub(super) fn admit_lease(state: &mut State<'_, '_>, session: SessionId, id: Ino
 
 /// Records in the claims of all other sessions that `session` has locked a file.
 pub(super) fn note_lock(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<(), StorageError> {
-    let mut others = read::claimants(state.view(), id)?;
-    others.retain(|claimant| *claimant != session);
-    update(state, others, id, |claim| claim.was_locked = true)
+    update_others(state, session, id, |claim| claim.was_locked = true)
 }
 
 /// Records in the claims of all other sessions on a directory that a mutation of `session` has removed a name. The
@@ -95,9 +93,18 @@ pub(super) fn note_removal(
     else {
         return Ok(());
     };
-    let mut others = read::claimants(state.view(), *parent)?;
+    update_others(state, session, *parent, |claim| claim.note_removal(name))
+}
+
+fn update_others(
+    state: &mut State<'_, '_>,
+    session: SessionId,
+    id: InodeId,
+    change: impl Fn(&mut Claim),
+) -> Result<(), StorageError> {
+    let mut others = read::claimants(state.view(), id)?;
     others.retain(|claimant| *claimant != session);
-    update(state, others, *parent, |claim| claim.note_removal(name))
+    update(state, others, id, change)
 }
 
 fn update(

@@ -125,28 +125,14 @@ impl<'v> Subtree<'v> {
         match view {
             Some(view) if view.is_visible(top, granted)? => {
                 read::directory(&view, top)?;
-                let known = BTreeMap::from([(view.directory(), top == view.directory()), (top, true)]);
-                Ok(Self { view, top, known })
+                Ok(Self { known: view.bounds_of(top), view, top })
             }
             _ => Err(FsError::Stale.into()),
         }
     }
 
-    /// Returns whether a directory lies in the subtree. A missing record means that the path leads outside.
-    fn has_directory(&mut self, mut directory: InodeId) -> Result<bool, StorageError> {
-        let mut path = Vec::new();
-        let is_inside = loop {
-            if let Some(is_inside) = self.known.get(&directory) {
-                break *is_inside;
-            }
-            path.push(directory);
-            match read::inode(&self.view, directory)? {
-                Some(inode) if directory != InodeId::ROOT => directory = inode.parent,
-                _ => break false,
-            }
-        };
-        self.known.extend(path.into_iter().map(|directory| (directory, is_inside)));
-        Ok(is_inside)
+    fn has_directory(&mut self, directory: InodeId) -> Result<bool, StorageError> {
+        ancestry::is_in_subtree(&self.view, directory, &mut self.known)
     }
 
     fn locate(&mut self, id: InodeId) -> Result<Option<Location>, StorageError> {

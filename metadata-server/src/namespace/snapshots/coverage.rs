@@ -106,7 +106,7 @@ impl Searches {
             match parents {
                 None if self.known.contains_key(&inode) => {}
                 None => {
-                    let parents = parents_of(view, inode, limit - self.records + 1)?;
+                    let parents = ancestry::parents_of(view, inode, limit - self.records + 1)?;
                     self.records += parents.len().max(1);
                     pending.push((inode, Some(parents.clone())));
                     pending.extend(parents.into_iter().map(|parent| (parent, None)));
@@ -160,13 +160,4 @@ fn extend(coverage: &mut BTreeMap<InodeId, Stay>, directory: InodeId, stay: Stay
     if known.end < stay.end {
         *known = stay;
     }
-}
-
-/// Returns the directories of an inode's first `limit` entries.
-fn parents_of(view: &dyn ReadView, id: InodeId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
-    Ok(match read::inode(view, id)? {
-        Some(inode) if inode.is_directory() => Vec::from_iter((id != InodeId::ROOT).then_some(inode.parent)),
-        Some(_) => ancestry::entries_of(view, id, limit)?.into_iter().map(|(parent, _)| parent).collect(),
-        None => Vec::new(),
-    })
 }

@@ -4,7 +4,7 @@
 //! Every record that the view returns did exist at the time of the snapshot. But the view is complete only for the
 //! inodes that the snapshot contains, so a caller must first check [`SnapshotView::is_visible`].
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -60,24 +60,23 @@ impl<'v> SnapshotView<'v> {
         Ok(self.lay_within(granted, self.directory)? && self.lay_within(inode, granted)?)
     }
 
-    /// Returns whether an inode lay in `top` at the time of the snapshot. The search has no limit, because a file that
-    /// could not be found would be lost. A missing record means that this path leads outside.
+    /// Returns whether an inode lay in `top` at the time of the snapshot.
     fn lay_within(&self, inode: InodeId, top: InodeId) -> Result<bool, StorageError> {
-        let (mut pending, mut seen) = (vec![inode], BTreeSet::new());
-        while let Some(at) = pending.pop() {
-            if at == top {
+        let mut known = self.bounds_of(top);
+        if let Some(is_inside) = known.get(&inode) {
+            return Ok(*is_inside);
+        }
+        for parent in ancestry::parents_of(self, inode, usize::MAX)? {
+            if ancestry::is_in_subtree(self, parent, &mut known)? {
                 return Ok(true);
-            }
-            if at == self.directory || !seen.insert(at) {
-                continue;
-            }
-            match read::inode(self, at)? {
-                Some(found) if found.is_directory() => pending.push(found.parent),
-                Some(_) => pending.extend(ancestry::entries_of(self, at, usize::MAX)?.iter().map(|(parent, _)| parent)),
-                None => {}
             }
         }
         Ok(false)
+    }
+
+    /// Returns the directories at which a walk ends, each with whether it lies in the subtree of `top`.
+    pub(super) fn bounds_of(&self, top: InodeId) -> BTreeMap<InodeId, bool> {
+        BTreeMap::from([(self.directory, top == self.directory), (top, true)])
     }
 
     fn histories(&self) -> [InodeId; 2] {

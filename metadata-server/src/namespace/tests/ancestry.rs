@@ -1,6 +1,6 @@
 //! The limits of the walks towards the root.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
@@ -31,6 +31,15 @@ fn a_search_ends_at_the_root_or_at_the_depth_limit() {
     assert_eq!(search(at_depth(2), at_depth(3)), Search::NotFound);
     assert_eq!(search(at_depth(MAX_DEPTH - 1), InodeId::ROOT), Search::Found(InodeId::ROOT));
     assert_eq!(search(at_depth(MAX_DEPTH), InodeId::ROOT), Search::TooDeep);
+
+    let is_below = |tx: &Transaction<'_>, from, top| {
+        ancestry::is_in_subtree(tx, at_depth(from), &mut BTreeMap::from([(at_depth(top), true)])).unwrap()
+    };
+    assert!(is_below(&tx, MAX_DEPTH, 0), "no depth hides a file of a snapshot");
+    assert!(!is_below(&tx, 2, 3));
+    let mut state = State::new(&mut tx, Timestamp::default(), 0).unwrap();
+    state.put_inode(at_depth(1), &Inode { parent: at_depth(2), ..root }).unwrap();
+    assert!(!is_below(&tx, 3, 0), "a cycle ends the walk");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::tunables;
 
 use super::rows;
+use crate::namespace::ancestry::{self, Search, Step};
 use crate::namespace::fault::corrupt;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
@@ -117,20 +118,22 @@ impl Loaded {
 
     /// Lets a directory and then its ancestors report their totals to their parents. Returns the directory at which the
     /// limit on the levels ended the walk.
-    fn report(&mut self, view: &dyn ReadView, mut directory: InodeId) -> Result<Option<InodeId>, StorageError> {
+    fn report(&mut self, view: &dyn ReadView, directory: InodeId) -> Result<Option<InodeId>, StorageError> {
         let mut levels = 0;
-        loop {
-            let row = self.row(view, directory)?;
-            let change = row.due() + -row.reported;
-            if directory == InodeId::ROOT || change == Amount::ZERO {
-                return Ok(None);
+        let step = |at| {
+            let row = self.row(view, at)?;
+            let (change, parent) = (row.due() + -row.reported, row.parent);
+            if at == InodeId::ROOT || change == Amount::ZERO {
+                return Ok(Step::End);
             }
             if levels == tunables().usage_levels {
-                return Ok(Some(directory));
+                return Ok(Step::Found(at));
             }
             row.reported += change;
-            (directory, levels) = (row.parent, levels + 1);
-            self.row(view, directory)?.total += change;
-        }
+            levels += 1;
+            self.row(view, parent)?.total += change;
+            Ok(Step::Up(parent))
+        };
+        ancestry::walk(directory, usize::MAX, step).map(Search::found)
     }
 }

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use cairn_proto::ids::InodeId;
 
-use crate::namespace::ancestry::MAX_DEPTH;
+use crate::namespace::ancestry::{self, MAX_DEPTH, Search, Step};
 use crate::namespace::fault::corrupt;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
@@ -69,20 +69,14 @@ fn count(tx: &mut Transaction<'_>, counter: Counter, is_up: bool) -> Result<(), 
 /// ended the walk.
 pub(crate) fn quotas_above(
     view: &dyn ReadView,
-    mut directory: InodeId,
+    directory: InodeId,
     mut visit: impl FnMut(InodeId, &UsageRow) -> ControlFlow<()>,
 ) -> Result<bool, StorageError> {
-    for _ in 0..MAX_DEPTH {
-        let Some(row) = get(view, directory)? else { break };
-        if row.quota.is_set() && visit(directory, &row).is_break() {
-            return Ok(true);
-        }
-        if directory == InodeId::ROOT {
-            break;
-        }
-        directory = row.parent;
-    }
-    Ok(false)
+    let end = ancestry::walk(directory, MAX_DEPTH, |at| {
+        let Some(row) = get(view, at)? else { return Ok(Step::End) };
+        Ok(if row.quota.is_set() && visit(at, &row).is_break() { Step::Found(()) } else { Step::Up(row.parent) })
+    })?;
+    Ok(end == Search::Found(()))
 }
 
 /// Returns the nearest directory whose quota applies to what an inode grows by.

@@ -56,7 +56,7 @@ use self::handles::Handles;
 use self::handover::suspension::{self, Suspension};
 use self::kernel_writes::{KernelWrite, KernelWrites};
 use self::locations::{Location, Locations};
-use self::locks::{Locked, Locks};
+use self::locks::{Locked, LockingHandle, Locks};
 use self::lookups::Lookups;
 use self::names::Names;
 use self::objects::Objects;
@@ -290,13 +290,12 @@ impl Filesystem {
         }
     }
 
-    /// Implements [`Locks::lock`] for a handle that has no loss to report.
+    /// Locks a range through a handle that has no loss to report. Fails with `Locked` if another lock conflicts.
     pub async fn lock(&self, request: RequestId, handle: u64, lock: LockRequest) -> Result<(), ClientError> {
-        self.check_before_locking(handle)?;
-        self.locks.lock(request, handle, lock).await
+        self.locks.lock(request, &self.locking_handle(handle)?, lock).await
     }
 
-    /// Implements [`Locks::lock_waiting`] for a handle that has no loss to report.
+    /// Works like [`Self::lock`], but waits until the lock is available or `interrupted` completes.
     pub async fn lock_waiting(
         &self,
         request: RequestId,
@@ -304,12 +303,12 @@ impl Filesystem {
         lock: LockRequest,
         interrupted: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
-        self.check_before_locking(handle)?;
-        self.locks.lock_waiting(request, handle, lock, interrupted).await
+        self.locks.lock_waiting(request, &self.locking_handle(handle)?, lock, interrupted).await
     }
 
-    fn check_before_locking(&self, handle: u64) -> Result<(), ClientError> {
-        self.handles.table().get(handle).map_or(Ok(()), |handle| handle.check_before_locking())
+    fn locking_handle(&self, number: u64) -> Result<LockingHandle, ClientError> {
+        let handle = LockingHandle { number, open: self.handles.table().get(number).ok() };
+        handle.check().map(|()| handle)
     }
 
     /// Records a READ that fills pages. Must be called before any data is read.

@@ -25,6 +25,7 @@ use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::detached_call::run_detached;
 use crate::lock_table::Using;
+use crate::open_files::FileHandle;
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
 /// detects a failed leader.
@@ -48,6 +49,20 @@ struct GivenLock {
     _changing: OwnedMutexGuard<()>,
 }
 
+/// The handle through which an application requests a lock.
+#[derive(Clone)]
+pub(super) struct LockingHandle {
+    pub(super) number: u64,
+    pub(super) open: Option<Arc<FileHandle>>,
+}
+
+impl LockingHandle {
+    /// Fails if the handle has a loss to report.
+    pub(super) fn check(&self) -> Result<(), ClientError> {
+        self.open.as_ref().map_or(Ok(()), |open| open.check_before_locking())
+    }
+}
+
 /// Acquires and releases file locks for applications.
 pub struct Locks {
     shared: Arc<Shared>,
@@ -61,16 +76,21 @@ impl Locks {
     }
 
     /// Locks a range through an open file. Fails with `Locked` if a lock of another owner conflicts.
-    pub async fn lock(self: &Arc<Self>, request: RequestId, handle: u64, lock: LockRequest) -> Result<(), ClientError> {
+    pub(super) async fn lock(
+        self: &Arc<Self>,
+        request: RequestId,
+        handle: &LockingHandle,
+        lock: LockRequest,
+    ) -> Result<(), ClientError> {
         if self.try_lock(request, handle, lock, Attempt::Once).await? { Ok(()) } else { Err(FsError::Locked.into()) }
     }
 
     /// Locks a range, and waits until the lock is available or `interrupted` completes. Fails if no leader responds
     /// within the call timeout.
-    pub async fn lock_waiting(
+    pub(super) async fn lock_waiting(
         self: &Arc<Self>,
         request: RequestId,
-        handle: u64,
+        handle: &LockingHandle,
         lock: LockRequest,
         interrupted: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
@@ -96,7 +116,7 @@ impl Locks {
     async fn wait_in_queue(
         self: &Arc<Self>,
         request: RequestId,
-        handle: u64,
+        handle: &LockingHandle,
         lock: LockRequest,
         ticket: u64,
         interrupted: impl Future<Output = ()>,
@@ -122,20 +142,29 @@ impl Locks {
     }
 
     /// Makes one attempt, which returns within the call timeout. A lock that is granted after the timeout is released
-    /// again.
+    /// again. So is a lock whose handle has had a loss by the time of the grant.
     async fn try_lock(
         self: &Arc<Self>,
         request: RequestId,
-        handle: u64,
+        handle: &LockingHandle,
         lock: LockRequest,
         attempt: Attempt,
     ) -> Result<bool, ClientError> {
         check(lock.range)?;
-        let (locks, returning) = (self.clone(), self.clone());
-        let call = async move { locks.request_lock(request, handle, lock, attempt).await };
+        let (locks, returning, handle, number) = (self.clone(), self.clone(), handle.clone(), handle.number);
+        let call = async move {
+            let Some(given) = locks.request_lock(request, number, lock, attempt).await? else { return Ok(None) };
+            if let Err(loss) = handle.check() {
+                locks.undo_lock(request, given, number, &lock).await;
+                return Err(loss);
+            }
+            Ok(Some(given))
+        };
         let undo_lock = move |late: Option<GivenLock>| async move {
             if let Some(given) = late {
-                returning.undo_lock(request, given, handle, &lock).await;
+                let inode = lock.inode;
+                tracing::warn!(%request, %inode, "a lock was acquired after its call had timed out; releasing it");
+                returning.undo_lock(request, given, number, &lock).await;
             }
         };
         let given = run_detached(self.shared.bound(), "lock", call, undo_lock).await?;
@@ -201,10 +230,10 @@ impl Locks {
         }
     }
 
-    /// Undoes a lock that was granted after the application's call had timed out. Restores the locks that the
+    /// Undoes a lock although it was granted, because the application's call fails. Restores the locks that the
     /// application previously held in the range, because the application still relies on them.
+    #[boxed]
     async fn undo_lock(&self, request: RequestId, given: GivenLock, handle: u64, lock: &LockRequest) {
-        tracing::warn!(%request, inode = %lock.inode, "a lock was acquired after its call had timed out; releasing it");
         let mut added = vec![LockSpan { range: lock.range, write: lock.write, pid: lock.pid }];
         for &LockSpan { range, write, pid } in &given.replaced {
             added = lock_spans::replace(&added, range, None);

@@ -378,6 +378,24 @@ async fn a_database_gets_no_lock_after_its_commit_was_undone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_loss_during_the_wait_for_a_lock_refuses_the_lock() {
+    let scene = Scene::lazy().await;
+    let (core, other) = (scene.client.core(), &scene.other);
+    let (inode, handle) = scene.put(&core, "database", b"old").await;
+    core.sync_directory(caller()).await.expect("fsync");
+    let theirs = other.open(caller(), inode, read_write()).await.expect("open");
+    other.lock(REQUEST, theirs, lock(inode, 8, 0)).await.expect("a free range");
+    let waiting = core.lock_waiting(REQUEST, handle, lock(inode, 7, 0), std::future::pending());
+    let (refused, ()) = tokio::join!(waiting, async {
+        sleep(3 * SECOND).await;
+        core.handle(handle).expect("a handle").file().lock().record_failure(FsError::Conflict.into());
+        other.close_locks(REQUEST, inode, 8).await;
+    });
+    assert_eq!(refused, Err(FsError::Conflict.into()));
+    other.lock(REQUEST, theirs, lock(inode, 8, 0)).await.expect("the refused lock is not held");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lost_rename_of_a_directory_can_be_repeated() {
     let mut scene = Scene::lazy().await;
     let core = scene.client.core();

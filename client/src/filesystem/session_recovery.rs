@@ -152,6 +152,8 @@ impl Filesystem {
         if !lost_operations.is_empty() {
             self.fail_overtaken_writers(&files, holdings.as_ref());
         }
+        let lost_names = lost_operations.into_iter().filter_map(replay::assigned_name);
+        self.shared.files.losses.record_names(lost_names.chain(remains.buffered.lost_names.iter().cloned()));
         let _registrations = holdings.as_ref().map(|holdings| holdings.adopt_registrations(self));
         for inode in holdings.iter().flat_map(Holdings::locked) {
             files.entry(inode).or_default();
@@ -181,7 +183,8 @@ impl Filesystem {
             tracing::warn!(%error, "cannot release the exclusive leases of the previous epoch");
         }
         self.locks.release_closed();
-        replay::mark_files_in_their_place(self, lost_operations).await;
+        // The release fails only if the session has ended, and then no lookup is sent and no call is served.
+        replay::mark_files_in_their_place(self).await;
         let (session, gone) = (self.shared.backend.session(), fates.len() - usable.len());
         let what = if is_resumed { "continuing the session in a new epoch" } else { "continuing with a new session" };
         tracing::info!(files = usable.len(), gone, %session, "{what}");

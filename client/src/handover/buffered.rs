@@ -7,6 +7,7 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::codec;
 use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 use cairn_proto::protocol::locks::LockOwner;
 use cairn_proto::protocol::metadata::{AttributeChanges, LoggedOperation};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,10 @@ const WRITE: u64 = 1;
 const ATTRIBUTES: u64 = 2;
 const OPERATION: u64 = 3;
 const LOCKS: u64 = 4;
+const LOST_NAME: u64 = 5;
+
+/// A name that a lost operation would have assigned, after its directory.
+pub(crate) type LostName = (InodeId, Name);
 
 /// Everything that a successor must store in order to keep the acknowledged changes of a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +32,8 @@ pub(crate) struct Buffered {
     pub(crate) operations: Vec<BufferedOperation>,
     /// The locks that applications hold, whether or not the cluster knows them.
     pub(crate) locks: BTreeMap<(InodeId, LockOwner), SavedLocks>,
+    /// The names from an earlier loss that have not been looked up yet.
+    pub(crate) lost_names: Vec<LostName>,
 }
 
 /// The buffered changes of one file.
@@ -65,6 +72,7 @@ pub(crate) enum Change {
     Attributes(InodeId, BufferedAttributes),
     Operation(BufferedOperation),
     Locks(SavedLocks),
+    LostName(LostName),
 }
 
 impl Change {
@@ -74,6 +82,7 @@ impl Change {
             Self::Attributes(inode, attributes) => ([ATTRIBUTES, inode.0, 0], codec::encode(attributes)),
             Self::Operation(operation) => ([OPERATION, 0, 0], codec::encode(operation)),
             Self::Locks(locks) => ([LOCKS, 0, 0], codec::encode(locks)),
+            Self::LostName(name) => ([LOST_NAME, 0, 0], codec::encode(name)),
         };
         Some((head, bytes.ok()?))
     }
@@ -103,6 +112,7 @@ impl Buffered {
                     locks.spans.iter().all(|(range, ..)| range.is_valid()).then_some(())?;
                     buffered.locks.insert((locks.inode, locks.owner), locks);
                 }
+                LOST_NAME => buffered.lost_names.push(codec::decode(&bytes).ok()?),
                 _ => return None,
             }
         }

@@ -305,18 +305,18 @@ impl JournalLink {
     }
 
     /// Starts to keep the journal of a session that has no buffered changes. `entries` must return the losses first,
-    /// and the handles before the changes of their files. `keep_locks` adds the records of all locks. Applications must
-    /// not be opening, writing or locking files during this call.
+    /// and the handles before the changes of their files. `keep_records` adds the records of all locks and lost names.
+    /// Applications must not be opening, writing or locking files during this call.
     pub(crate) fn attach_session(
         &self,
         journal: &Arc<Journal>,
         key: SessionKey,
         entries: impl FnOnce() -> Vec<Entry>,
-        keep_locks: impl FnOnce(),
+        keep_records: impl FnOnce(),
     ) {
         journal.changes.start_over(|| {
             self.attach(journal, false, entries);
-            keep_locks();
+            keep_records();
         });
         journal.set_position(Position::default());
         journal.set(Word::Version, VERSION);
@@ -414,6 +414,7 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use cairn_proto::ids::{DataVersion, SnapshotId};
+    use cairn_proto::name::Name;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     use rustix::fs::{MemfdFlags, memfd_create};
@@ -506,6 +507,8 @@ mod tests {
         let attributes = BufferedAttributes { owner: Some(9), ..BufferedAttributes::default() };
         link.keep_write(FILE, 100, b"data").unwrap();
         link.keep(|| Change::Attributes(FILE, attributes));
+        let name = (FILE, Name::new(b"name".to_vec()).unwrap());
+        link.keep(|| Change::LostName(name.clone()));
         let journal = reopen(&file).unwrap();
         journal.set_cluster(ClusterId((1 << 64) | 2));
         let words: Vec<u64> = journal.words.iter().map(|word| word.load(Acquire)).collect();
@@ -516,9 +519,11 @@ mod tests {
             file.read_exact_at(&mut bytes, CHANGES_OFFSET + offset).unwrap();
             bytes.as_chunks().0.iter().map(|word| u64::from_ne_bytes(*word)).collect::<Vec<_>>()
         };
-        assert_eq!(read(0, 4), [1, 2, 8, 2]);
+        assert_eq!(read(0, 4), [1, 3, 8, 3]);
         assert_eq!(read(1 << 16, 6), [1, 4, 1, 7, 100, u64::from_ne_bytes(*b"data\0\0\0\0")]);
+        assert_eq!(read((1 << 16) + 2 * 64, 6), [3, 6, 5, 0, 0, u64::from_ne_bytes(*b"\x07\x04name\0\0")]);
         let Remains { buffered, losses, .. } = journal.remains().unwrap();
+        assert_eq!(buffered.lost_names, [name]);
         assert_eq!(buffered.files[&FILE], BufferedFile { writes: vec![(100, b"data"[..].into())], attributes });
         assert_eq!((losses, journal.losses(), journal.position()), (vec![FILE], vec![FILE], position));
     }

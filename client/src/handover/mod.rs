@@ -15,7 +15,7 @@ mod record;
 mod remains;
 mod saved;
 
-pub(crate) use buffered::{Buffered, BufferedAttributes, BufferedFile, BufferedOperation, Change};
+pub(crate) use buffered::{Buffered, BufferedAttributes, BufferedFile, BufferedOperation, Change, LostName};
 pub(crate) use change_store::Kept;
 pub(crate) use entry::{Entry, Key};
 pub use error::HandoverError;

@@ -1,14 +1,14 @@
 //! Remembers which losses no fsync has reported yet. The record outlives the file's handles, the session and, through
 //! the journal, the process. An application therefore gets an error before it can build on a lost change.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use crate::cluster::ClientError;
-use crate::handover::{Entry, JournalLink, Key};
+use crate::handover::{Change, Entry, JournalLink, Kept, Key, LostName};
 
 /// Stands for the whole mount, whose losses the next fsync of any directory reports. No inode has this number.
 pub(crate) const WHOLE_MOUNT: InodeId = InodeId(0);
@@ -23,12 +23,14 @@ pub(crate) fn is_loss(failure: &ClientError) -> bool {
 #[derive(Debug)]
 pub(crate) struct UnreportedLosses {
     inodes: RwLock<BTreeSet<InodeId>>,
+    /// The names whose files are still to be added to `inodes`, each with its record in the journal.
+    names: Mutex<BTreeMap<LostName, Option<Kept>>>,
     journal: JournalLink,
 }
 
 impl UnreportedLosses {
     pub(super) fn new(journal: JournalLink) -> Self {
-        Self { inodes: RwLock::default(), journal }
+        Self { inodes: RwLock::default(), names: Mutex::default(), journal }
     }
 
     /// Records a new loss that concerns these inodes and the whole mount.
@@ -43,6 +45,30 @@ impl UnreportedLosses {
             known.insert(inode);
             self.journal.put(Entry::Lost(inode));
         }
+    }
+
+    /// Records names that must be looked up. They reach the journal with [`Self::keep_names`].
+    pub(crate) fn record_names(&self, names: impl Iterator<Item = LostName>) {
+        self.names.lock().extend(names.map(|name| (name, None)));
+    }
+
+    /// Adds the names to a journal that starts over.
+    pub(crate) fn keep_names(&self) {
+        for (name, kept) in &mut *self.names.lock() {
+            *kept = self.journal.keep(|| Change::LostName(name.clone()));
+        }
+    }
+
+    /// Returns the names that have not been looked up yet.
+    pub(crate) fn names(&self) -> Vec<LostName> {
+        self.names.lock().keys().cloned().collect()
+    }
+
+    /// Replaces a name with the file that has it now, if there is one.
+    pub(crate) fn resolve_name(&self, name: &LostName, file: Option<InodeId>) {
+        self.restore(file);
+        let kept = self.names.lock().remove(name).flatten();
+        kept.into_iter().for_each(|kept| self.journal.forget(kept));
     }
 
     /// Returns whether an inode has an unreported loss.

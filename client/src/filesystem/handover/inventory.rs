@@ -39,7 +39,12 @@ pub(crate) async fn buffered(core: &Filesystem) -> Buffered {
     let operations = core.delegations.stop_log().await;
     let files = core.shared.files.all().into_iter().filter_map(|file| Some((file.inode, file.lock().buffered()?)));
     let locks = core.shared.locks.held().into_iter().map(|locks| ((locks.inode, locks.owner), locks));
-    Buffered { files: files.collect(), operations, locks: locks.collect() }
+    Buffered {
+        files: files.collect(),
+        operations,
+        locks: locks.collect(),
+        lost_names: core.shared.files.losses.names(),
+    }
 }
 
 /// Makes the journal describe this `Filesystem` from now on. The `Filesystem` must not be serving requests.
@@ -54,5 +59,8 @@ pub(crate) fn keep_journal(core: &Filesystem, journal: &Arc<Journal>) {
         entries
     };
     let key = core.shared.backend.metadata().key();
-    core.shared.journal.attach_session(journal, key, entries, || core.shared.locks.keep_all());
+    core.shared.journal.attach_session(journal, key, entries, || {
+        core.shared.locks.keep_all();
+        core.shared.files.losses.keep_names();
+    });
 }

@@ -3,23 +3,27 @@
 //! under which the changes were buffered. Every step can be repeated if this client dies too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::metadata::{Mutation, NodeKind, OpenMode, Query, QueryResult};
+use cairn_runtime::backoff::Backoff;
 use cairn_runtime::telemetry::metric_names::MOUNT_REPLAYED_CHANGES;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::cluster::{Charge, ClientError};
 use crate::filesystem::Filesystem;
 use crate::filesystem::delegations::replay;
-use crate::handover::{BufferedFile, BufferedOperation, Remains};
+use crate::handover::{BufferedFile, BufferedOperation, LostName, Remains};
 use crate::loss_reports::{self, Loss};
 use crate::open_files::dirty_map::DirtyMap;
 use crate::settings::MountSettings;
 
 /// The number of files that are stored concurrently.
 const FILES_AT_ONCE: usize = 64;
+/// The delays before a lookup that has failed is repeated.
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Stores the operation log and then the files. What the cluster refuses is reported as lost. Returns the namespace
 /// operations that are lost.
@@ -62,26 +66,42 @@ pub async fn save_abandoned_changes(remains: &Remains, settings: &MountSettings)
     loss_reports::report_without_session(remains.session.id, settings, reason, losses(operations, files)).await;
 }
 
-/// Extends the loss of namespace operations to the files that now have the names which those operations would have
-/// assigned. An application would otherwise take such a file for its own. The lookups can wait for other clients, so
-/// the session must have released its exclusive leases.
-pub(crate) async fn mark_files_in_their_place(core: &Filesystem, lost: Vec<Mutation>) {
-    let lookup = |mutation| match mutation {
+/// Returns the name that a namespace operation assigns.
+pub(crate) fn assigned_name(mutation: Mutation) -> Option<LostName> {
+    match mutation {
         Mutation::Create { parent, name, .. }
         | Mutation::Link { parent, name, .. }
-        | Mutation::Rename { new_parent: parent, new_name: name, .. } => Some(Query::Lookup { parent, name }),
+        | Mutation::Rename { new_parent: parent, new_name: name, .. } => Some((parent, name)),
         _ => None,
-    };
-    let lookups: Vec<Query> = lost.into_iter().filter_map(lookup).collect();
-    let marked = stream::iter(lookups).for_each_concurrent(FILES_AT_ONCE, |query| async move {
-        if let Ok(answer) = core.shared.backend.query(RequestId::random(), query, false).await
-            && let Ok(QueryResult::Attributes(found)) = answer.result
-            && found.kind == NodeKind::File
+    }
+}
+
+/// Extends the loss of namespace operations to the files that now have the names which those operations would have
+/// assigned. An application would otherwise take such a file for its own. The lookups can wait for other clients, so
+/// the session must have released its exclusive leases. If the session ends, the remaining names stay recorded for its
+/// successor.
+pub(crate) async fn mark_files_in_their_place(core: &Filesystem) {
+    let names = stream::iter(core.shared.files.losses.names());
+    names.for_each_concurrent(FILES_AT_ONCE, |name| mark_file_at(core, name)).await;
+}
+
+async fn mark_file_at(core: &Filesystem, name: LostName) {
+    let mut delays = RETRY_DELAYS;
+    while !core.has_lost_its_session() {
+        let query = Query::Lookup { parent: name.0, name: name.1.clone() };
+        let file = match core.shared.backend.query(RequestId::random(), query, false).await.map(|answer| answer.result)
         {
-            core.shared.files.losses.restore([found.inode]);
-        }
-    });
-    marked.await;
+            Ok(Ok(QueryResult::Attributes(found))) if found.kind == NodeKind::File => Some(found.inode),
+            // Applications cannot reach a file through a name that the cluster refuses to look up.
+            Ok(_) | Err(ClientError::Fs(_) | ClientError::Refused { .. }) => None,
+            Err(error) => {
+                tracing::warn!(%error, "cannot look up the name of a lost operation yet; retrying");
+                tokio::time::sleep(delays.next_delay()).await;
+                continue;
+            }
+        };
+        return core.shared.files.losses.resolve_name(&name, file);
+    }
 }
 
 fn unstored(remains: &Remains) -> (Vec<BufferedOperation>, Vec<(InodeId, &BufferedFile)>) {

@@ -309,6 +309,45 @@ async fn the_log_is_stored_up_to_its_first_conflict() {
     }
 }
 
+/// The lookup of the lost name waits for a silent client, for longer than one call may take.
+#[tokio::test(start_paused = true)]
+async fn a_file_in_the_place_of_a_lost_one_is_found_however_its_lookup_is_interrupted() {
+    for interruption in ["timeout", "crash", "eviction"] {
+        let mut scene = Scene::lazy().await;
+        let (core, other, cluster) = (scene.client.core(), scene.other.clone(), scene.client.cluster.clone());
+        core.release(scene.put(&core, "same", b"mine").await.1);
+        assert!(core.unsent_operations() > 0);
+        cluster.end(scene.client.mount.session).await;
+        sleep(8 * SECOND).await;
+        let (theirs, handle) = scene.put(&other, "same", b"theirs").await;
+        other.sync_directory(caller()).await.expect("fsync");
+        write(&other, handle, 0, b"buffered").await;
+        cluster.cut_off(cluster.exclusive_holder(theirs).expect("the second client"), true);
+
+        scene.client.mount = scene.client.mount.reconnect(&core.remains()).await;
+        let successor = scene.client.core();
+        let mut inheriting = Box::pin(successor.inherit(&core));
+        assert!(tokio::time::timeout(4 * SECOND, &mut inheriting).await.is_err(), "the lookup waits");
+        match interruption {
+            "timeout" => successor.drop_leftovers(inheriting.await.expect("a session")).await,
+            "crash" => {
+                scene.client.leave(Absence::Crash).await;
+                scene.client.come_back(Absence::Crash).await;
+            }
+            _ => {
+                cluster.end(scene.client.mount.session).await;
+                inheriting.await.expect("the successor has taken over");
+                scene.client.come_back(Absence::Expiry).await;
+            }
+        }
+
+        let now = scene.client.core();
+        assert!(scene.rename("same", "published").await.is_err(), "{interruption}: this is another client's file");
+        let same = open(&now, theirs).await;
+        assert_eq!([sync(&now, same).await.is_err(), sync(&now, same).await.is_err()], [true, false], "{interruption}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_late_removal_spares_a_file_that_another_client_has_written() {
     for absence in ABSENCES {

@@ -5,11 +5,11 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, FarMachine, Link, NEAR, OwnMount, Seed, Shape, own_network, run, size, wait_for,
+    DevCluster, FarMachine, Link, NEAR, OwnMount, Running, Seed, Shape, own_network, run, size, wait_for,
 };
 use rand::RngCore;
 
@@ -17,7 +17,7 @@ const PORT: u16 = 2222;
 
 /// Ends when dropped.
 struct SshServer {
-    process: Child,
+    _process: Running,
     key: PathBuf,
 }
 
@@ -36,22 +36,15 @@ impl SshServer {
         let process = command.stderr(File::create(folder.join("sshd.log")).expect("log")).spawn().expect("sshd");
         let is_up = || std::net::TcpStream::connect((NEAR, PORT)).ok();
         wait_for("the SSH server", Duration::from_secs(10), is_up);
-        Self { process, key }
+        Self { _process: Running(process), key }
     }
 
     fn mount(&self, machine: &FarMachine, folder: &Path, point: PathBuf) -> OwnMount {
         let mut command = Command::new("sshfs");
         let options = "StrictHostKeyChecking=no,UserKnownHostsFile=/dev/null,IdentityFile=";
         command.args(["-f", "-p", &PORT.to_string(), "-o", &format!("{options}{}", self.key.display())]);
-        command.arg(format!("root@{NEAR}:{}", folder.display())).arg(&point).stderr(Stdio::null());
-        OwnMount::new(machine, point, command)
-    }
-}
-
-impl Drop for SshServer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        command.arg(format!("root@{NEAR}:{}", folder.display())).arg(&point);
+        OwnMount::start(point, self.key.with_file_name("sshfs.log"), command, |command| machine.start(command))
     }
 }
 
@@ -109,7 +102,7 @@ fn reading(local: &Path) -> Vec<Workload<'_>> {
             assert_eq!(fs::read(root.join(format!("small/f{file}"))).expect("read").len(), 3000);
         }
     };
-    let list = |root: &Path| run(Command::new("ls").arg("-l").arg(root.join("names")));
+    let list = |root: &Path| drop(run(Command::new("ls").arg("-l").arg(root.join("names"))));
     let git = |root: &Path| {
         run(Command::new("git").args(["-c", "safe.directory=*", "-C"]).arg(root.join("repository")).arg("status"));
     };

@@ -1,9 +1,14 @@
-//! Tests that need more than one crate: the harness that runs clusters of real processes, a cluster in memory for
-//! the mount without a kernel, the power-loss layer that turns a kill into a power loss, the upper bound that
-//! benchmarks are compared with, the checker of histories and the oracles that know what must be true, and the
-//! reader of our own sources for the house rules. No program links this crate.
+//! The harness that runs clusters of real processes, and the tools of the tests: the power-loss layer that turns a kill
+//! into a power loss, the upper bound that benchmarks are compared with, the checker of histories, the oracles, and the
+//! source reader for the house rules. No program links this crate.
+//!
+//! The crate depends on neither the client nor the servers, so a change to them does not compile it again. For that
+//! reason it includes the source of the CSI messages. Tests that need product code belong to `cairn-in-process`.
 
 pub mod checker;
+#[allow(dead_code, reason = "the driver uses more of this module than the tests do")]
+#[path = "../../csi-driver/src/messages/mod.rs"]
+pub mod csi_messages;
 pub mod harness;
 pub mod house_rules;
 pub mod oracle;

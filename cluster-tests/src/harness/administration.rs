@@ -1,8 +1,14 @@
 //! `cairnctl` as an administrator calls it for a local cluster.
 
-use std::process::Command;
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
 
-use super::{DevCluster, program};
+use cairn_runtime::config::{self, JoiningFiles};
+use serde_json::Value;
+
+use super::cluster::DevCluster;
+use super::programs::{program, run, said};
 
 impl DevCluster {
     /// The command, not started.
@@ -12,11 +18,23 @@ impl DevCluster {
         command
     }
 
-    /// Calls it; it must succeed. Answers what it has said.
+    /// Runs a command that may fail.
+    pub fn output(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().expect("cairnctl starts")
+    }
+
+    /// Runs a command that must succeed, and returns all of its output.
+    #[track_caller]
     pub fn administer(&self, arguments: &[&str]) -> String {
-        let (is_done, said) = self.outcome(arguments);
-        assert!(is_done, "{arguments:?}: {said}");
-        said
+        let (code, text) = said(&mut self.command(arguments));
+        assert_eq!(code, 0, "{arguments:?}: {text}");
+        text
+    }
+
+    /// Runs a command that must succeed with `--json`, and returns its result.
+    #[track_caller]
+    pub fn json(&self, arguments: &[&str]) -> Value {
+        serde_json::from_str(&run(self.command(arguments).arg("--json"))).expect("JSON")
     }
 
     /// Switches defragmentation off, for a test that counts blocks or measures space. On a busy machine, even a
@@ -25,14 +43,37 @@ impl DevCluster {
         self.administer(&["defrag", "--off"]);
     }
 
-    /// Calls it; it must fail and say this.
+    /// Runs a command that must fail for this reason.
+    #[track_caller]
     pub fn assert_refused(&self, arguments: &[&str], reason: &str) {
-        let (is_done, said) = self.outcome(arguments);
-        assert!(!is_done && said.contains(reason), "{arguments:?}: {said}");
+        let (code, text) = said(&mut self.command(arguments));
+        assert!(code != 0 && text.contains(reason), "{arguments:?}: {text}");
     }
 
-    fn outcome(&self, arguments: &[&str]) -> (bool, String) {
-        let output = self.command(arguments).output().expect("cairnctl starts");
-        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    /// Lets the only metadata server accept tokens.
+    pub fn enable_joining(&self) {
+        let pki = self.data().join("pki");
+        run(Command::new(program("cairnctl")).args(["cluster", "joining", "--dir"]).arg(&pki));
+        let mut config = config::load(&self.config("meta1")).expect("configuration");
+        config.joining = Some(JoiningFiles { certificate: pki.join("joining.pem"), key: pki.join("joining.key") });
+        fs::write(self.config("meta1"), config.to_toml().expect("TOML")).expect("write");
+        self.kill9("meta1");
+        self.prepare_start("meta1").go();
+        self.wait_healthy();
+    }
+
+    /// Kills all metadata servers and removes their data.
+    pub fn lose_metadata(&self) {
+        let lost = Vec::from_iter(self.servers().into_iter().filter(|name| name.starts_with("meta")));
+        self.kill9_all(&lost);
+        lost.iter().for_each(|name| fs::remove_dir_all(self.data().join(name)).expect("its disk is lost"));
+    }
+
+    /// Restores `meta1` from a backup and starts it. Returns the output of `cairnctl meta restore`.
+    pub fn restore_metadata(&self, backup: &Path) -> String {
+        let mut restore = Command::new(program("cairnctl"));
+        let text = run(restore.args(["meta", "restore", "--config"]).arg(self.config("meta1")).arg(backup));
+        self.prepare_start("meta1").go();
+        text
     }
 }

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use super::own_files::{OwnFiles, said};
-use super::wait::wait_for;
+use super::own_files::OwnFiles;
+use super::programs::said;
+use super::wait::{wait_for, wait_until};
 
 const SYSTEMD: &str = "/lib/systemd/systemd";
 /// Longest time for a start, and for an end.
@@ -80,9 +81,9 @@ impl BootedMachine {
         unsafe { command.pre_exec(move || fs::write(&procs, b"0")) };
         let process = command.spawn().expect("unshare is installed");
         let machine = Self { process, groups, group };
-        wait_for("the machine to be up", BOUND, || {
+        wait_until("the machine to be up", BOUND, || {
             let (_, state) = machine.run(&["systemctl", "is-system-running"]);
-            ["running", "degraded"].contains(&state.trim()).then_some(())
+            ["running", "degraded"].contains(&state.trim())
         });
         machine
     }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::Write;
+use std::mem::ManuallyDrop;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -11,19 +12,20 @@ use std::time::{Duration, Instant};
 
 use rustix::mount::{UnmountFlags, unmount};
 
+use super::files::{read_log, show_log};
+use super::own_mount::OwnMount;
 use super::power_loss_host::PowerLossHost;
-use super::process::{is_alive, kill, mounts_under, read_pid, wait_dead};
-use super::programs::program;
+use super::process::{Stopped, is_alive, kill, mounts_under, read_pid, wait_dead};
+use super::programs::{program, spawn};
+use super::shared::Share;
 use super::small_disks::SmallDisks;
 use super::status::Status;
-use super::wait::wait_for;
+use super::wait::{wait_for, wait_until};
 
 /// Longest time that `dev up` may take: six servers, an election, a mount, on a busy machine.
 const UP: Duration = Duration::from_secs(90);
 /// Longest time until a cluster is whole again after a restart.
 const HEALTHY: Duration = Duration::from_secs(90);
-/// Lines of each log that a failed test shows.
-const LOG_LINES: usize = 25;
 
 /// How many of what.
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +83,9 @@ pub struct DevCluster {
     mounts: RefCell<Vec<PathBuf>>,
     power_loss: Option<PowerLossHost>,
     small_disks: Option<SmallDisks>,
+    /// The clients of a cluster that uses the shared servers.
+    clients: RefCell<Vec<OwnMount>>,
+    share: Option<Share>,
 }
 
 /// A server that is started by one word to a process that waits for it.
@@ -110,28 +115,63 @@ impl DevCluster {
 
     /// Starts a cluster on what `fill` puts into its folder; it is told the first mount point, too.
     pub fn on_data(shape: Shape, fill: impl FnOnce(&Path, &Path)) -> Self {
-        let folder = tempfile::Builder::new().prefix("cairn-cluster-").tempdir().expect("temporary folder");
-        let path = folder.path().canonicalize().expect("temporary folder");
-        let data = path.join("data");
-        fs::create_dir_all(&data).expect("data folder");
-        let mounts = RefCell::new(vec![path.join("mount1")]);
-        let mut cluster = Self { folder: Some(folder), data, shape, mounts, power_loss: None, small_disks: None };
+        let mut cluster = Self::in_new_folder(shape);
         if shape.power_loss {
             let names = cluster.servers();
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            cluster.power_loss = Some(PowerLossHost::start(&cluster.data, &path.join("backing"), &names));
+            cluster.power_loss = Some(PowerLossHost::start(&cluster.data, &cluster.beside("backing"), &names));
         }
         if let Some(mib) = shape.disk_mib {
             let chunk: Vec<_> = cluster.servers().into_iter().filter(|name| name.starts_with("chunk")).collect();
             cluster.small_disks = Some(SmallDisks::mount(&cluster.data, &chunk, mib));
         }
         fill(&cluster.data, &cluster.mount(1));
-        cluster.up();
-        // The leader does not wait for all chunk servers before it creates the first partition table. Any server that
-        // registers later starts partition moves, which would add replicas that a test does not expect.
-        let has_settled = || (cluster.try_status()?.moving_partitions == Some(0)).then_some(());
-        wait_for("the end of the initial partition moves", HEALTHY, has_settled);
+        cluster.up_and_settle();
         cluster
+    }
+
+    /// Mounts a new directory of the three metadata servers and three chunk servers that tests share. The test has its
+    /// own clients, with their logs and metrics, but everything that concerns a server fails. It must not depend on the
+    /// state of the whole cluster either, such as its free space.
+    pub fn shared() -> Self {
+        if std::env::var_os("CAIRN_KEEP").is_some() {
+            return Self::start();
+        }
+        let mut cluster = Self::in_new_folder(Shape::of(0));
+        cluster.mounts.get_mut().clear();
+        cluster.share = Some(Share::new(cluster.data.parent().expect("made inside of a folder")));
+        // `dev up` takes a lock and starts only what does not run, so every test can call it.
+        cluster.shared_servers().expect("they were just set").up_and_settle();
+        ["config", "log"].into_iter().for_each(|name| fs::create_dir(cluster.data.join(name)).expect("mkdir"));
+        cluster.add_mount();
+        cluster
+    }
+
+    /// Returns the cluster of the shared servers, which this test must not end.
+    fn shared_servers(&self) -> Option<ManuallyDrop<Self>> {
+        Some(ManuallyDrop::new(Self::at(&self.share.as_ref()?.servers, Shape::STANDARD)))
+    }
+
+    fn in_new_folder(shape: Shape) -> Self {
+        let folder = tempfile::Builder::new().prefix("cairn-cluster-").tempdir().expect("temporary folder");
+        let mut cluster = Self::at(&folder.path().canonicalize().expect("temporary folder"), shape);
+        cluster.folder = Some(folder);
+        fs::create_dir(&cluster.data).expect("data folder");
+        cluster
+    }
+
+    fn at(path: &Path, shape: Shape) -> Self {
+        let (data, mounts, clients) = (path.join("data"), RefCell::new(vec![path.join("mount1")]), RefCell::default());
+        Self { folder: None, data, shape, mounts, power_loss: None, small_disks: None, clients, share: None }
+    }
+
+    /// The leader does not wait for all chunk servers before it creates the first partition table. Any server that
+    /// registers later starts partition moves, which would add replicas that a test does not expect.
+    fn up_and_settle(&self) {
+        self.up();
+        wait_until("the end of the initial partition moves", HEALTHY, || {
+            self.shape.chunk == 1 || self.try_status().is_some_and(|status| status.moving_partitions == Some(0))
+        });
     }
 
     /// The cluster's folder.
@@ -139,9 +179,13 @@ impl DevCluster {
         &self.data
     }
 
+    fn beside(&self, name: &str) -> PathBuf {
+        self.data.with_file_name(name)
+    }
+
     /// A folder beside it, for the test's own files.
     pub fn outside(&self) -> PathBuf {
-        let path = self.data.parent().expect("made inside of a folder").join("outside");
+        let path = self.beside("outside");
         fs::create_dir_all(&path).expect("folder");
         path
     }
@@ -199,11 +243,16 @@ impl DevCluster {
     }
 
     fn add_mount_with(&self, environment: &[(&str, &str)]) -> PathBuf {
-        let number = self.mounts.borrow().len() + 1;
-        let path = self.data.parent().expect("made inside of a folder").join(format!("mount{number}"));
-        let mut command = self.dev_command(UP, &["mount", "--mount"], &[path_text(&path)]);
-        let output = command.envs(environment.iter().copied()).output().expect("timeout(1) starts");
-        self.expect_success("dev mount", &output);
+        let name = format!("mount{}", self.mounts.borrow().len() + 1);
+        let (path, environment) = (self.beside(&name), environment.iter().copied());
+        if let Some(share) = &self.share {
+            let mut command = share.client(&self.config(&name), &path);
+            command.envs(environment);
+            self.clients.borrow_mut().push(OwnMount::start(path.clone(), self.log_path(&name), command, spawn));
+        } else {
+            let output = self.dev_command(UP, &["mount", "--mount"], &[path_text(&path)]).envs(environment).output();
+            self.expect_success("dev mount", &output.expect("timeout(1) starts"));
+        }
         self.mounts.borrow_mut().push(path.clone());
         path
     }
@@ -277,6 +326,11 @@ impl DevCluster {
         read_pid(&self.data.join("run").join(format!("{name}.pid")), &self.data)
     }
 
+    /// Suspends a server or a client until the result is dropped.
+    pub fn freeze(&self, name: &str) -> Stopped {
+        Stopped::new(self.pid(name).unwrap_or_else(|| panic!("{name} does not run")))
+    }
+
     /// kill -9; returns when the process is gone.
     pub fn kill9(&self, name: &str) {
         let pid = self.pid(name).unwrap_or_else(|| panic!("{name} does not run"));
@@ -295,7 +349,7 @@ impl DevCluster {
     /// is forked for it later, when that might have to wait for a mount.
     pub fn prepare_start(&self, name: &str) -> PreparedStart {
         let program = program(if name.starts_with("meta") { "cairn-meta" } else { "cairn-chunk" });
-        let log = File::options().append(true).open(self.data.join("log").join(format!("{name}.log"))).expect("log");
+        let log = File::options().append(true).open(self.log_path(name)).expect("log");
         let shell = Command::new("sh")
             .args(["-c", "read go && exec \"$0\" --config \"$1\" </dev/null"])
             .arg(program)
@@ -317,19 +371,21 @@ impl DevCluster {
 
     /// The log of a server or mount.
     pub fn log(&self, name: &str) -> String {
-        let path = self.data.join("log").join(format!("{name}.log"));
-        String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+        read_log(&self.log_path(name))
+    }
+
+    fn log_path(&self, name: &str) -> PathBuf {
+        self.data.join("log").join(format!("{name}.log"))
     }
 
     /// Prints the end of every log.
     pub fn show_logs(&self) {
-        let gateway = self.config("gateway1").exists().then(|| "gateway1".to_owned());
-        for name in self.everything().into_iter().chain(gateway) {
-            let log = self.log(&name);
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("--- end of {name}.log");
-            lines[lines.len().saturating_sub(LOG_LINES)..].iter().for_each(|line| eprintln!("{line}"));
+        if let Some(servers) = self.shared_servers() {
+            // The clients print their logs when they are dropped.
+            return servers.show_logs();
         }
+        let gateway = self.config("gateway1").exists().then(|| "gateway1".to_owned());
+        self.everything().into_iter().chain(gateway).for_each(|name| show_log(&self.log_path(&name)));
     }
 
     fn expect_success(&self, what: &str, output: &Output) {
@@ -342,7 +398,10 @@ impl DevCluster {
 
     /// Takes everything away, politely or not, and answers what was left after the polite attempt.
     fn clean_up(&mut self) -> Vec<String> {
-        self.cairnctl(Duration::from_secs(60), &["down"], &[]);
+        self.clients.get_mut().clear();
+        if self.share.is_none() {
+            self.cairnctl(Duration::from_secs(60), &["down"], &[]);
+        }
         let mut left = Vec::new();
         let folder = self.data.parent().expect("made inside of a folder").to_owned();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -358,9 +417,9 @@ impl DevCluster {
         }
         self.power_loss = None;
         self.small_disks = None;
-        for point in mounts_under(&folder) {
-            left.push(format!("mount {point}"));
-            let _ = unmount(point.as_str(), UnmountFlags::DETACH);
+        for point in mounts_under(&folder).into_iter().rev() {
+            left.push(format!("mount {}", point.display()));
+            let _ = unmount(&point, UnmountFlags::DETACH);
         }
         left
     }

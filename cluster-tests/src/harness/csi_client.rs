@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_csi::messages::access_mode::MULTI_NODE_MULTI_WRITER;
-use cairn_csi::messages::{
+use crate::csi_messages::access_mode::MULTI_NODE_MULTI_WRITER;
+use crate::csi_messages::{
     CapacityRange, ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, CreateSnapshotRequest,
     CreateVolumeRequest, CreateVolumeResponse, Empty, Enumerated, MountVolume, ProbeResponse, Reference, Snapshot,
     SnapshotEntry, Volume, VolumeCapability, VolumeContentSource,

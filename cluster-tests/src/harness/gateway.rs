@@ -3,16 +3,19 @@
 use std::fs::{self, File};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::addresses::{free_address, own_loopback};
 use super::cluster::DevCluster;
+use super::files::{read_log, show_log};
+use super::metrics;
+use super::process::{Running, signal};
 use super::programs::program;
-use super::s3_request::{S3Connection, S3Key};
+use super::s3_request::S3Key;
 use super::wait::wait_for;
 
 /// The name of the gateway that `dev up --s3` starts.
@@ -39,7 +42,7 @@ pub struct OwnGateway {
     pub address: SocketAddr,
     /// The address of its metrics.
     pub metrics: SocketAddr,
-    process: Child,
+    process: Running,
     log: PathBuf,
     is_tls: bool,
 }
@@ -79,8 +82,7 @@ impl DevCluster {
 
     /// Runs `cairnctl s3 key create` with these flags.
     pub fn create_s3_key(&self, name: &str, flags: &[&str]) -> S3Key {
-        let said = self.administer(&[&["s3", "key", "create", name, "--json"], flags].concat());
-        serde_json::from_str(&said).expect("a key as JSON")
+        serde_json::from_value(self.json(&[&["s3", "key", "create", name], flags].concat())).expect("a key")
     }
 }
 
@@ -97,7 +99,7 @@ impl OwnGateway {
         let log = directory.join(format!("gateway-{}.log", address.port()));
         let is_tls = command.get_args().any(|argument| argument.to_string_lossy().starts_with("--tls-certificate"));
         command.args(["--listen", &address.to_string(), "--metrics", &metrics.to_string()]);
-        let process = command.stderr(File::create(&log).expect("log")).spawn().expect("cairn-s3 starts");
+        let process = Running::start(command.stderr(File::create(&log).expect("log")));
         let mut gateway = Self { address, metrics, process, log, is_tls };
         wait_for("the gateway", BOUND, || {
             assert!(matches!(gateway.process.try_wait(), Ok(None)), "the gateway has exited");
@@ -113,40 +115,34 @@ impl OwnGateway {
 
     /// Returns the process ID.
     pub fn pid(&self) -> i32 {
-        self.process.id() as i32
+        self.process.pid()
     }
 
     /// Returns the gateway's log.
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
+        read_log(&self.log)
     }
 
     /// Returns the sum of a metric over its series whose labels contain `label`.
     pub fn metric(&self, name: &str, label: &str) -> f64 {
-        let mut connection = S3Connection::open(self.metrics);
-        connection.send("GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n");
-        let text = connection.response().success();
-        let series = text.lines().filter(|line| line.starts_with(name) && line.contains(label));
-        series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+        metrics::sum(self.metrics, name, label)
     }
 
     /// Sends SIGTERM.
     pub fn terminate(&self) {
-        kill_process(Pid::from_child(&self.process), Signal::TERM).expect("the gateway runs");
+        assert!(signal(self.pid(), Signal::TERM));
     }
 
     /// Waits until the gateway has exited.
     pub fn wait(&mut self) -> ExitStatus {
-        wait_for("the end of the gateway", BOUND, || self.process.try_wait().expect("a child process"))
+        self.process.exit(BOUND)
     }
 }
 
 impl Drop for OwnGateway {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
         if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.log.display(), self.log());
+            show_log(&self.log);
         }
     }
 }

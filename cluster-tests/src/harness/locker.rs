@@ -3,11 +3,11 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use super::process::{kill, wait_dead};
+use super::process::{Running, kill, wait_dead};
 use super::programs::program;
 use super::wait::wait_for;
 
@@ -18,7 +18,7 @@ const STAYS_BLOCKED: Duration = Duration::from_millis(400);
 
 /// A process with open files and locks. Killed when dropped.
 pub struct Locker {
-    child: Child,
+    child: Running,
     commands: ChildStdin,
     answers: Receiver<String>,
 }
@@ -31,8 +31,7 @@ impl Locker {
 
     /// Starts one by a command that runs it with its own standard input and output.
     pub fn start_by(mut command: Command) -> Self {
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the locker is built and starts");
+        let mut child = Running::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let commands = child.stdin.take().expect("piped");
         let out = BufReader::new(child.stdout.take().expect("piped"));
         let (found, answers) = channel();
@@ -110,7 +109,7 @@ impl Locker {
 
     /// Its process.
     pub fn pid(&self) -> i32 {
-        self.child.id() as i32
+        self.child.pid()
     }
 
     /// kill -9; returns when it is gone, and how long that took.
@@ -125,13 +124,6 @@ impl Locker {
     /// Sends SIGINT.
     pub fn interrupt(&self) {
         super::process::signal(self.pid(), rustix::process::Signal::INT);
-    }
-}
-
-impl Drop for Locker {
-    fn drop(&mut self) {
-        kill(self.pid());
-        let _ = self.child.wait();
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a program of a cluster counts, read from its Prometheus endpoint.
+//! Reads the metrics and the health checks of programs from their HTTP endpoints.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -6,40 +6,44 @@ use std::time::Duration;
 
 use super::cluster::DevCluster;
 
-/// Longest wait for the endpoint.
+/// The longest wait for an endpoint.
 const BOUND: Duration = Duration::from_secs(60);
 
+/// Returns the status and the body of an endpoint's response, or `None` if nothing responds.
+pub fn http(address: SocketAddr, method: &str, path: &str) -> Option<(u16, String)> {
+    let (mut stream, mut response) = (TcpStream::connect(address).ok()?, String::new());
+    stream.set_read_timeout(Some(BOUND)).ok()?;
+    write!(stream, "{method} {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").ok()?;
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+}
+
+fn metrics(address: SocketAddr) -> String {
+    http(address, "GET", "/metrics").filter(|(status, _)| *status == 200).expect("the endpoint has metrics").1
+}
+
+/// Returns the sum of a metric over its series whose labels contain `label`, which is 0 if there is none.
+pub(super) fn sum(address: SocketAddr, metric: &str, label: &str) -> f64 {
+    let text = metrics(address);
+    let series = text.lines().filter(|line| line.starts_with(metric) && line.contains(label));
+    series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
 impl DevCluster {
-    /// Sum of a counter over all its series whose labels contain `label`; 0 if there is none.
-    ///
-    /// # Panics
-    /// If the program has no endpoint, or does not answer.
+    /// Returns the sum of a program's metric over its series whose labels contain `label`, which is 0 if there is none.
     pub fn counter(&self, program: &str, metric: &str, label: &str) -> f64 {
-        let answer = self.metrics(program);
-        let series = answer.lines().filter(|line| line.starts_with(metric) && line.contains(label));
-        series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+        sum(self.metrics_address(program), metric, label)
     }
 
-    /// Where a program has its endpoint.
-    ///
-    /// # Panics
-    /// If it has none.
+    /// Returns the address of a program's endpoint.
     pub fn metrics_address(&self, program: &str) -> SocketAddr {
         let config = cairn_runtime::config::load(&self.config(program)).expect("configuration");
         config.metrics.expect("the program has an endpoint")
     }
 
-    /// All that a program tells at its endpoint, with the head of the answer.
-    ///
-    /// # Panics
-    /// If the program has no endpoint, or does not answer.
+    /// Returns all metrics of a program.
     pub fn metrics(&self, program: &str) -> String {
-        let address = self.metrics_address(program);
-        let mut stream = TcpStream::connect(address).expect("the endpoint listens");
-        stream.set_read_timeout(Some(BOUND)).expect("a timeout can be set");
-        write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").expect("request");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("answer");
-        answer
+        metrics(self.metrics_address(program))
     }
 }

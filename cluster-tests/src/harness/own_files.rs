@@ -3,9 +3,8 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
 
-use cairn_runtime::config;
+use cairn_runtime::{config, mount_table};
 use rustix::fs::{FileType, Mode, makedev, mknodat};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, unmount};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
@@ -33,12 +32,13 @@ impl OwnFiles {
         unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.expect("mounts of its own need root");
         mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).expect("private mounts");
         // Copies of other tests' mounts would keep those file systems and their caches alive after they are unmounted.
-        let table = fs::read_to_string("/proc/thread-self/mountinfo").expect("mountinfo");
-        let of_tests = [" - fuse", " - tmpfs cairn-small-disk ", " - tmpfs cairn-thin-disk "];
-        let temporary = format!(" {}/", std::env::temp_dir().display());
-        let is_thin_disk = |line: &str| line.contains(" - ext4 /dev/loop") && line.contains(&temporary);
-        for line in table.lines().filter(|line| of_tests.iter().any(|kind| line.contains(kind)) || is_thin_disk(line)) {
-            let _ = unmount(line.split(' ').nth(4).expect("a path"), UnmountFlags::DETACH);
+        for other in mount_table::all().expect("the mount table") {
+            let source = other.source.to_string_lossy();
+            let is_loop = other.kind == "ext4" && source.starts_with("/dev/loop");
+            let is_disk = matches!(&*source, "cairn-small-disk" | "cairn-thin-disk");
+            if other.kind.starts_with("fuse") || is_disk || (is_loop && other.path.starts_with(std::env::temp_dir())) {
+                let _ = unmount(&other.path, UnmountFlags::DETACH);
+            }
         }
         let folder = tempfile::Builder::new().prefix("cairn-files-").tempdir().expect("temporary folder");
         let own = Self { folder };
@@ -101,10 +101,4 @@ impl Drop for OwnFiles {
     fn drop(&mut self) {
         let _ = unmount(self.folder.path(), UnmountFlags::DETACH);
     }
-}
-
-/// Runs a command, and answers its exit status and all that it said.
-pub fn said(command: &mut Command) -> (i32, String) {
-    let Output { status, stdout, stderr } = command.output().expect("the program is installed");
-    (status.code().expect("no signal"), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::wait::wait_for;
+use super::wait::wait_until;
 
 /// Rest between two operations, so that the meter is no load.
 const REST: Duration = Duration::from_millis(5);
@@ -47,8 +47,8 @@ impl PauseMeter {
     pub fn wait_for_operations(&self, count: u64) {
         let done = || self.operations.load(Ordering::Relaxed);
         let target = done() + count;
-        wait_for(&format!("{count} operations of the pause meter"), Duration::from_secs(120), || {
-            (done() >= target || self.thread.is_finished()).then_some(())
+        wait_until(&format!("{count} operations of the pause meter"), Duration::from_secs(120), || {
+            done() >= target || self.thread.is_finished()
         });
     }
 

@@ -1,15 +1,18 @@
 //! Processes of a cluster, by number: whether they live, and their end.
 
 use std::fs;
-use std::path::Path;
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use cairn_runtime::mount_table;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::wait::wait_for;
+use super::wait::{wait_for, wait_until};
 
 /// Longest time that a killed process takes to go.
 const DEATH: Duration = Duration::from_secs(60);
@@ -45,6 +48,48 @@ pub(super) fn kill(pid: i32) {
     signal(pid, Signal::KILL);
 }
 
+/// A child process that is killed when this value is dropped.
+#[derive(Debug)]
+pub struct Running(pub Child);
+
+impl Running {
+    /// Starts a command.
+    #[track_caller]
+    pub fn start(command: &mut Command) -> Self {
+        Self(command.spawn().expect("the program starts"))
+    }
+
+    /// Returns the process ID.
+    pub fn pid(&self) -> i32 {
+        self.id() as i32
+    }
+
+    /// Waits until the process has exited.
+    pub fn exit(&mut self, bound: Duration) -> ExitStatus {
+        wait_for(&format!("the exit of process {}", self.id()), bound, || self.try_wait().expect("a child process"))
+    }
+}
+
+impl Deref for Running {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        &self.0
+    }
+}
+
+impl DerefMut for Running {
+    fn deref_mut(&mut self) -> &mut Child {
+        &mut self.0
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.kill().and_then(|()| self.wait());
+    }
+}
+
 /// A process that is stopped (SIGSTOP), until this is dropped.
 #[derive(Debug)]
 pub struct Stopped(i32);
@@ -54,7 +99,7 @@ impl Stopped {
     /// other threads can still serve requests.
     pub fn new(pid: i32) -> Self {
         signal(pid, Signal::STOP);
-        wait_for("the process to stop", DEATH, || has_stopped(pid).then_some(()));
+        wait_until("the process to stop", DEATH, || has_stopped(pid));
         Self(pid)
     }
 }
@@ -98,15 +143,14 @@ impl Drop for Slowed {
     }
 }
 
-pub(super) fn signal(pid: i32, signal: Signal) {
-    if let Some(pid) = Pid::from_raw(pid) {
-        let _ = kill_process(pid, signal);
-    }
+/// Sends a signal, and returns whether the process exists.
+pub fn signal(pid: i32, signal: Signal) -> bool {
+    Pid::from_raw(pid).is_some_and(|pid| kill_process(pid, signal).is_ok())
 }
 
 /// Waits until a process is gone.
 pub(super) fn wait_dead(pid: i32) {
-    wait_for(&format!("the end of process {pid}"), DEATH, || (!is_alive(pid)).then_some(()));
+    wait_until(&format!("the end of process {pid}"), DEATH, || !is_alive(pid));
     // Ports and file locks are held until the last thread has ended, so the restart of a server depends on that. A
     // client's thread can stay blocked in the kernel for long.
     let is_client = fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "cairn-mount");
@@ -117,16 +161,8 @@ pub(super) fn wait_dead(pid: i32) {
     }
 }
 
-/// Mount points under a folder, innermost first.
-pub(super) fn mounts_under(folder: &Path) -> Vec<String> {
-    let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let prefix = format!("{}/", folder.display());
-    let mut points: Vec<String> = table
-        .lines()
-        .filter_map(|line| line.split(' ').nth(4))
-        .filter(|point| point.starts_with(&prefix))
-        .map(str::to_owned)
-        .collect();
-    points.sort_by_key(|point| std::cmp::Reverse(point.len()));
-    points
+/// Returns the calling thread's mount points at and below a directory, oldest first.
+pub fn mounts_under(directory: &Path) -> Vec<PathBuf> {
+    let points = mount_table::all().expect("the mount table").into_iter().map(|mount| mount.path);
+    points.filter(|point| point.starts_with(directory)).collect()
 }

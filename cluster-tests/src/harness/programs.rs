@@ -1,7 +1,7 @@
 //! Finds the programs under test, the test tools, and other programs that tests use.
 
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Child, Command, Output};
 
 /// The programs that users run.
 const PRODUCT: [&str; 6] = ["cairn-meta", "cairn-chunk", "cairn-mount", "cairn-s3", "cairn-csi", "cairnctl"];
@@ -43,13 +43,23 @@ pub fn program(name: &str) -> PathBuf {
     path
 }
 
-/// Runs a program that has to succeed.
-///
-/// # Panics
-/// If it does not: the message shows what it said.
-pub fn run(command: &mut Command) {
-    let output = command.output().expect("the program is installed");
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+/// Runs a command that must succeed, and returns its standard output.
+#[track_caller]
+pub fn run(command: &mut Command) -> String {
+    let Output { status, stdout, stderr } = command.output().expect("the program is installed");
+    let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    assert!(status.success(), "{command:?} has ended with {status}:\n{stdout}{stderr}");
+    stdout
+}
+
+/// Runs a command, and returns its exit code and all of its output.
+pub fn said(command: &mut Command) -> (i32, String) {
+    let Output { status, stdout, stderr } = command.output().expect("the program is installed");
+    (status.code().expect("no signal"), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+}
+
+pub(super) fn spawn(mut command: Command) -> Child {
+    command.spawn().expect("the program starts")
 }
 
 /// Checks that a program is in `PATH`.

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Mounted file systems in memory.
-pub(super) struct SmallDisks {
+pub struct SmallDisks {
     folders: Vec<PathBuf>,
 }
 
 impl SmallDisks {
     /// Mounts one of `mib` MiB on each of the folders `data/NAME`.
-    pub(super) fn mount(data: &Path, names: &[String], mib: u32) -> Self {
+    pub fn mount(data: &Path, names: &[String], mib: u32) -> Self {
         let mut disks = Self { folders: Vec::new() };
         for name in names {
             let folder = data.join(name);

@@ -70,6 +70,11 @@ impl Status {
             && self.under_replicated == Some(0)
     }
 
+    /// The replicas of blocks on all disks.
+    pub fn blocks(&self) -> u64 {
+        self.nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum()
+    }
+
     /// Blocks that some disk knows to be damaged.
     pub fn damaged_blocks(&self) -> u64 {
         self.nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.damaged_blocks).sum()

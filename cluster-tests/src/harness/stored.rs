@@ -4,15 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::{DevCluster, Shape};
+use super::{DevCluster, Shape, run};
 
 impl DevCluster {
     /// Starts, with the programs of this build, what an archive (`.tar.gz`) of a local cluster's folder holds.
     /// Its first mount goes to this test's mount point.
     pub fn of_archive(archive: &Path, shape: Shape) -> Self {
         Self::on_data(shape, |data, mount| {
-            let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(data).status();
-            assert!(unpacked.expect("tar starts").success(), "{} cannot be unpacked", archive.display());
+            run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(data));
             let file = data.join("cluster.toml");
             let text = fs::read_to_string(&file).expect("the settings of the cluster");
             let mut settings: toml::Table = text.parse().expect("settings are TOML");

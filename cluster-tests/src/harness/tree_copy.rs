@@ -1,11 +1,10 @@
 //! A tree of files that a test copies to the first mount, to compare it with its source later.
 
-use std::fs::File;
 use std::path::PathBuf;
 
 use rand::rngs::StdRng;
 
-use super::DevCluster;
+use super::{DevCluster, sync};
 use crate::oracle::tree;
 
 /// A tree outside of the cluster, and its copy.
@@ -28,8 +27,7 @@ impl DevCluster {
     /// The same, and waits until the cluster is healthy and has all of it on stable storage.
     pub fn store_new_tree(&self, files: usize, rng: &mut StdRng) -> TreeCopy {
         let tree = self.copy_new_tree(files, rng);
-        // fsync of a directory stores all that the mount has in memory.
-        File::open(&tree.copy).expect("open").sync_all().expect("fsync");
+        sync(&tree.copy);
         self.wait_healthy();
         tree
     }

@@ -20,6 +20,11 @@ pub fn wait_for<T>(what: &str, bound: Duration, mut ask: impl FnMut() -> Option<
     }
 }
 
+/// Waits until a condition holds, like [`wait_for`].
+pub fn wait_until(what: &str, bound: Duration, mut holds: impl FnMut() -> bool) {
+    wait_for(what, bound, || holds().then_some(()));
+}
+
 /// Makes the kernel forget cached pages, names and inodes of every file system, as far as it may. This
 /// affects all other tests too, so prefer [`drop_cached_pages`] or a new mount.
 pub fn drop_caches() {

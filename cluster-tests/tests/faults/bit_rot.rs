@@ -7,7 +7,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Flipper, OwnMount, Seed, Stopped, drop_cached_pages, size, wait_for};
+use cairn_cluster_tests::harness::{
+    DevCluster, Flipper, OwnMount, Seed, drop_cached_pages, size, sync, wait_for, wait_until,
+};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 
@@ -20,12 +22,7 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
     let mut rng = seed.rng(0);
     let cluster = DevCluster::start();
     let mount = cluster.mount(1);
-    let far = OwnMount::nearby(
-        &cluster,
-        "far",
-        &cluster.config("mount1"),
-        &["--metrics", "127.0.0.1:0", "--local-files=false"],
-    );
+    let far = OwnMount::with_flags(&cluster, "far", &["--local-files=false"]);
     let mut files: Vec<(PathBuf, Vec<u8>)> = Vec::new();
     let sizes = [(13 << 20) + 7, 5 << 20, 300 << 10, 40_000, 16_385].into_iter().cycle();
     for (number, size) in sizes.take(size("CAIRN_ROT_FILES", (5, 25, 25))).enumerate() {
@@ -33,7 +30,7 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
         rng.fill_bytes(&mut bytes);
         let path = mount.join(format!("file{number}"));
         fs::write(&path, &bytes).expect("write");
-        File::open(&path).and_then(|file| file.sync_all()).expect("fsync");
+        sync(&path);
         let reader = if number % 2 == 0 { &mount } else { far.point() };
         files.push((reader.join(format!("file{number}")), bytes));
     }
@@ -48,9 +45,9 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
         for (path, bytes) in &files {
             check(path, bytes, &name, &mut rng);
         }
-        wait_for("repair", Duration::from_secs(60), || {
+        wait_until("repair", Duration::from_secs(60), || {
             let status = cluster.status();
-            (status.under_replicated == Some(0) && status.damaged_blocks() == 0).then_some(())
+            status.under_replicated == Some(0) && status.damaged_blocks() == 0
         });
         // What no read has met is still wrong; it must not meet the next server's damage.
         flipper.undo().expect("undo");
@@ -69,7 +66,7 @@ fn assert_damage_is_shown(cluster: &DevCluster, damaged: &str, files: &[(PathBuf
     files.iter().for_each(|(path, _)| drop_cached_pages(path));
     let others = cluster.servers().into_iter().filter(|name| name.starts_with("chunk") && name != damaged);
     std::thread::scope(|scope| {
-        let _stopped: Vec<_> = others.map(|name| Stopped::new(cluster.pid(&name).expect("it runs"))).collect();
+        let _stopped: Vec<_> = others.map(|name| cluster.freeze(&name)).collect();
         for (path, bytes) in files {
             scope.spawn(move || check_whole(path, bytes, damaged));
         }

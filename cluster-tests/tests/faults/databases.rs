@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, require_sqlite, run, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, require_sqlite, run, size, wait_until};
 use rand::Rng;
 
 /// Adds rows with the numbers that follow, a transaction each, and prints each once it is committed. With a rollback
@@ -59,7 +59,7 @@ fn committed(printed: &Path) -> usize {
 fn wait_for_transactions(printed: &Path, count: usize) {
     let reported = || committed(printed);
     let target = reported() + count;
-    wait_for(&format!("{count} transactions"), Duration::from_secs(180), || (reported() >= target).then_some(()));
+    wait_until(&format!("{count} transactions"), Duration::from_secs(180), || reported() >= target);
 }
 
 fn end(mut writer: Child) {
@@ -133,12 +133,6 @@ fn check_clones(cluster: &DevCluster, committed: &[usize], recover: impl Fn(&Pat
     }
 }
 
-fn output_of(command: &mut Command) -> String {
-    let output = command.output().expect("the program starts");
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
-}
-
 #[test]
 fn sqlite_recovers_from_a_clone_of_every_snapshot() {
     require_sqlite();
@@ -151,7 +145,7 @@ fn sqlite_recovers_from_a_clone_of_every_snapshot() {
         let committed = snapshots_under_load(&cluster, &printed, &seed);
         end(writer);
         check_clones(&cluster, &committed, |clone| {
-            output_of(&mut python(CHECK, &clone.join("t.db"), &[])).trim().parse().expect("a number")
+            run(&mut python(CHECK, &clone.join("t.db"), &[])).trim().parse().expect("a number")
         });
         fs::remove_dir_all(&directory).expect("remove the database");
     }
@@ -226,6 +220,6 @@ fn postgresql_recovers_from_a_clone_of_every_snapshot() {
         // The file names the process of the original server, whose number may be in use again.
         fs::remove_file(clone.join("postmaster.pid")).expect("the lock file");
         let recovered = Postgres::start(clone, &sockets);
-        output_of(recovered.client().args(["-c", COUNT])).trim().parse().expect("rows without a gap")
+        run(recovered.client().args(["-c", COUNT])).trim().parse().expect("rows without a gap")
     });
 }

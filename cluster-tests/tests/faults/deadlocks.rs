@@ -8,7 +8,7 @@ use std::sync::Barrier;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, SharedMapping, Stopped, size, wait_for};
+use cairn_cluster_tests::harness::{Cases, DevCluster, SharedMapping, size, wait_for};
 use rustix::fs::{FlockOperation, flock};
 
 const MIB: usize = 1 << 20;
@@ -180,7 +180,7 @@ fn second_recall(cluster: &DevCluster, views: &Views) {
     sleep(Duration::from_millis(120));
 
     // The first recalls cannot finish during this short pause, so both clients take over at the same moment.
-    let paused = ["chunk1", "chunk2"].map(|server| Stopped::new(cluster.pid(server).expect("the server runs")));
+    let paused = ["chunk1", "chunk2"].map(|server| cluster.freeze(server));
     let mut calls = vec![after(300, || drop(paused))];
     for side in SIDES {
         let (file, path) = (&files[side][1 - side], views[2].join(name(side)));
@@ -279,7 +279,7 @@ fn waiting_calls_let_unrelated_calls_finish_in_time() {
             thread::Builder::new().stack_size(128 << 10).spawn_scoped(scope, stat).expect("a thread");
         }
         held.write_all_at(b"buffered", 0).expect("write");
-        let _paused = Stopped::new(cluster.pid("mount2").expect("the client runs"));
+        let _paused = cluster.freeze("mount2");
         let paused_at = Instant::now();
         start.wait();
         sleep(PAUSE / 4);

@@ -5,7 +5,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_until};
 use cairn_cluster_tests::oracle::journal::Journal;
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -39,9 +39,7 @@ fn rounds(what: &str, rounds: usize, power_loss: bool) {
             }
             // The writers end only with the kill, so it must happen even if the wait fails.
             let waited = catch_unwind(AssertUnwindSafe(|| {
-                wait_for("the first fsyncs", Duration::from_secs(60), || {
-                    (successful_fsyncs(&cluster) >= enough).then_some(())
-                });
+                wait_until("the first fsyncs", Duration::from_secs(60), || successful_fsyncs(&cluster) >= enough);
             }));
             std::thread::sleep(delay);
             cluster.kill9_all(&order);

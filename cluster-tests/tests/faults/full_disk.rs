@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, sync, wait_until};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -129,10 +129,10 @@ fn space_is_told(mount: &Path, mut rng: StdRng) {
     let mut bytes = vec![0; BYTES as usize];
     rng.fill(&mut bytes[..]);
     fs::write(&path, &bytes).expect("write");
-    File::open(&path).expect("open").sync_all().expect("fsync");
-    wait_for("df to tell what a file takes", BOUND, || {
+    sync(&path);
+    wait_until("df to tell what a file takes", BOUND, || {
         let taken = before.saturating_sub(available(mount));
-        (BYTES..BYTES + BYTES / 8).contains(&taken).then_some(())
+        (BYTES..BYTES + BYTES / 8).contains(&taken)
     });
 }
 
@@ -158,13 +158,13 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     let bytes: usize = written.iter().flat_map(|(_, w)| &w.files).map(|model| model.bytes.len()).sum();
     eprintln!("{} MiB in files, refused writes: {refused:?}", bytes >> 20);
     assert!(refused.iter().all(|refused| *refused >= REFUSALS), "the disks were never full: {refused:?}");
-    wait_for("the leader to say that the disks are full", BOUND, || {
-        cluster.status().write_reserve.is_some_and(|reserve| reserve.full).then_some(())
+    wait_until("the leader to say that the disks are full", BOUND, || {
+        cluster.status().write_reserve.is_some_and(|reserve| reserve.full)
     });
     let status = cluster.administer(&["status"]);
     assert!(status.contains(" of chunk") && status.contains(" full: writes are slow"), "no disk is named: {status}");
     // The leader says so when two of the disks have reported that they are full, but `df` counts the third one too.
-    wait_for("df to show less than 2 MiB on full disks", BOUND, || (available(&mounts[0]) < 2 << 20).then_some(()));
+    wait_until("df to show less than 2 MiB on full disks", BOUND, || available(&mounts[0]) < 2 << 20);
     let source = cluster.outside().join("source");
     fs::write(&source, vec![7; 700_000]).expect("source");
     copies(&source, &mounts[0], &mounts[1]);
@@ -190,7 +190,7 @@ fn one_full_disk_stops_buffering_only_while_it_is_needed_and_has_no_reserve() {
     let cluster = DevCluster::with_shape(Shape { meta: 1, replicas: 1, disk_mib: Some(DISK_MIB), ..Shape::STANDARD });
     let budget_becomes = |what: &str, expected: std::ops::RangeInclusive<u64>| {
         let budget = || cluster.counter("meta1", "cairn_write_reserve_budget_bytes", "") as u64;
-        wait_for(what, BOUND, || expected.contains(&budget()).then_some(()));
+        wait_until(what, BOUND, || expected.contains(&budget()));
     };
     let disk = cluster.data().join("chunk3");
     let leave_free = |mib: u64| {
@@ -203,7 +203,7 @@ fn one_full_disk_stops_buffering_only_while_it_is_needed_and_has_no_reserve() {
         let (path, mut bytes) = (cluster.mount(1).join(name), vec![0; 100_000]);
         rng.fill(&mut bytes[..]);
         fs::write(&path, &bytes).expect("write");
-        File::open(&path).expect("open").sync_all().expect("fsync");
+        sync(&path);
         (path, bytes)
     };
     let mut files: Vec<_> = (0..40).map(|number| write(format!("before{number}"))).collect();

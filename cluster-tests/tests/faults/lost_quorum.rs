@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, is_alive, program, said, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, is_alive, program, run, said, wait_for, wait_until};
 
 /// The call timeout of the mount under test, and what a busy machine may add. A call that waits twice exceeds their sum.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -68,7 +68,7 @@ fn calls_time_out_unmount_returns_and_work_goes_on() {
         eprintln!("umount without a quorum: {status} after {:?}", start.elapsed());
         assert!(start.elapsed() < Duration::from_secs(5), "umount took {:?}", start.elapsed());
         assert!(status.success());
-        wait_for("the end of the mount's process", Duration::from_secs(15), || (!is_alive(pid)).then_some(()));
+        wait_until("the end of the mount's process", Duration::from_secs(15), || !is_alive(pid));
         for (what, thread) in running {
             let (result, took) = thread.join().expect("the call does not panic");
             eprintln!("{what} without a quorum: {result:?} after {took:?}");
@@ -146,9 +146,7 @@ fn the_last_server_goes_on_alone_if_somebody_decides_it() {
     let bytes = wait_for("the file", Duration::from_secs(90), || fs::read(&file).ok());
     assert_eq!(bytes, vec![5; 700_000]);
     fs::write(mount.join("new"), "still works").expect("write");
-    let mut listed = Command::new(program("cairnctl"));
-    let listed = listed.args(["node", "list", "--data"]).arg(cluster.data()).output().expect("it starts");
-    let listed = String::from_utf8(listed.stdout).expect("text");
+    let listed = run(&mut cluster.command(&["node", "list"]));
     assert!(listed.contains(&left) && lost.iter().all(|name| !listed.contains(name.as_str())), "{listed}");
 }
 

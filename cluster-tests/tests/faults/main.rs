@@ -3,7 +3,6 @@
 mod bit_rot;
 mod databases;
 mod deadlocks;
-mod failed_writeback;
 mod fsync_survives_kill;
 mod full_disk;
 mod kill_during_copy;

@@ -4,40 +4,23 @@
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::power_loss::{Control, Loss};
+use cairn_cluster_tests::harness::{PowerLossHost, names, sync};
+use cairn_cluster_tests::power_loss::Loss;
 
 /// A mounted layer in a process of its own.
 struct Mounted {
+    host: PowerLossHost,
     folder: tempfile::TempDir,
-    process: Child,
-    control: Control,
 }
 
 impl Mounted {
     fn new() -> Self {
         let folder = tempfile::tempdir().expect("temporary folder");
-        let (backing, mount, socket) =
-            (folder.path().join("backing"), folder.path().join("mount"), folder.path().join("control"));
-        fs::create_dir_all(&backing).expect("backing folder");
-        fs::create_dir_all(&mount).expect("mount point");
-        let process = Command::new(env!("CARGO_BIN_EXE_cairn-power-loss"))
-            .args(["mount", "--control"])
-            .arg(&socket)
-            .arg("--layer")
-            .arg(format!("{}={}", backing.display(), mount.display()))
-            .stdin(Stdio::piped())
-            .spawn()
-            .expect("cairn-power-loss starts");
-        let start = Instant::now();
-        while !socket.exists() {
-            assert!(start.elapsed() < Duration::from_secs(60), "cairn-power-loss does not answer");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Self { control: Control::new(&socket), folder, process }
+        Self { host: PowerLossHost::start(folder.path(), &folder.path().join("backing"), &["mount"]), folder }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -50,17 +33,13 @@ impl Mounted {
     }
 
     fn lose_power(&self, seed: u64) -> Loss {
-        self.control.lose_power(seed).expect("the layer answers")
+        self.host.lose_power(seed)
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        drop(self.process.stdin.take());
-        let status = self.process.wait().expect("cairn-power-loss ends");
-        if !std::thread::panicking() {
-            assert!(status.success(), "cairn-power-loss ended with {status}");
-        }
+        assert!(self.host.stop() || std::thread::panicking(), "cairn-power-loss has failed");
     }
 }
 
@@ -69,19 +48,6 @@ impl Drop for Mounted {
 fn seed_that_keeps_nothing() -> u64 {
     use rand::{Rng, SeedableRng};
     (0..).find(|seed| rand::rngs::StdRng::seed_from_u64(*seed).random_range(0..6) == 0).expect("there are many")
-}
-
-fn sync(path: &Path) {
-    File::open(path).and_then(|file| file.sync_all()).expect("fsync");
-}
-
-fn names(path: &Path) -> Vec<String> {
-    let mut names: Vec<String> = fs::read_dir(path)
-        .expect("readdir")
-        .map(|entry| entry.expect("entry").file_name().into_string().expect("UTF-8"))
-        .collect();
-    names.sort();
-    names
 }
 
 #[test]
@@ -97,7 +63,7 @@ fn synced_bytes_survive_and_unsynced_bytes_go() {
     let loss = layer.lose_all();
     assert_eq!((loss.bytes_kept, loss.bytes_lost), (0, 10_000));
     assert_eq!(fs::read(&path).expect("the name was synced with the file"), [1; 10_000]);
-    assert_eq!(fs::read(layer.folder.path().join("backing/durable/file")).expect("backing"), [1; 10_000]);
+    assert_eq!(fs::read(layer.folder.path().join("backing/mount/durable/file")).expect("backing"), [1; 10_000]);
     assert!(file.write_all(b"more").is_err(), "a handle from before the loss is dead");
 }
 
@@ -236,7 +202,7 @@ fn a_failed_fsync_leaves_clean_pages_that_the_disk_never_got() {
     file.write_all(&[1; 10_000]).expect("write");
     file.sync_all().expect("fsync");
     file.write_all(&[2; 10_000]).expect("write");
-    layer.control.fail_syncs(1).expect("the layer answers");
+    layer.host.control.fail_syncs(1).expect("the layer answers");
     assert_eq!(file.sync_data().expect_err("it fails").raw_os_error(), Some(libc::EIO));
     file.sync_data().expect("the next one has nothing to write");
     drop(file);
@@ -256,7 +222,7 @@ fn small_files_are_durable_after_a_failed_sync_and_a_retry() {
     let layer = Mounted::new();
     let (old, new) = (layer.path("old"), layer.path("folder/new"));
     let twice = |step: &dyn Fn() -> Result<(), durable_file::DurableFileError>| {
-        layer.control.fail_syncs(1).expect("the layer answers");
+        layer.host.control.fail_syncs(1).expect("the layer answers");
         assert!(step().is_err(), "the sync failed");
         step().expect("the disk works again");
         layer.lose_all();

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_until};
 use cairn_cluster_tests::oracle::tree;
 use cairn_runtime::config;
 
@@ -18,8 +18,8 @@ fn disks_that_are_replaced_in_turn_cost_nothing() {
     let tree = cluster.store_new_tree(size("CAIRN_REFILL_FILES", (150, 2_000)), &mut seed.rng(0));
     for name in ["chunk1", "chunk2", "chunk3"] {
         replace_disk(&cluster, name);
-        wait_for("every block to have its copies", REFILL, || {
-            cluster.try_status().is_some_and(|status| status.under_replicated == Some(0)).then_some(())
+        wait_until("every block to have its copies", REFILL, || {
+            cluster.try_status().is_some_and(|status| status.under_replicated == Some(0))
         });
     }
     // A mount that has nothing in memory.

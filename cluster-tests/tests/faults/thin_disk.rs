@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, ThinDisk, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, ThinDisk, wait_until};
 use cairn_runtime::page_cache;
 use rand::RngCore;
 
@@ -65,9 +65,7 @@ fn a_file_that_fsync_acknowledged_is_there_after_its_disk_ran_out_and_was_extend
             file.write_all(&bytes)?;
             file.sync_all()
         });
-        wait_for("the disk to run out", Duration::from_secs(60), || {
-            cluster.log("chunk1").contains("disk failed").then_some(())
-        });
+        wait_until("the disk to run out", Duration::from_secs(60), || cluster.log("chunk1").contains("disk failed"));
         disk.extend(EXTENDED_MIB);
         cluster.kill9("chunk1");
         cluster.up();

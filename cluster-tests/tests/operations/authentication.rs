@@ -29,8 +29,7 @@ struct SecuredCluster {
 impl SecuredCluster {
     fn new() -> Self {
         let cluster = DevCluster::start();
-        let pki = cluster.data().join("pki");
-        let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("authority");
+        let authority = cluster.authority();
         let servers = cluster
             .servers()
             .iter()

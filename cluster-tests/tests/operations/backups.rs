@@ -1,12 +1,12 @@
 //! All metadata servers are lost with their disks, and a backup brings back what the cluster had when it was made, also
 //! what was deleted and moved since.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, program, said, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, program, said, sync, wait_for, wait_until};
 use cairn_cluster_tests::oracle::tree;
 
 /// Blocks that no owner has are looked for on all disks, one after another.
@@ -27,21 +27,6 @@ fn cairnctl(arguments: &[&str], more: &[&Path]) -> String {
     try_cairnctl(arguments, more).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
 }
 
-/// Blocks on all disks, copies included.
-fn blocks(cluster: &DevCluster) -> u64 {
-    cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum()
-}
-
-/// All metadata servers lose their disks, and the first of them is restored from the backup.
-fn lose_metadata(cluster: &DevCluster, backup: &Path) {
-    let lost = ["meta1", "meta2", "meta3"].map(str::to_owned);
-    cluster.kill9_all(&lost);
-    lost.iter().for_each(|name| fs::remove_dir_all(cluster.data().join(name)).expect("a disk is lost"));
-    let said = cairnctl(&["meta", "restore", "--config"], &[&cluster.config("meta1"), backup]);
-    assert!(said.contains("meta1 has the metadata of the backup made at"), "{said}");
-    cluster.prepare_start("meta1").go();
-}
-
 #[test]
 fn a_backup_brings_back_what_was_deleted_and_moved() {
     let cluster = DevCluster::with_shape(Shape { chunk: 4, ..Shape::STANDARD });
@@ -49,21 +34,22 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     let (mount, data, backup) = (cluster.mount(1), cluster.data(), cluster.outside().join("metadata"));
     let said = cairnctl(&["meta", "backup", "--data"], &[data, &backup]);
     assert!(said.contains("contains the metadata as of"), "{said}");
-    let listed = cairnctl(&["meta", "backups", "--json", "--data"], &[data]);
-    let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
+    let listed = cluster.json(&["meta", "backups"]);
     assert_eq!((&listed[0]["backup"], &listed[0]["complete"]), (&1.into(), &true.into()), "{listed}");
 
-    let stored = blocks(&cluster);
+    let stored = cluster.status().blocks();
     fs::remove_dir_all(&tree.copy).expect("rm -r");
     fs::write(mount.join("later"), vec![7; 300_000]).expect("write");
     // Its blocks go to the others, and what is kept for the backup goes with them.
     cairnctl(&["node", "drain", "--wait", "chunk1", "--data"], &[data]);
     std::thread::sleep(DELETED_SOON);
     // Some were nobody's already.
-    assert!(blocks(&cluster) > stored / 2, "{} blocks of {stored} are left", blocks(&cluster));
+    assert!(cluster.status().blocks() > stored / 2, "{} blocks of {stored} are left", cluster.status().blocks());
 
-    lose_metadata(&cluster, &backup);
-    wait_for("the files", FOUND_WITHIN, || tree::differences(&tree.source, &tree.copy).is_empty().then_some(()));
+    cluster.lose_metadata();
+    let said = cluster.restore_metadata(&backup);
+    assert!(said.contains("meta1 has the metadata of the backup made at"), "{said}");
+    wait_until("the files", FOUND_WITHIN, || tree::differences(&tree.source, &tree.copy).is_empty());
     assert!(!mount.join("later").exists(), "it was made after the backup");
     fs::write(mount.join("new"), "still works").expect("write");
 
@@ -72,7 +58,7 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     fs::remove_file(mount.join("new")).expect("rm");
     // The inventory finds the rest minutes later: what was written after the backup, and the copies that the drain made on
     // disks that own nothing of them by the backup's table. These are at most one for each three that were stored.
-    wait_for("the space", DELETED_WITHIN, || (blocks(&cluster) < stored / 2).then_some(()));
+    wait_until("the space", DELETED_WITHIN, || cluster.status().blocks() < stored / 2);
 }
 
 #[test]
@@ -82,7 +68,7 @@ fn a_backup_passes_through_pipes() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let file = cluster.mount(1).join("payroll");
     fs::write(&file, "content").expect("write");
-    File::open(&file).and_then(|file| file.sync_all()).expect("fsync");
+    sync(&file);
     let shell = |script: &str| {
         let mut command = Command::new("bash");
         command.args(["-o", "pipefail", "-c", script]).current_dir(cluster.outside()).env("LC_ALL", "C");
@@ -106,8 +92,7 @@ fn a_backup_passes_through_pipes() {
     assert!(code == 0 && text.contains("to standard output"), "{text}");
     assert_eq!(complete(), 1);
 
-    cluster.kill9("meta1");
-    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
+    cluster.lose_metadata();
     let (code, text) = shell(&format!("head -c -1 scrambled | {SCRAMBLE} | {restore}"));
     assert!(code != 0 && text.contains("it is truncated"), "{text}");
     let (code, text) = shell(&format!("{SCRAMBLE} <scrambled | {restore}"));
@@ -121,7 +106,7 @@ fn what_cannot_be_restored_is_refused_and_does_no_harm() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (file, data) = (cluster.mount(1).join("file"), cluster.data());
     fs::write(&file, "content").expect("write");
-    File::open(&file).and_then(|file| file.sync_all()).expect("fsync");
+    sync(&file);
     let [backup, damaged] = ["metadata", "damaged"].map(|name| cluster.outside().join(name));
     cairnctl(&["meta", "backup", "--data"], &[data, &backup]);
     let again = try_cairnctl(&["meta", "backup", "--data"], &[data, &backup]).expect_err("it is there");

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{BootedMachine, OwnFiles, own_loopback, program, wait_for};
+use cairn_cluster_tests::harness::{BootedMachine, OwnFiles, own_loopback, program, wait_until};
 
 use crate::machines::BOUND;
 use crate::mount_command::must;
@@ -48,7 +48,7 @@ impl Machine {
 
     /// Waits for a condition. `check` succeeds once the condition holds, and must change nothing.
     fn wait_until(&self, condition: &str, check: &str) {
-        wait_for(condition, BOUND, || (self.run(check).0 == 0).then_some(()));
+        wait_until(condition, BOUND, || self.run(check).0 == 0);
     }
 
     fn assert_protected(&self) {
@@ -79,7 +79,7 @@ fn a_shutdown_loses_nothing_and_the_mount_point_is_never_a_writable_local_direct
     machine.must("cairnctl join --name a --mount /mnt/unit </run/token");
     machine.must("systemctl start application");
     machine.run("systemctl poweroff");
-    wait_for("the machine to be off", 2 * BOUND, || (machine.0.run(&["true"]).0 == -1).then_some(()));
+    wait_until("the machine to be off", 2 * BOUND, || machine.0.run(&["true"]).0 == -1);
     drop(machine);
 
     // No unit is enabled at this boot, so the client can start before its cluster.

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, wait_for, wait_until};
 use rand::Rng;
 use serde_json::Value;
 
@@ -15,11 +15,7 @@ const FILE_BYTES: usize = 1 << 20;
 const PAGE: usize = 4096;
 
 fn defrag(cluster: &DevCluster, flags: &[&str]) -> Value {
-    serde_json::from_str(&cluster.administer(&[&["defrag", "--json"], flags].concat())).expect("JSON")
-}
-
-fn replicas(cluster: &DevCluster) -> u64 {
-    cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum()
+    cluster.json(&[&["defrag"], flags].concat())
 }
 
 #[test]
@@ -61,12 +57,12 @@ fn cut_and_overwritten_files_take_only_the_space_of_their_data() {
     let before: Vec<_> = (0..=CUT_FILES).map(shown_by_other).collect();
 
     assert_eq!(defrag(&cluster, &["--on"])["enabled"], true);
-    wait_for("one block for each file", BOUND, || {
-        (defrag(&cluster, &[])["queued"] == 0 && replicas(&cluster) == 3 * (CUT_FILES + 1)).then_some(())
+    wait_until("one block for each file", BOUND, || {
+        defrag(&cluster, &[])["queued"] == 0 && cluster.status().blocks() == 3 * (CUT_FILES + 1)
     });
     let live = 3 * (FILE_BYTES as u64 + CUT_FILES * 100);
     wait_for("the space of the old blocks", BOUND, || {
-        let status: Value = serde_json::from_str(&cluster.administer(&["status", "--json"])).expect("JSON");
+        let status = cluster.json(&["status"]);
         (live..=live * 5 / 4).contains(&status["space"]["live_bytes"].as_u64()?).then_some(())
     });
     let done = &defrag(&cluster, &[])["done"];

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, size, wait_until};
 use cairn_cluster_tests::oracle::tree;
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ const DRAIN: Duration = Duration::from_secs(240);
 
 /// What `status` says of a server.
 fn node(cluster: &DevCluster, name: &str) -> Option<Value> {
-    let status: Value = serde_json::from_str(&cluster.administer(&["status", "--json"])).expect("JSON");
+    let status = cluster.json(&["status"]);
     status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == name).cloned()
 }
 
@@ -40,12 +40,8 @@ fn a_chunk_server_is_drained_and_removed_under_programs() {
     let said = cluster.administer(&["node", "drain", "--wait", "chunk1"]);
     assert!(said.contains("drained: chunk1"), "{said}");
     assert_eq!(node(&cluster, "chunk1").expect("chunk1")["drain"]["state"], "drained");
-    wait_for("all copies", DRAIN, || {
-        cluster
-            .command(&["node", "remove", "chunk1"])
-            .output()
-            .is_ok_and(|output| output.status.success())
-            .then_some(())
+    wait_until("all copies", DRAIN, || {
+        cluster.command(&["node", "remove", "chunk1"]).output().is_ok_and(|output| output.status.success())
     });
     assert!(node(&cluster, "chunk1").is_none(), "it is gone");
     let pauses = meter.stop();
@@ -53,8 +49,8 @@ fn a_chunk_server_is_drained_and_removed_under_programs() {
 
     // It stays out with what it has.
     cluster.prepare_start("chunk1").go();
-    wait_for("chunk1 to be refused", Duration::from_secs(30), || {
-        cluster.log("chunk1").contains("was removed from this cluster").then_some(())
+    wait_until("chunk1 to be refused", Duration::from_secs(30), || {
+        cluster.log("chunk1").contains("was removed from this cluster")
     });
     cluster.kill9("chunk1");
     assert!(node(&cluster, "chunk1").is_none(), "it is not taken in");

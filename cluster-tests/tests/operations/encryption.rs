@@ -6,16 +6,16 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, symlink};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
-use cairn_chunk::identity::DataDirectory;
-use cairn_cluster_tests::harness::{DevCluster, EncryptedDisk, OwnFiles, Policy, Shape, program, run, said, wait_for};
-use cairn_proto::ids::{ClusterId, Incarnation};
+use cairn_cluster_tests::harness::{
+    DevCluster, EncryptedDisk, OwnFiles, Policy, Running, Shape, program, run, said, signal, wait_for,
+};
+use cairn_proto::ids::Incarnation;
 use cairn_runtime::config;
-use cairn_runtime::locked_storage::Locked;
 use rustix::fs::{SeekFrom, seek};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 const BOUND: Duration = Duration::from_secs(60);
 const NAME: &str = "marker-in-a-file-name";
@@ -67,14 +67,12 @@ fn markers_in(image: &Path) -> BTreeSet<&'static str> {
 
 /// Lists everything below a directory, with the sizes and the times of the last change.
 fn listing(directory: &Path) -> String {
-    let (status, text) = said(Command::new("find").arg(directory).args(["-printf", "%p %s %m %C@\n"]));
-    assert_eq!(status, 0, "{text}");
-    text
+    run(Command::new("find").arg(directory).args(["-printf", "%p %s %m %C@\n"]))
 }
 
 /// A server with a stand-in for the service manager. It is killed when dropped.
 struct Server {
-    process: Child,
+    process: Running,
     manager: UnixDatagram,
     log: PathBuf,
 }
@@ -87,7 +85,7 @@ impl Server {
         manager.set_nonblocking(true).unwrap();
         let mut command = Command::new(program(program_name));
         command.arg("--config").arg(cluster.config(name)).env("NOTIFY_SOCKET", socket);
-        let process = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
+        let process = Running::start(command.stderr(File::create(&log).unwrap()));
         fs::write(cluster.data().join(format!("run/{name}.pid")), format!("{}\n", process.id())).unwrap();
         Self { process, manager, log }
     }
@@ -117,15 +115,8 @@ impl Server {
     }
 
     fn stop(mut self) {
-        kill_process(Pid::from_child(&self.process), Signal::TERM).unwrap();
-        assert!(wait_for("the server to stop", BOUND, || self.process.try_wait().unwrap()).success());
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        assert!(signal(self.process.pid(), Signal::TERM));
+        assert!(self.process.exit(BOUND).success());
     }
 }
 
@@ -197,16 +188,4 @@ fn encrypted_directories_show_nothing_and_servers_wait_for_them() {
     }
     meta.stop();
     chunk.stop();
-}
-
-#[test]
-fn a_chunk_server_waits_for_a_new_disk_to_be_mounted_but_not_for_one_that_may_have_died() {
-    let own = OwnFiles::with_helpers();
-    let (data, disks) = (own.path("data"), [own.path("volumes/used"), own.path("volumes/new")]);
-    drop(DataDirectory::open(&data, &disks[..1], ClusterId::random(), "chunk1").unwrap());
-    fs::remove_dir_all(&disks[0]).unwrap();
-    fs::write("/etc/fstab", format!("/dev/mapper/cairn {} ext4 nofail\n", own.path("volumes").display())).unwrap();
-    assert_eq!(DataDirectory::check_unlocked(&data, &disks[..1]), Ok(()));
-    let expected = Locked::NotMounted { directory: disks[1].clone(), mount_point: own.path("volumes") };
-    assert_eq!(DataDirectory::check_unlocked(&data, &disks), Err(expected));
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, wait_for, wait_until};
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::Value;
@@ -37,14 +37,13 @@ fn assert_files(folder: &Path, written: &[Vec<u8>]) {
 }
 
 fn listed(cluster: &DevCluster) -> Value {
-    serde_json::from_str(&cluster.administer(&["replicas", "list", "--json"])).expect("JSON")
+    cluster.json(&["replicas", "list"])
 }
 
 /// Waits until all disks together hold so many.
 fn until_copies(cluster: &DevCluster, copies: u64) {
-    let count = || cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum::<u64>();
-    wait_for(&format!("{copies} copies"), BOUND, || {
-        (count() == copies && listed(cluster)["pending"] == 0).then_some(())
+    wait_until(&format!("{copies} copies"), BOUND, || {
+        cluster.status().blocks() == copies && listed(cluster)["pending"] == 0
     });
 }
 
@@ -109,7 +108,7 @@ fn a_folder_with_two_copies_does_without_a_server_and_heals() {
 
     fs::remove_dir_all(cluster.data().join("chunk2")).expect("wipe it");
     cluster.up();
-    wait_for("the conversion", BOUND, || (listed(&cluster)["pending"] == 0).then_some(()));
+    wait_until("the conversion", BOUND, || listed(&cluster)["pending"] == 0);
     cluster.wait_healthy();
     let other = cluster.add_mount();
     cluster.kill9("chunk1");

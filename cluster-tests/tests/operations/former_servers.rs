@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, said, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, said, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -23,7 +23,7 @@ fn restore(cluster: &DevCluster, backup: &Path, access_list: Option<&Path>) {
 }
 
 fn until_status_says(cluster: &DevCluster, text: &str) {
-    wait_for(text, LIMIT, || said(&mut cluster.command(&["status"])).1.contains(text).then_some(()));
+    wait_until(text, LIMIT, || said(&mut cluster.command(&["status"])).1.contains(text));
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn former_servers_serve_nobody_and_stop_when_they_reach_the_restored_one() {
 
     cluster.prepare_start("meta1").go();
     for name in ["meta2", "meta3"] {
-        wait_for("a former server to stop", LIMIT, || cluster.pid(name).is_none().then_some(()));
+        wait_until("a former server to stop", LIMIT, || cluster.pid(name).is_none());
         let (code, text) = said(Command::new(program("cairn-meta")).arg("--config").arg(cluster.config(name)));
         assert!(code == 78 && text.contains("was superseded") && text.contains("meta1"), "{code}: {text}");
     }

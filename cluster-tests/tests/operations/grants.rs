@@ -5,12 +5,12 @@ use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program, wait_for};
-use cairn_net::identity::{ClusterAuthority, Identity};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, sync, wait_for, wait_until};
+use cairn_net::identity::Identity;
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{TransportError, request};
 use cairn_proto::clock::Timestamp;
@@ -28,28 +28,6 @@ use cairn_runtime::config;
 const BOUND: Duration = Duration::from_secs(60);
 /// A stolen key is worthless a second after it was revoked; a busy machine may take longer.
 const WORTHLESS: Duration = Duration::from_secs(10);
-
-/// Says something with `cairnctl` that must succeed.
-fn control(cluster: &DevCluster, command: &[&str], more: &[&str]) -> String {
-    let mut cairnctl = Command::new(program("cairnctl"));
-    let output = cairnctl.args(command).arg("--data").arg(cluster.data()).args(more).output().expect("it starts");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{command:?} {more:?}: {text}");
-    text
-}
-
-/// The configuration of a mount with a certificate of its own.
-fn issue(cluster: &DevCluster, name: &str) -> PathBuf {
-    let pki = cluster.data().join("pki");
-    let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("authority");
-    let mut config = config::load(&cluster.config("mount1")).expect("configuration");
-    let folder = cluster.outside().join(format!("{name}-pki"));
-    config.identity = authority.issue_into(&folder, cairn_proto::protocol::Role::Mount, name).expect("identity");
-    (config.name, config.metrics) = (name.to_owned(), None);
-    let path = cluster.outside().join(format!("{name}.toml"));
-    fs::write(&path, config.to_toml().expect("TOML")).expect("write");
-    path
-}
 
 /// Asks the servers directly, with a session.
 struct Client {
@@ -175,9 +153,9 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
     for file in ["teams/one/file", "secret/file", "secret/moves"] {
         fs::write(all.join(file), file).expect("write");
     }
-    let guest = issue(&cluster, "guest");
-    control(&cluster, &["grant", "add", "--unused"], &["guest", "--folder", "/teams/one"]);
-    assert!(control(&cluster, &["grant", "list"], &[]).contains("guest  /teams/one"));
+    let guest = cluster.issue("guest");
+    cluster.administer(&["grant", "add", "--unused", "guest", "--folder", "/teams/one"]);
+    assert!(cluster.administer(&["grant", "list"]).contains("guest  /teams/one"));
 
     let mount = OwnMount::nearby(&cluster, "guest-mount", &guest, &[]);
     let (root, shown) = (mount.point(), all.join("teams/one"));
@@ -188,7 +166,7 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
     assert_eq!(fs::metadata(root).expect("stat").ino(), 1);
     assert_eq!(fs::read(root.join("file")).expect("read"), b"teams/one/file");
     fs::write(root.join("deep/new"), b"of the guest").expect("write");
-    File::open(root.join("deep/new")).expect("open").sync_all().expect("fsync");
+    sync(root.join("deep/new"));
     fs::hard_link(root.join("deep/new"), root.join("second")).expect("link");
     fs::rename(root.join("second"), root.join("deep/renamed")).expect("rename");
     assert_eq!(fs::read(shown.join("deep/renamed")).expect("read"), b"of the guest");
@@ -230,7 +208,7 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
     client.is_refused(attributes(client.session, deep)).await;
 
     // A session is its certificate's.
-    let other = Client::open(&issue(&cluster, "other")).await;
+    let other = Client::open(&cluster.issue("other")).await;
     other.is_refused(MetadataRequest::CloseSession { session: client.session, epoch: SessionEpoch(1) }).await;
     other
         .is_refused(MetadataRequest::ReturnLeases {
@@ -240,11 +218,11 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
             inodes: vec![inside.inode],
         })
         .await;
-    let list = control(&cluster, &["session", "list"], &[]);
+    let list = cluster.administer(&["session", "list"]);
     let of_guest = list.lines().find(|line| line.contains("direct\\nsession 1") && line.contains("certificate guest"));
     assert!(of_guest.is_some_and(|line| line.contains("folder /teams/one") && line.contains("127.0.0.1")), "{list}");
 
-    control(&cluster, &["grant", "remove"], &["guest"]);
+    cluster.administer(&["grant", "remove", "guest"]);
     client.is_refused(attributes(client.session, inside.inode)).await;
 }
 
@@ -255,8 +233,8 @@ async fn a_batch_that_has_removed_a_directory_can_be_repeated() {
     let team = cluster.mount(1).join("team");
     fs::create_dir_all(team.join("old/inner")).expect("mkdir");
     let old = inode(&team.join("old"));
-    let guest = issue(&cluster, "guest");
-    control(&cluster, &["grant", "add", "--unused"], &["guest", "--folder", "/team"]);
+    let guest = cluster.issue("guest");
+    cluster.administer(&["grant", "add", "--unused", "guest", "--folder", "/team"]);
     let client = Client::open(&guest).await;
     let operations = [(old, "inner"), (InodeId::ROOT, "old")].map(|(parent, removed)| {
         let mutation = Mutation::RemoveDirectory { parent, name: name(removed) };
@@ -287,19 +265,19 @@ fn a_client_that_was_away_replays_nothing_into_a_newly_granted_directory() {
     for directory in ["old", "new"] {
         fs::create_dir(all.join(directory)).expect("mkdir");
     }
-    let guest = issue(&cluster, "guest");
-    control(&cluster, &["grant", "add", "--unused"], &["guest", "--folder", "/old"]);
+    let guest = cluster.issue("guest");
+    cluster.administer(&["grant", "add", "--unused", "guest", "--folder", "/old"]);
     let mount = OwnMount::nearby(&cluster, "guest-mount", &guest, &["--recovery-dir", &recovery.to_string_lossy()]);
     let mut file = File::create(mount.point().join("file")).expect("create");
     file.write_all(b"stored").and_then(|()| file.sync_all()).expect("a first write");
 
     // Without a chunk server, the client cannot store the data before it is frozen.
-    let stopped = Stopped::new(cluster.pid("chunk1").expect("it runs"));
+    let stopped = cluster.freeze("chunk1");
     file.write_all("buffered".repeat(20_000).as_bytes()).expect("a buffered write");
     drop(file);
     let frozen = Stopped::new(mount.pid());
-    wait_for("the expiry of the session", BOUND, || cluster.log("meta1").contains("silence=").then_some(()));
-    control(&cluster, &["grant", "add"], &["guest", "--folder", "/new"]);
+    wait_until("the expiry of the session", BOUND, || cluster.log("meta1").contains("silence="));
+    cluster.administer(&["grant", "add", "guest", "--folder", "/new"]);
     drop((stopped, frozen));
 
     let is_saved = || {
@@ -328,8 +306,8 @@ fn a_mount_reads_only_or_speaks_for_some_users_only() {
     }
     fs::set_permissions(&all, Permissions::from_mode(0o777)).expect("chmod");
 
-    let reader = issue(&cluster, "reader");
-    control(&cluster, &["grant", "add", "--unused"], &["reader", "--read-only"]);
+    let reader = cluster.issue("reader");
+    cluster.administer(&["grant", "add", "--unused", "reader", "--read-only"]);
     let mount = OwnMount::nearby(&cluster, "reader-mount", &reader, &[]);
     assert_eq!(fs::read(mount.point().join("roots")).expect("read"), b"roots");
     let refused = fs::write(mount.point().join("new"), b"x").expect_err("it only reads");
@@ -337,8 +315,8 @@ fn a_mount_reads_only_or_speaks_for_some_users_only() {
     drop(mount);
 
     // Root of the machine asks, and its kernel lets it: the servers do not.
-    let users = issue(&cluster, "users");
-    control(&cluster, &["grant", "add", "--unused"], &["users", "--users", "1000-1999"]);
+    let users = cluster.issue("users");
+    cluster.administer(&["grant", "add", "--unused", "users", "--users", "1000-1999"]);
     let mount = OwnMount::nearby(&cluster, "users-mount", &users, &[]);
     let point = mount.point();
     for (directory, mode) in [("closed", 0o711), ("listed", 0o755)] {
@@ -361,7 +339,7 @@ fn a_mount_reads_only_or_speaks_for_some_users_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_certificate_is_worthless_at_once_and_a_new_one_is_not() {
     let cluster = DevCluster::start();
-    let stolen = issue(&cluster, "laptop");
+    let stolen = cluster.issue("laptop");
     let client = Client::open(&stolen).await;
     let table = client.ask(&MetadataRequest::PartitionTable { known: TableEpoch(0) }).await;
     let Ok(MetadataReply::Table(Some(table))) = table else { panic!("{table:?}") };
@@ -373,7 +351,7 @@ async fn a_revoked_certificate_is_worthless_at_once_and_a_new_one_is_not() {
             .await
     };
     ask_chunk().await.expect("it is admitted");
-    control(&cluster, &["certificate", "revoke"], &["--role", "mount", "--name", "laptop"]);
+    cluster.administer(&["certificate", "revoke", "--role", "mount", "--name", "laptop"]);
     let revoked = Instant::now();
     for server in ["a chunk server", "the metadata leader"] {
         let refused = loop {
@@ -389,11 +367,11 @@ async fn a_revoked_certificate_is_worthless_at_once_and_a_new_one_is_not() {
         eprintln!("{server} refuses after {} ms: {refused}", revoked.elapsed().as_millis());
         assert!(refused.contains("revoked"), "{refused}");
     }
-    assert!(control(&cluster, &["certificate", "revoked"], &[]).contains("mount     laptop"));
-    wait_for("its session to end", BOUND, || {
-        (!control(&cluster, &["session", "list"], &[]).contains("certificate laptop")).then_some(())
+    assert!(cluster.administer(&["certificate", "revoked"]).contains("mount     laptop"));
+    wait_until("its session to end", BOUND, || {
+        !cluster.administer(&["session", "list"]).contains("certificate laptop")
     });
     // Certificates carry seconds.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    Client::open(&issue(&cluster, "laptop")).await;
+    Client::open(&cluster.issue("laptop")).await;
 }

@@ -1,10 +1,9 @@
 //! A cluster says how it is: `status --check` and `node may-stop` tell scripts by their exit codes, and both name the
 //! reason, while servers are killed one after another.
 
-use std::process::{Command, Output};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, sync, wait_for, wait_until};
 use serde_json::Value;
 
 /// Exit codes of the call itself, and of its answer.
@@ -14,14 +13,9 @@ const DEGRADED: i32 = 3;
 const AFFECTED: i32 = 4;
 const NO: i32 = 3;
 
-fn cairnctl(cluster: &DevCluster, arguments: &[&str]) -> Output {
-    let mut command = Command::new(program("cairnctl"));
-    command.args(arguments).arg("--data").arg(cluster.data()).output().expect("cairnctl starts")
-}
-
 /// Exit code, and the identifiers of what it found.
 fn check(cluster: &DevCluster) -> (i32, Vec<String>) {
-    let output = cairnctl(cluster, &["status", "--check", "--json"]);
+    let output = cluster.output(&["status", "--check", "--json"]);
     let ids = serde_json::from_slice::<Value>(&output.stdout).map(|health| ids(&health["findings"]));
     let (code, mut ids) = (output.status.code().expect("an exit code"), ids.unwrap_or_default());
     // The disk of the machine that runs the tests is nobody's business.
@@ -31,7 +25,7 @@ fn check(cluster: &DevCluster) -> (i32, Vec<String>) {
 }
 
 fn may_stop(cluster: &DevCluster, names: &[&str]) -> (i32, Vec<String>) {
-    let output = cairnctl(cluster, &[&["node", "may-stop", "--json"], names].concat());
+    let output = cluster.output(&[&["node", "may-stop", "--json"], names].concat());
     let ids = serde_json::from_slice::<Value>(&output.stdout).map(|verdict| ids(&verdict["reasons"]));
     (output.status.code().expect("an exit code"), ids.unwrap_or_default())
 }
@@ -39,11 +33,11 @@ fn may_stop(cluster: &DevCluster, names: &[&str]) -> (i32, Vec<String>) {
 /// Waits until `may-stop` gives exactly this verdict. On a busy machine it refuses for a further reason while a server
 /// answers late, but it must never agree wrongly.
 fn until_verdict(cluster: &DevCluster, names: &[&str], code: i32, reasons: &[&str]) {
-    wait_for(&format!("code {code} with {reasons:?} for {names:?}"), Duration::from_secs(30), || {
+    wait_until(&format!("code {code} with {reasons:?} for {names:?}"), Duration::from_secs(30), || {
         let (found, ids) = may_stop(cluster, names);
         eprintln!("may-stop {names:?}: code {found} with {ids:?}");
         assert!(found == code || found == NO, "{names:?}: code {found} with {ids:?}");
-        (found == code && ids == reasons).then_some(())
+        found == code && ids == reasons
     });
 }
 
@@ -54,9 +48,9 @@ fn ids(list: &Value) -> Vec<String> {
 
 /// Waits until the check says this, and names that.
 fn until(cluster: &DevCluster, code: i32, id: &str) {
-    wait_for(&format!("code {code} with {id}"), Duration::from_secs(30), || {
+    wait_until(&format!("code {code} with {id}"), Duration::from_secs(30), || {
         let (found, ids) = check(cluster);
-        (found == code && (id.is_empty() || ids.iter().any(|found| found == id))).then_some(())
+        found == code && (id.is_empty() || ids.iter().any(|found| found == id))
     });
 }
 
@@ -67,7 +61,7 @@ fn status_and_may_stop_say_what_servers_mean_to_the_cluster() {
         std::fs::write(cluster.mount(1).join(format!("f{number}")), vec![number; 100_000]).expect("write");
     }
     // Otherwise the client could store the files after the health check, or even after the first server is killed.
-    std::fs::File::open(cluster.mount(1)).and_then(|root| root.sync_all()).expect("fsync");
+    sync(cluster.mount(1));
     until(&cluster, OK, "");
     until_verdict(&cluster, &["chunk1"], OK, &[]);
     // One server of each kind stops when their machine restarts.
@@ -82,7 +76,7 @@ fn status_and_may_stop_say_what_servers_mean_to_the_cluster() {
     until(&cluster, DEGRADED, "chunk-server-down");
     assert_eq!(may_stop(&cluster, &["chunk1"]), (OK, vec![]), "it is down already");
     until_verdict(&cluster, &["chunk2"], NO, &["write-quorum"]);
-    let status = cairnctl(&cluster, &["status"]);
+    let status = cluster.output(&["status"]);
     assert!(status.status.success(), "plain status says it in words only");
     let text = String::from_utf8_lossy(&status.stdout);
     assert!(text.contains("DEGRADED") && text.contains("the chunk server chunk1 is down"), "{text}");
@@ -107,11 +101,11 @@ fn every_member_says_which_program_it_runs() {
     let cluster = DevCluster::start();
     // A client reports its program before its mount is ready.
     cluster.add_mount();
-    let status: Value = serde_json::from_str(&cluster.administer(&["dev", "status", "--json"])).expect("JSON");
+    let status = cluster.json(&["dev", "status"]);
     let sessions = status["sessions"].as_array().expect("a list");
     assert!(sessions.iter().all(|session| session["program"].is_object()), "{status}");
     wait_for("the versions of all servers and of the mounts", Duration::from_secs(30), || {
-        let output = cairnctl(&cluster, &["status", "--json"]);
+        let output = cluster.output(&["status", "--json"]);
         let status: Value = serde_json::from_slice(&output.stdout).ok()?;
         let members = [status["nodes"].as_array()?.as_slice(), status["sessions"].as_array()?.as_slice()].concat();
         let is_known = |member: &Value| {

@@ -2,32 +2,22 @@
 //! `/may-stop/`.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, free_address, own_loopback, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Running, Shape, free_address, http, own_loopback, program, wait_for};
 use cairn_runtime::config;
 use rustix::mount::{UnmountFlags, unmount};
 
 const BOUND: Duration = Duration::from_secs(60);
 const OK: (u16, &str) = (200, "ok\n");
 
-/// Returns the status and the body, or `None` if nothing responds.
-fn request(address: SocketAddr, method: &str, path: &str) -> Option<(u16, String)> {
-    let (mut stream, mut response) = (TcpStream::connect(address).ok()?, String::new());
-    write!(stream, "{method} {path} HTTP/1.1\r\nHost: {address}\r\n\r\n").ok()?;
-    stream.read_to_string(&mut response).ok()?;
-    let (head, body) = response.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
-}
-
 /// Waits until `/readyz` has this status and text, and `/healthz` says that the program is alive.
 fn becomes(address: SocketAddr, (status, text): (u16, &str)) {
     for (path, (status, text)) in [("/readyz", (status, text)), ("/healthz", OK)] {
         wait_for(&format!("{status} {text:?} at {address}{path}"), BOUND, || {
-            request(address, "GET", path).filter(|(seen, body)| *seen == status && body.contains(text))
+            http(address, "GET", path).filter(|(seen, body)| *seen == status && body.contains(text))
         });
     }
 }
@@ -38,7 +28,7 @@ fn programs_are_ready_only_while_they_can_work() {
     let at = |name: &str| cluster.metrics_address(name);
     let all_are_ready = || cluster.everything().iter().for_each(|name| becomes(at(name), OK));
     all_are_ready();
-    assert_eq!(request(at("mount1"), "HEAD", "/metrics"), Some((200, String::new())));
+    assert_eq!(http(at("mount1"), "HEAD", "/metrics"), Some((200, String::new())));
 
     let leader = cluster.leader();
     let followers: Vec<String> =
@@ -55,9 +45,9 @@ fn programs_are_ready_only_while_they_can_work() {
     fs::create_dir(&point).expect("mkdir");
     let mut command = Command::new(program("cairn-mount"));
     command.arg("--config").arg(cluster.config("mount1")).args(["--metrics", &address.to_string()]).arg(&point);
-    let mut late = command.spawn().expect("cairn-mount starts");
+    let late = Running::start(&mut command);
     becomes(address, (503, "not mounted"));
-    late.kill().and_then(|()| late.wait()).expect("it ends");
+    drop(late);
 
     cluster.prepare_start(&leader).go();
     becomes(at(&leader), (503, "not in contact with a leader"));
@@ -80,7 +70,7 @@ fn metadata_servers_tell_whether_servers_may_stop() {
     let cluster = DevCluster::start();
     let answers = |server: &str, names: &str, (status, text): (u16, &str)| {
         wait_for(&format!("{status} {text:?} for {names} from {server}"), BOUND, || {
-            let response = request(cluster.metrics_address(server), "GET", &format!("/may-stop/{names}"));
+            let response = http(cluster.metrics_address(server), "GET", &format!("/may-stop/{names}"));
             response.filter(|(seen, body)| *seen == status && body.contains(text))
         });
     };

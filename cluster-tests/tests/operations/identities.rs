@@ -1,11 +1,11 @@
 //! P8: the cluster's records decide which keys are admitted, whatever has signed their certificates.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{program, released_programs, wait_for};
+use cairn_cluster_tests::harness::{program, released_programs, sync, wait_for, wait_until};
 use cairn_net::identity::{ClusterAuthority, Identity, MemberKey, Validity};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::request;
@@ -94,7 +94,7 @@ fn the_joining_key_is_handed_out_three_times_and_makes_no_identity() {
     for machine in 2..=4 {
         let mut command = machines.command(machine, &["join", &token]);
         let mut joining = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("cairnctl starts");
-        wait_for("the chunk server's files", BOUND, || config_of(&machines, machine, "chunk").exists().then_some(()));
+        wait_until("the chunk server's files", BOUND, || config_of(&machines, machine, "chunk").exists());
         joining.kill().and_then(|()| joining.wait()).expect("it ends");
     }
     let has_key = [2, 3, 4].map(|machine| machines.path(&format!("m{machine}/etc/joining.key")).exists());
@@ -243,15 +243,13 @@ fn revoked_servers_get_no_more_data() {
         for (name, repeats) in [("small", 1), ("large", 50_000)] {
             let path = mount.join(name);
             fs::write(&path, format!("{marker}-{name}").repeat(repeats)).expect("write");
-            File::open(&path).and_then(|file| file.sync_all()).expect("fsync");
+            sync(&path);
         }
     };
     let (data, token) = (machines.path("m3/var"), machines.token(&["--for", "mount", "--uses", "2"]));
     let earlier = machines.mount(4, &token);
     write(&earlier, "BEFORE");
-    wait_for("the copies", BOUND, || {
-        (contains(&data, "BEFORE-small") && contains(&data, "BEFORE-large")).then_some(())
-    });
+    wait_until("the copies", BOUND, || contains(&data, "BEFORE-small") && contains(&data, "BEFORE-large"));
 
     revoke(&machines, "chunk", "m3-chunk");
     revoke(&machines, "metadata", "m3-meta");
@@ -281,9 +279,7 @@ fn machines_that_joined_with_release_0_2_0_keep_their_access() {
     machines.stop(&server);
     machines.start_first_metadata_server();
     // A cluster without files raises its level unasked.
-    wait_for("feature level 6", BOUND, || {
-        (json(&machines, &["status"])["access"]["admits_first_use"] == true).then_some(())
-    });
+    wait_until("feature level 6", BOUND, || json(&machines, &["status"])["access"]["admits_first_use"] == true);
     succeeded(&cairnctl(&administrator, &["token", "list"]));
     renew(&mount).expect("it joined with the release");
     succeeded(&machines.command(5, &["join", &unused_token]).output().expect("cairnctl starts"));

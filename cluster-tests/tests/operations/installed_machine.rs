@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use cairn_cluster_tests::harness::{BootedMachine, OwnFiles, program, wait_for};
+use cairn_cluster_tests::harness::{BootedMachine, OwnFiles, program, wait_until};
 
 use crate::machines::BOUND;
 
@@ -54,10 +54,10 @@ impl InstalledMachine {
 
     /// Waits for a condition. `check` succeeds once the condition holds, and must change nothing.
     pub(crate) fn wait_until(&self, condition: &str, check: &str) {
-        wait_for(condition, BOUND, || {
+        wait_until(condition, BOUND, || {
             let (code, said) = self.run(check);
             eprint!("{said}");
-            (code == 0).then_some(())
+            code == 0
         });
     }
 

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use cairn_cluster_tests::harness::{program, wait_for};
+use cairn_cluster_tests::harness::{program, sync, wait_for, wait_until};
 use rustix::fs::Mode;
 
 use crate::machines::{BOUND, Machines, failed, succeeded};
@@ -77,8 +77,8 @@ fn tokens_are_accepted_from_every_source_and_never_shown() {
     // This command waits for its metadata server, which nobody starts.
     let token = machines.token(&["--for", "metadata"]);
     let mut joining = machines.command(8, &["join", &token]).stdout(Stdio::null()).spawn().expect("cairnctl starts");
-    wait_for("the certificate", BOUND, || machines.path("m8/var/m8-meta/identity.toml").exists().then_some(()));
-    wait_for("the end of formatting", BOUND, || (!machines.path("m8/etc/m8-meta.members").exists()).then_some(()));
+    wait_until("the certificate", BOUND, || machines.path("m8/var/m8-meta/identity.toml").exists());
+    wait_until("the end of formatting", BOUND, || !machines.path("m8/etc/m8-meta.members").exists());
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", joining.id())).expect("it runs");
     joining.kill().and_then(|()| joining.wait()).expect("it ends");
     assert!(arguments.contains("m8") && !arguments.contains(&token[52..72]), "{arguments}");
@@ -131,7 +131,7 @@ fn a_machine_joins_again_and_joins_a_second_cluster() {
     let mut machines = cluster();
     let point = machines.mount(2, &machines.token(&["--for", "mount"]));
     fs::write(point.join("file"), vec![7; 300_000]).expect("write");
-    File::open(point.join("file")).and_then(|file| file.sync_all()).expect("fsync");
+    sync(point.join("file"));
 
     let config = machines.path("m1/etc/m1-chunk.toml");
     let edited = format!("# A comment\n{}", fs::read_to_string(&config).expect("read"));

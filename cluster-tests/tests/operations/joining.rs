@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{program, wait_for};
+use cairn_cluster_tests::harness::{program, wait_for, wait_until};
 use cairn_net::identity::{ClusterAuthority, Validity};
 use cairn_proto::protocol::Role;
 
@@ -28,9 +28,9 @@ impl Machines {
         self.shorten(Role::Admin, "m1-admin", &config);
         let read = || fs::read(config.with_extension("pem")).expect("a certificate");
         let short = read();
-        wait_for("the administrator's next certificate", BOUND, || {
+        wait_until("the administrator's next certificate", BOUND, || {
             succeeded(&self.administrator(&["status"]));
-            (read() != short).then_some(())
+            read() != short
         });
         // The new certificate fits the key.
         succeeded(&self.administrator(&["status"]));
@@ -49,9 +49,9 @@ impl Machines {
             own.is_some_and(|own| !own["warning"].is_null())
         };
         self.restart(&config);
-        wait_for("a new certificate", BOUND, || (ends_soon(self) && renewed.exists()).then_some(()));
+        wait_until("a new certificate", BOUND, || ends_soon(self) && renewed.exists());
         self.restart(&config);
-        wait_for("its use", BOUND, || (!ends_soon(self)).then_some(()));
+        wait_until("its use", BOUND, || !ends_soon(self));
     }
 
     /// Gives a chunk server another disk, and the cluster has it.
@@ -68,7 +68,7 @@ impl Machines {
             let disks = nodes.filter_map(|node| node["disks"].as_array().map(Vec::len));
             Some(disks.sum::<usize>())
         };
-        wait_for("the fourth disk", BOUND, || (disks(self) == Some(4)).then_some(()));
+        wait_until("the fourth disk", BOUND, || disks(self) == Some(4));
     }
 
     /// Takes its first disk from a chunk server, by what the refusal says.
@@ -98,11 +98,11 @@ impl Machines {
         let config = self.path("m1/etc/m1-chunk.toml");
         self.restart(&config);
         let log = || fs::read_to_string(config.with_extension("log")).expect("log");
-        wait_for("the chunk server to find the others", BOUND, || log().contains("registered").then_some(()));
-        wait_for("the administrator to find the others", BOUND, || {
+        wait_until("the chunk server to find the others", BOUND, || log().contains("registered"));
+        wait_until("the administrator to find the others", BOUND, || {
             let listed = self.administrator(&["token", "list"]);
             eprint!("{}", String::from_utf8_lossy(&listed.stderr));
-            listed.status.success().then_some(())
+            listed.status.success()
         });
     }
 }
@@ -134,9 +134,9 @@ fn machines_join_with_a_token_and_nothing_else() {
 
     // `join` waits only for its metadata server, so a chunk server may register later.
     for server in ["m1-meta", "m2-meta", "m3-meta", "m1-chunk", "m2-chunk", "m3-chunk"] {
-        wait_for(&format!("{server} in the status"), BOUND, || {
+        wait_until(&format!("{server} in the status"), BOUND, || {
             let status = machines.administrator(&["status"]);
-            (status.status.success() && String::from_utf8_lossy(&status.stdout).contains(server)).then_some(())
+            status.status.success() && String::from_utf8_lossy(&status.stdout).contains(server)
         });
     }
 

@@ -5,16 +5,12 @@ use std::os::unix::fs::{FileExt, MetadataExt, fchown};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, Stopped, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, Stopped, wait_for, wait_until};
 use rustix::mount::{UnmountFlags, unmount};
 use serde_json::Value;
 
 const BOUND: Duration = Duration::from_secs(60);
 const PHRASE: &str = "written data could not be committed and is lost";
-
-fn status(cluster: &DevCluster) -> Value {
-    serde_json::from_str(&cluster.administer(&["status", "--json"])).expect("JSON")
-}
 
 /// Returns a file of user 1234 with buffered data, which cannot be stored while the chunk server is stopped.
 fn buffered(cluster: &DevCluster) -> (File, u64, Stopped) {
@@ -23,14 +19,14 @@ fn buffered(cluster: &DevCluster) -> (File, u64, Stopped) {
     fchown(&file, Some(1234), None).expect("chown");
     file.write_all_at(b"stored", 0).and_then(|()| file.sync_all()).expect("a first write");
     let inode = file.metadata().expect("stat").ino();
-    let stopped = Stopped::new(cluster.pid("chunk1").expect("the server runs"));
+    let stopped = cluster.freeze("chunk1");
     file.write_all_at(&[7; 100_000], 4096).expect("a buffered write");
     (file, inode, stopped)
 }
 
 /// Waits for the loss, checks the saved data, and returns its directory.
 fn saved(cluster: &DevCluster, inode: u64) -> PathBuf {
-    wait_for("the loss in the log", BOUND, || cluster.log("mount1").contains(PHRASE).then_some(()));
+    wait_until("the loss in the log", BOUND, || cluster.log("mount1").contains(PHRASE));
     let mut reports = fs::read_dir(cluster.data().join("recovery/1234")).expect("the owner's directory");
     let directory = reports.next().expect("a report").expect("an entry").path();
     assert!(fs::read(directory.join(format!("{inode}.data"))).expect("the data")[4096..] == [7; 100_000]);
@@ -40,7 +36,7 @@ fn saved(cluster: &DevCluster, inode: u64) -> PathBuf {
 #[test]
 fn the_data_of_an_evicted_client_is_saved() {
     let cluster = DevCluster::with_shape(Shape::of(1));
-    let session = status(&cluster)["sessions"][0]["session"].to_string();
+    let session = cluster.json(&["status"])["sessions"][0]["session"].to_string();
     let (file, inode, stopped) = buffered(&cluster);
     cluster.administer(&["session", "evict", "--session", &session]);
     drop(stopped);
@@ -56,20 +52,20 @@ fn the_data_of_an_evicted_client_is_saved() {
 fn data_that_conflicts_with_another_client_is_saved_and_named_everywhere() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let other = cluster.add_mount();
-    assert_eq!(status(&cluster)["losses"], Value::Array(Vec::new()));
+    assert_eq!(cluster.json(&["status"])["losses"], Value::Array(Vec::new()));
     let (file, inode, stopped) = buffered(&cluster);
-    let frozen = Stopped::new(cluster.pid("mount1").expect("the client runs"));
+    let frozen = cluster.freeze("mount1");
     drop(stopped);
     let winner = File::options().write(true).open(other.join("dir/result")).expect("open");
     winner.write_all_at(b"theirs", 0).and_then(|()| winner.sync_all()).expect("a conflicting write");
     drop(frozen);
 
-    let (directory, loss) = (saved(&cluster, inode), status(&cluster)["losses"][0].clone());
+    let (directory, loss) = (saved(&cluster, inode), cluster.json(&["status"])["losses"][0].clone());
     assert_eq!((&loss["paths"][0]["path"], &loss["lost_bytes"]), (&"/dir/result".into(), &100_000.into()), "{loss}");
     let recovery = loss["recovery"].as_str().expect("a location");
     assert_eq!(fs::canonicalize(recovery).ok(), fs::canonicalize(&directory).ok());
     let manifest = || fs::read_to_string(directory.join("manifest.txt")).expect("a manifest");
-    wait_for("the path in the manifest", BOUND, || manifest().contains("path: /dir/result\n").then_some(()));
+    wait_until("the path in the manifest", BOUND, || manifest().contains("path: /dir/result\n"));
     assert!(cluster.administer(&["status"]).contains("data        /dir/result\n"));
     for (program, metric) in [("mount1", "cairn_mount_losses_total"), ("meta1", "cairn_loss_reports_total")] {
         assert!(cluster.log(program).contains("/dir/result"), "{program}");

@@ -4,10 +4,10 @@
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
+use std::process::{Command, Output};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{program, wait_for};
+use cairn_cluster_tests::harness::{Running, mounts_under, program, run, wait_for, wait_until};
 use rustix::mount::{UnmountFlags, unmount};
 
 /// The longest time for a step.
@@ -20,7 +20,7 @@ pub(crate) const CHECK: [&str; 3] = ["status", "--check", "--json"];
 pub(crate) struct Machines {
     folder: tempfile::TempDir,
     network: [u8; 2],
-    running: Vec<Child>,
+    running: Vec<Running>,
     mounts: Vec<PathBuf>,
     /// The directory of a former release whose programs are used.
     release: Option<PathBuf>,
@@ -57,7 +57,7 @@ impl Machines {
 
     fn create(mut machines: Self, replicas: u8) -> Self {
         let create = ["cluster", "create", "--replicas", &replicas.to_string()];
-        let said = succeeded(&machines.command(1, &create).output().expect("cairnctl starts"));
+        let said = run(&mut machines.command(1, &create));
         machines.start(&said);
         wait_for("the newest feature level", BOUND, || {
             let status: serde_json::Value =
@@ -90,7 +90,7 @@ impl Machines {
     /// Starts the stopped metadata server of machine 1, and waits until the cluster has a leader.
     pub(crate) fn start_first_metadata_server(&mut self) {
         self.start(&format!("cairn-meta --config {}", self.path("m1/etc/m1-meta.toml").display()));
-        wait_for("a leader", BOUND, || self.administrator(&["status"]).status.success().then_some(()));
+        wait_until("a leader", BOUND, || self.administrator(&["status"]).status.success());
     }
 
     /// Starts the programs that the output of `cairnctl` names. It does not wait until they serve requests.
@@ -98,8 +98,7 @@ impl Machines {
         let programs = said.lines().filter_map(|line| line.trim().split_once(" --config "));
         for (name, config) in programs.filter(|(name, _)| name.starts_with("cairn-")) {
             let log = File::create(Path::new(config).with_extension("log")).expect("log");
-            let child = Command::new(self.program(name)).args(["--config", config]).stderr(log).spawn();
-            self.running.push(child.expect("it starts"));
+            self.running.push(Running::start(Command::new(self.program(name)).args(["--config", config]).stderr(log)));
         }
     }
 
@@ -126,7 +125,7 @@ impl Machines {
 
     /// Waits until the cluster is healthy. See [`is_healthy`].
     pub(crate) fn wait_healthy(&self) {
-        wait_for("a healthy cluster", BOUND, || is_healthy(&self.administrator(&CHECK)).then_some(()));
+        wait_until("a healthy cluster", BOUND, || is_healthy(&self.administrator(&CHECK)));
     }
 
     pub(crate) fn token(&self, arguments: &[&str]) -> String {
@@ -140,29 +139,24 @@ impl Machines {
     }
 
     pub(crate) fn stop(&mut self, config: &Path) {
-        let is_it = |child: &Child| {
+        let is_it = |child: &Running| {
             let line = fs::read(format!("/proc/{}/cmdline", child.id())).unwrap_or_default();
             String::from_utf8_lossy(&line).contains(config.to_str().expect("UTF-8"))
         };
-        for child in self.running.iter_mut().filter(|child| is_it(child)) {
-            child.kill().and_then(|()| child.wait()).expect("it ends");
-        }
+        self.running.retain(|child| !is_it(child));
     }
 
     /// Joins as a client, and mounts.
     pub(crate) fn mount(&mut self, machine: u8, token: &str) -> PathBuf {
-        let joined = self.command(machine, &["join", token]).output().expect("cairnctl starts");
-        assert!(joined.status.success(), "{}", String::from_utf8_lossy(&joined.stderr));
+        run(&mut self.command(machine, &["join", token]));
         let point = self.path(&format!("m{machine}/mount"));
         fs::create_dir(&point).expect("mkdir");
         let config = self.path(&format!("m{machine}/etc/m{machine}-mount.toml"));
         let log = File::create(config.with_extension("log")).expect("log");
         let mut command = Command::new(self.program("cairn-mount"));
-        self.running.push(command.arg("--config").arg(config).arg(&point).stderr(log).spawn().expect("it starts"));
+        self.running.push(Running::start(command.arg("--config").arg(config).arg(&point).stderr(log)));
         self.mounts.push(point.clone());
-        let is_mounted =
-            || fs::read_to_string("/proc/self/mountinfo").expect("mounts").contains(point.to_str()?).then_some(());
-        wait_for("the mount", BOUND, is_mounted);
+        wait_until("the mount", BOUND, || !mounts_under(&point).is_empty());
         point
     }
 }
@@ -172,10 +166,7 @@ impl Drop for Machines {
         for mount in &self.mounts {
             let _ = unmount(mount, UnmountFlags::DETACH);
         }
-        for child in &mut self.running {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.running.clear();
     }
 }
 

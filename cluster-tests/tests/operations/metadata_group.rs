@@ -4,58 +4,49 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, free_address, program, run, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Running, Seed, free_address, program, run, wait_until};
 use cairn_runtime::config;
 
 /// Longest time until a new server has caught up, on a busy machine.
 const JOIN: Duration = Duration::from_secs(90);
 
-/// A metadata server that the local cluster does not know of. Ended when dropped.
-struct Joined(Child);
-
-impl Drop for Joined {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 fn cairnctl(cluster: &DevCluster, arguments: &[&str]) -> Command {
-    let mut command = Command::new(program("cairnctl"));
-    command.args(arguments).arg("--data").arg(cluster.data()).current_dir(cluster.outside());
+    let mut command = cluster.command(arguments);
+    command.current_dir(cluster.outside());
     command
 }
 
 /// Starts a metadata server whose configuration is outside of the local cluster.
-fn start(cluster: &DevCluster, name: &str) -> Joined {
+fn start(cluster: &DevCluster, name: &str) -> Running {
     let config = cluster.outside().join(format!("{name}.toml"));
     let log = fs::File::create(config.with_extension("log")).expect("log");
     let mut server = Command::new(program("cairn-meta"));
     server.arg("--config").arg(config).stdout(log.try_clone().expect("log")).stderr(log);
-    Joined(server.spawn().expect("it starts"))
+    Running::start(&mut server)
 }
 
 /// Kills a server and starts it at another address; done when it has led from there.
-fn move_away(cluster: &DevCluster, name: &str) -> Joined {
+fn move_away(cluster: &DevCluster, name: &str) -> Running {
     let mut own = config::load(&cluster.config(name)).expect("its configuration");
     let address = free_address(own.listen.expect("it listens").ip());
     (own.listen, own.metadata) = (Some(address), vec![address]);
     fs::write(cluster.outside().join(format!("{name}.toml")), own.to_toml().expect("TOML")).expect("write");
     cluster.kill9(name);
     let server = start(cluster, name);
-    wait_for("the new address", JOIN, || {
-        let status = cluster.command(&["status"]).output().expect("cairnctl starts").stdout;
-        String::from_utf8_lossy(&status).contains(&address.to_string()).then_some(())
+    wait_until("the new address", JOIN, || {
+        let status = cluster.output(&["status"]).stdout;
+        String::from_utf8_lossy(&status).contains(&address.to_string())
     });
-    let lead = || cluster.command(&["node", "lead", name]).output().expect("cairnctl starts");
-    wait_for("its leadership", JOIN, || lead().status.success().then_some(()));
+    let lead = || cluster.output(&["node", "lead", name]);
+    wait_until("its leadership", JOIN, || lead().status.success());
     server
 }
 
 /// Adds a metadata server as an administrator does: what the command says is run for the new one.
-fn add(cluster: &DevCluster, name: &str) -> Joined {
+fn add(cluster: &DevCluster, name: &str) -> Running {
     let (folder, pki) = (cluster.outside(), cluster.data().join("pki"));
     run(Command::new(program("cairnctl"))
         .args(["cluster", "issue", "--role", "metadata", "--name", name, "--dir"])
@@ -102,7 +93,7 @@ fn the_metadata_group_grows_and_shrinks_under_programs() {
     assert_eq!(members(&cluster), ["meta1", "meta2", "meta3", "meta4", "meta5"]);
     for leader in ["meta5", "meta1"] {
         run(&mut cairnctl(&cluster, &["node", "lead", leader]));
-        wait_for("the new leader", JOIN, || (cluster.leader().split(' ').next() == Some(leader)).then_some(()));
+        wait_until("the new leader", JOIN, || cluster.leader().split(' ').next() == Some(leader));
     }
     // The first one leads.
     for name in ["meta1", "meta2"] {

@@ -8,8 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{BootedMachine, DevCluster, OwnFiles, Shape, is_alive, said, wait_for};
-use rustix::process::{Pid, Signal, kill_process};
+use cairn_cluster_tests::harness::{
+    BootedMachine, DevCluster, OwnFiles, Shape, is_alive, said, show_log, signal, wait_for, wait_until,
+};
+use cairn_runtime::mount_table;
+use rustix::process::Signal;
 
 const BOUND: Duration = Duration::from_secs(30);
 /// An ordinary user.
@@ -60,14 +63,14 @@ impl Client {
     }
 
     pub(crate) fn wait_for_exit(&self) {
-        wait_for("the client to exit", 2 * BOUND, || (!is_alive(self.pid)).then_some(()));
+        wait_until("the client to exit", 2 * BOUND, || !is_alive(self.pid));
     }
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.log.display(), self.log());
+            show_log(&self.log);
         }
         // The test may have unmounted it.
         let _ = rustix::mount::unmount(&self.point, rustix::mount::UnmountFlags::DETACH);
@@ -96,6 +99,10 @@ pub(crate) fn shown(point: &Path, column: &str) -> String {
     must(Command::new("findmnt").args(["-n", "-o", column]).arg(point)).trim_end().to_owned()
 }
 
+fn mounts_of_work() -> usize {
+    mount_table::all().expect("the mount table").iter().filter(|mount| mount.source == "work:/").count()
+}
+
 fn error_of<T>(result: std::io::Result<T>) -> ErrorKind {
     result.err().expect("it must fail").kind()
 }
@@ -114,9 +121,7 @@ fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     assert!(flags.contains("nosuid") && flags.contains("noatime") && !flags.contains("nodev"), "{flags}");
     // It knows that this one is mounted.
     must(Command::new("mount").args(["-a", "-t", "cairn"]));
-    let table = fs::read_to_string("/proc/thread-self/mountinfo").expect("mountinfo");
-    assert_eq!(table.lines().filter(|line| line.contains("work:/")).count(), 1, "{table}");
-
+    assert_eq!(mounts_of_work(), 1);
     let process = process_in(&text);
     assert!(is_alive(process));
     let mut file = File::create(point.join("file")).expect("create");
@@ -128,7 +133,7 @@ fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     // The client logs this after it has stored everything.
     let logged = fs::read_to_string(&log).expect("the client's log");
     assert!(logged.contains("lost_bytes=0"), "umount returned before the client had finished:\n{logged}");
-    wait_for("the end of the mount's process", BOUND, || (!is_alive(process)).then_some(()));
+    wait_until("the end of the mount's process", BOUND, || !is_alive(process));
     assert!(fs::read(whole.join("file")).expect("read") == vec![7; 3_000_000], "what was written is lost");
     assert!(fs::read_dir(&point).expect("readdir").next().is_none(), "nothing is mounted there any more");
     assert_eq!(error_of(fs::write(point.join("local"), b"x")), ErrorKind::PermissionDenied, "it is in fstab");
@@ -141,7 +146,7 @@ fn a_line_in_fstab_is_mounted_and_umount_waits_until_everything_is_stored() {
     fs::write(point.join("second"), vec![8; 100_000]).expect("write");
     umount(&point);
     // The process may have exited already.
-    let _ = kill_process(Pid::from_raw(process).expect("not 0"), Signal::KILL);
+    signal(process, Signal::KILL);
     assert!(fs::read(whole.join("second")).expect("read") == vec![8; 100_000], "what was written is lost");
 }
 
@@ -170,8 +175,8 @@ fn a_machine_mounts_when_it_starts_and_has_stored_everything_when_it_is_off() {
         assert!(order.contains(word), "{order}");
     }
     // The journal reads the client's output asynchronously.
-    wait_for("the client's log in the unit's journal", BOUND, || {
-        run(&["journalctl", "--no-pager", "-u", unit.trim_end()]).contains("session opened").then_some(())
+    wait_until("the client's log in the unit's journal", BOUND, || {
+        run(&["journalctl", "--no-pager", "-u", unit.trim_end()]).contains("session opened")
     });
     run(&["sh", "-c", "head -c 20000000 /dev/zero > \"$0/file\"", shown]);
     booted.power_off();
@@ -195,7 +200,7 @@ fn a_mount_that_does_not_come_says_why() {
     fs::remove_file(point.join("file")).expect("remove");
 
     let process = process_in(&must(Command::new("mount").args(["-v", "-t", "cairn", "work:/"]).arg(&point)));
-    kill_process(Pid::from_raw(process).expect("not 0"), Signal::KILL).expect("it lives");
+    assert!(signal(process, Signal::KILL));
     wait_for("the mount to be dead", BOUND, || fs::metadata(&point).err());
     assert!(attempt(32, "work:/", "rw").contains("run 'umount -l"));
     must(Command::new("umount").arg("-l").arg(&point));
@@ -210,7 +215,7 @@ fn a_mount_that_does_not_come_says_why() {
     assert!(text.contains(&format!("no session with the cluster at {address}")), "{text}");
     // Everything but the mount.
     must(Command::new("mount").args(["-f", "-t", "cairn", "work:/"]).arg(&point));
-    assert!(!fs::read_to_string("/proc/thread-self/mountinfo").expect("mountinfo").contains("work:/"));
+    assert_eq!(mounts_of_work(), 0);
 }
 
 #[test]
@@ -256,12 +261,12 @@ fn a_read_only_mount_writes_nothing_and_can_be_made_one_and_back() {
     eprintln!("read by another mount after {} ms", stored.elapsed().as_millis());
     wait_until_noticed("read_only=true");
     assert_eq!(fs::read(point.join("third")).expect("read"), b"third");
-    wait_for("the access time to reach the cluster", BOUND, || {
-        (machine.cluster.counter("meta1", "cairn_namespace_commands_total", "accessed") > 0.0).then_some(())
+    wait_until("the access time to reach the cluster", BOUND, || {
+        machine.cluster.counter("meta1", "cairn_namespace_commands_total", "accessed") > 0.0
     });
     // A client sends all remaining access times before it ends. Only a new mount has no cached attributes.
     umount(&point);
-    wait_for("the end of the mount's process", BOUND, || (!is_alive(process)).then_some(()));
+    wait_until("the end of the mount's process", BOUND, || !is_alive(process));
     let after = atimes(&machine.cluster.add_mount());
     assert_eq!([after[0], after[2]], [before[0], before[2]]);
     assert_ne!(after[1], before[1], "it was read while that counted");

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::Stopped;
+use cairn_cluster_tests::harness::sync;
 
 use crate::mount_command::{Machine, must, refused, shown, umount};
 
@@ -37,7 +37,7 @@ fn options_take_effect_or_are_refused() {
     let mut waiting = Vec::from(outputs.map(|output| {
         Command::new("sh").args(["-c", script]).stdin(Stdio::piped()).stdout(output).spawn().expect("sh starts")
     }));
-    let stopped = Stopped::new(machine.cluster.pid("meta1").unwrap());
+    let stopped = machine.cluster.freeze("meta1");
     waiting.iter_mut().for_each(|writer| drop(writer.stdin.take()));
     waiting.push(Command::new("mkdir").arg(point.join("directory/new")).spawn().expect("mkdir starts"));
     std::thread::sleep(Duration::from_millis(500));
@@ -85,7 +85,7 @@ fn with_strictatime_every_read_updates_the_access_time() {
     std::os::unix::fs::symlink("file", point.join("link")).expect("symlink");
     fs::write(point.join("file"), b"x").expect("write");
     let file = File::open(point.join("file")).expect("open");
-    File::open(point).and_then(|directory| directory.sync_all()).expect("fsync");
+    sync(point);
     let reads: [(&str, &dyn Fn()); 4] = [
         ("file", &|| assert_eq!(file.read_at(&mut [0], 0).expect("read"), 1)),
         ("file", &|| assert_eq!(file.read_at(&mut [0], 1).expect("read at the end"), 0)),

@@ -1,24 +1,15 @@
 //! The servers run on x86-64-v2 without further extensions, which is what some hypervisors offer by default.
 
-use std::fs::{self, File};
-use std::process::{Child, Command};
+use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, program, require_program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Running, Shape, program, require_program, sync, wait_until};
 
 use crate::machines::{CHECK, is_healthy};
 
 /// It has neither PCLMUL, AES-NI nor AVX.
 const PROCESSOR: &str = "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3";
-
-struct Emulated(Child);
-
-impl Drop for Emulated {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 #[test]
 fn the_servers_store_a_file_on_a_processor_without_pclmul() {
@@ -28,15 +19,15 @@ fn the_servers_store_a_file_on_a_processor_without_pclmul() {
         cluster.kill9(name);
         let mut command = Command::new("qemu-x86_64");
         command.args(["-cpu", PROCESSOR]).arg(program(server)).arg("--config").arg(cluster.config(name));
-        Emulated(command.spawn().unwrap())
+        Running::start(&mut command)
     });
-    let mut assert_running = || servers.iter_mut().for_each(|server| assert_eq!(server.0.try_wait().unwrap(), None));
-    wait_for("the emulated servers", Duration::from_secs(120), || {
+    let mut assert_running = || servers.iter_mut().for_each(|server| assert_eq!(server.try_wait().unwrap(), None));
+    wait_until("the emulated servers", Duration::from_secs(120), || {
         assert_running();
-        is_healthy(&cluster.command(&CHECK).output().unwrap()).then_some(())
+        is_healthy(&cluster.output(&CHECK))
     });
     let file = cluster.mount(1).join("file");
     fs::write(&file, vec![7; 100_000]).unwrap();
-    File::open(&file).unwrap().sync_all().unwrap();
+    sync(&file);
     assert_running();
 }

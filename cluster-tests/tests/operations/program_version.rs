@@ -5,13 +5,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{program, require_program};
+use cairn_cluster_tests::harness::{program, require_program, run};
 
 /// Runs a command that must succeed, and returns its standard output.
 fn output_of(command: &mut Command) -> String {
-    let output = command.output().expect("the command starts");
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("UTF-8").trim_end().to_owned()
+    run(command).trim_end().to_owned()
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Slowed, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Slowed, sync, wait_until};
 use cairn_proto::tunables::Tunables;
 use rand::RngCore;
 use rand::rngs::StdRng;
@@ -71,7 +71,7 @@ fn unpack_and_delete(directory: &Path, mut rng: StdRng) {
         rng.fill_bytes(&mut bytes);
         fs::write(directory.join(number.to_string()), &bytes).expect("write");
     }
-    File::open(directory).and_then(|directory| directory.sync_all()).expect("fsync");
+    sync(directory);
     fs::remove_dir_all(directory).expect("remove");
 }
 
@@ -98,7 +98,7 @@ fn round(cluster: &DevCluster, mounts: &[PathBuf; 2], seed: Seed, number: u64) -
     let slowed = Slowed::new(cluster.pid("chunk3").expect("it runs"));
     unpack_and_delete(&mounts[0].join("small"), seed.rng(ROUNDS * WRITERS + number));
     let files = SMALL_FILES as f64;
-    wait_for("garbage collection", Duration::from_secs(120), || (condemned() >= before + files).then_some(()));
+    wait_until("garbage collection", Duration::from_secs(120), || condemned() >= before + files);
     drop(slowed);
     std::thread::sleep(AFTERMATH);
     let mut found = Vec::new();

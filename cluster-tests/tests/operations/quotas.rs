@@ -7,26 +7,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, said, wait_for};
-use serde_json::{Value, json};
+use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, said, sync, wait_for, wait_until};
+use serde_json::json;
 
 /// Turns a hang into a failure.
 const BOUND: Duration = Duration::from_secs(120);
 const MIB: u64 = 1 << 20;
 
-fn json_of(cluster: &DevCluster, command: &str) -> Value {
-    let output = cluster.command(&Vec::from_iter(command.split(' '))).arg("--json").output().expect("cairnctl starts");
-    assert!(output.status.success(), "{command}: {output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
-}
-
 fn assert_prints(cluster: &DevCluster, command: &str, part: &str) {
     let printed = cluster.administer(&Vec::from_iter(command.split(' ')));
     assert!(printed.contains(part), "{command} did not print {part:?}: {printed}");
-}
-
-fn sync(directory: &Path) {
-    File::open(directory).and_then(|directory| directory.sync_all()).expect("fsync");
 }
 
 /// Returns the total bytes, the used bytes, the total inodes and the used inodes that `df` shows.
@@ -72,9 +62,9 @@ fn check_bad_input(cluster: &DevCluster) {
 fn check_managers(cluster: &DevCluster) {
     assert_prints(cluster, "grant add provisioner --unused --folder /home --manage", "may set quotas");
     assert_prints(cluster, "grant list", "provisioner  /home  manages quotas and snapshots");
-    assert_eq!(json_of(cluster, "grant list")[0]["manager"], true);
+    assert_eq!(cluster.json(&["grant", "list"])[0]["manager"], true);
     assert_prints(cluster, "grant add provisioner --unused --folder /home", "now authorizes");
-    assert_eq!(json_of(cluster, "grant list")[0]["manager"], false);
+    assert_eq!(cluster.json(&["grant", "list"])[0]["manager"], false);
 }
 
 #[test]
@@ -96,8 +86,8 @@ fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
         "inode": fs::metadata(&ann).expect("stat").ino(), "path": "/home/ann", "used_bytes": MIB, "used_inodes": 1,
         "limit_bytes": 4 * MIB, "limit_inodes": 1000, "used_percent": 25,
     }]);
-    assert_eq!(json_of(&cluster, "quota list"), expected);
-    assert_eq!(json_of(&cluster, "du /home --subdirectories")["subdirectories"][0], expected[0]);
+    assert_eq!(cluster.json(&["quota", "list"]), expected);
+    assert_eq!(cluster.json(&["du", "/home", "--subdirectories"])["subdirectories"][0], expected[0]);
     assert_prints(&cluster, "du /home --subdirectories", "\n/home/bob\\u{1b}: 0 B, 0 inodes\n/home: 1.0 MiB, 3 inodes");
     assert_eq!(df(&ann.join("thesis")), [4 * MIB, MIB, 1000, 1]);
     assert!(df(&bob)[0] > 4 * MIB);
@@ -112,16 +102,16 @@ fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
     assert_prints(&cluster, "quota set /home/ann --bytes 1M", "(full)");
     assert_prints(&cluster, "status", "\nquotas    1, 1 full\n          /home/ann: ");
     assert_prints(&cluster, "fsck", "\nquotas    1, 1 full\n");
-    let status = json_of(&cluster, "status");
+    let status = cluster.json(&["status"]);
     let findings = status["health"]["findings"].as_array().expect("findings");
     assert!(findings.iter().any(|found| found["id"] == "quota-full" && found["subjects"] == json!(["/home/ann"])));
-    assert_eq!(status["quotas"], json_of(&cluster, "fsck")["quotas"]);
+    assert_eq!(status["quotas"], cluster.json(&["fsck"])["quotas"]);
     for gauge in ["cairn_quotas", "cairn_quotas_nearly_full", "cairn_quotas_full"] {
         let is_one = |line: &str| line.split(['{', ' ']).next() == Some(gauge) && line.ends_with(" 1");
-        wait_for(gauge, BOUND, || cluster.metrics("meta1").lines().any(is_one).then_some(()));
+        wait_until(gauge, BOUND, || cluster.metrics("meta1").lines().any(is_one));
     }
 
-    let (backup, before) = (cluster.outside().join("metadata"), json_of(&cluster, "quota list"));
+    let (backup, before) = (cluster.outside().join("metadata"), cluster.json(&["quota", "list"]));
     cluster.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
     cluster.administer(&["quota", "remove", "/home/ann"]);
     fs::write(ann.join("later"), "there is room again").expect("write");
@@ -134,5 +124,5 @@ fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
         .arg(backup));
     cluster.prepare_start("meta1").go();
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
-    assert_eq!(json_of(&cluster, "quota list"), before);
+    assert_eq!(cluster.json(&["quota", "list"]), before);
 }

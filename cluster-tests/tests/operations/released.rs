@@ -15,9 +15,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, program, sync, wait_for, wait_until};
 use cairn_cluster_tests::oracle::listing;
-use cairn_meta::namespace::feature_level::{Feature, OFFERED_FEATURE_LEVEL};
 use cairn_runtime::telemetry::metric_names;
 use serde_json::Value;
 
@@ -86,12 +85,12 @@ fn change(mount: &Path) -> Changed {
     fs::remove_file(mount.join(REMOVED)).expect("unlink");
     fs::write(mount.join("new"), &new).expect("write");
     after(mount.join("new"), new);
-    File::open(mount).expect("open").sync_all().expect("fsync");
+    sync(mount);
     Changed(all)
 }
 
 /// The newest feature level of these programs.
-const NEWEST: u64 = OFFERED_FEATURE_LEVEL as u64;
+const NEWEST: u64 = 7;
 
 struct Release {
     commit: &'static str,
@@ -129,14 +128,14 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
     same("what was not changed", &stored, &after, |path| touched.contains(path));
     assert!(!mount.join(REMOVED).exists() && !mount.join(RENAMED).exists());
     assert_eq!(feature_level(&cluster, false), release.feature_level, "stored data waits for its administrator");
-    if release.feature_level < Feature::Quotas.level().into() {
+    if release.feature_level < RELEASE_0_3_0.feature_level {
         cluster.assert_refused(&["du", "/"], "cairnctl feature-level --raise");
     }
     // The stored sessions keep deleted files open, which count as usage. Their clients never return, so they end after
     // 30 s at the stored level, but would last for 5 minutes at the newest level.
-    wait_for("the end of the stored sessions", BOUND, || {
-        let sessions = administration::json_of(&cluster, &["session", "list"]);
-        sessions.as_array().expect("a list").iter().all(|session| session["checked_in"] == true).then_some(())
+    wait_until("the end of the stored sessions", BOUND, || {
+        let sessions = cluster.json(&["session", "list"]);
+        sessions.as_array().expect("a list").iter().all(|session| session["checked_in"] == true)
     });
     assert_eq!(feature_level(&cluster, true), NEWEST);
 
@@ -153,12 +152,8 @@ fn open_and_change(release: &Release, name: &str, shape: Shape, inspect: impl Fn
 
 /// The cluster's feature level, raised first if wanted.
 fn feature_level(cluster: &DevCluster, raise: bool) -> u64 {
-    let mut asked = Command::new(program("cairnctl"));
-    asked.args(["feature-level", "--json", "--data"]).arg(cluster.data()).args(raise.then_some("--raise"));
-    let output = asked.output().expect("cairnctl starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    answer["feature_level"].as_u64().expect("a number")
+    let arguments: &[&str] = if raise { &["feature-level", "--raise"] } else { &["feature-level"] };
+    cluster.json(arguments)["feature_level"].as_u64().expect("a number")
 }
 
 #[test]
@@ -180,7 +175,8 @@ fn one_server_of_0_2_0_keeps_its_data_and_fields() {
         cluster.assert_refused(&["snapshot", "create", "/t"], "cairnctl feature-level --raise");
     });
     administration::check_snapshot(&cluster);
-    administration::create_token(&cluster);
+    cluster.enable_joining();
+    cluster.administer(&["token", "create", "--for", "mount"]);
     cluster.kill9("chunk1");
     check_fields(&cluster, &RELEASE_0_2_0.file("answers-degraded.json"));
 }
@@ -242,14 +238,14 @@ fn check_fields(cluster: &DevCluster, examples: &Path) {
     let text = fs::read_to_string(examples).expect("examples");
     let examples: serde_json::Map<String, Value> = serde_json::from_str(&text).expect("an object");
     for (command, example) in &examples {
-        wait_for(&format!("every field of `cairnctl {command}`"), BOUND, || {
+        wait_until(&format!("every field of `cairnctl {command}`"), BOUND, || {
             let output = cluster.command(&command.split(' ').collect::<Vec<_>>()).output().expect("cairnctl starts");
             let answer = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
             let missing = missing_fields(example, &answer, "");
             if !missing.is_empty() {
                 eprintln!("cairnctl {command}: {missing:?}");
             }
-            missing.is_empty().then_some(())
+            missing.is_empty()
         });
     }
 }
@@ -286,8 +282,8 @@ fn check_metrics(cluster: &DevCluster, release: &Release) {
         let metric = words.next().expect("a name");
         assert!(metric_names::all().any(|name| name == metric), "{metric} is gone");
         for server in words {
-            wait_for(&format!("{metric} of {server}"), BOUND, || {
-                cluster.metrics(server).lines().any(|series| series.starts_with(metric)).then_some(())
+            wait_until(&format!("{metric} of {server}"), BOUND, || {
+                cluster.metrics(server).lines().any(|series| series.starts_with(metric))
             });
         }
     }

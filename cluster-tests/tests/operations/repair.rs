@@ -1,9 +1,9 @@
 //! Status says when repair begins or what it needs, and the command that it prints starts repair at no cost to the data.
 
-use std::fs::{self, File};
+use std::fs;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, said, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, said, sync, wait_for};
 use serde_json::Value;
 
 use crate::machines::Machines;
@@ -19,7 +19,7 @@ fn contents(number: u8) -> Vec<u8> {
 /// Waits until the status satisfies a condition, and returns it.
 fn status_when(cluster: &DevCluster, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     wait_for(what, BOUND, || {
-        let output = cluster.command(&["status", "--json"]).output().expect("cairnctl starts");
+        let output = cluster.output(&["status", "--json"]);
         serde_json::from_slice(&output.stdout).ok().filter(&condition)
     })
 }
@@ -43,7 +43,7 @@ fn the_printed_command_starts_repair_and_servers_that_return_bring_their_blocks_
     let mount = cluster.mount(1);
     let store = |numbers: std::ops::Range<u8>| {
         numbers.for_each(|number| fs::write(mount.join(number.to_string()), contents(number)).expect("write"));
-        File::open(&mount).and_then(|directory| directory.sync_all()).expect("fsync");
+        sync(&mount);
     };
     store(0..FILES);
     status_when(&cluster, "all copies", |status| status["under_replicated"] == 0 && status["moving_partitions"] == 0);

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{PauseMeter, drop_cached_pages, is_alive, program, released_programs, wait_for};
+use cairn_cluster_tests::harness::{
+    PauseMeter, drop_cached_pages, is_alive, names, program, released_programs, run, wait_for, wait_until,
+};
 use serde_json::Value;
 
 use crate::quotas::{df, write_until_refused};
@@ -42,38 +44,43 @@ impl Upgraded {
         self.folder.path().join(name)
     }
 
-    fn call(&self, cairnctl: &Path, arguments: &[&str]) -> Output {
+    fn command(&self, cairnctl: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(cairnctl);
-        command.args(arguments).arg("--data").arg(self.path("cluster")).output().expect("cairnctl starts")
+        command.args(arguments).arg("--data").arg(self.path("cluster"));
+        command
+    }
+
+    /// Runs a command of today's `cairnctl` that may fail.
+    fn call(&self, arguments: &[&str]) -> Output {
+        self.command(&program("cairnctl"), arguments).output().expect("cairnctl starts")
     }
 
     /// The former release's `cairnctl`.
     fn formerly(&self, arguments: &[&str]) {
-        succeeded(arguments, &self.call(&self.old.join("cairnctl"), arguments));
+        run(&mut self.command(&self.old.join("cairnctl"), arguments));
     }
 
     fn now(&self, arguments: &[&str]) {
-        succeeded(arguments, &self.call(&program("cairnctl"), arguments));
+        run(&mut self.command(&program("cairnctl"), arguments));
     }
 
     /// Stops one program in order, and starts today's in its place.
     fn update(&self, name: &str) {
-        let may_stop = || self.call(&program("cairnctl"), &["node", "may-stop", name]).status.success().then_some(());
+        let may_stop = || self.call(&["node", "may-stop", name]).status.success().then_some(());
         if name != "mount1" {
             wait_for(&format!("that {name} may be stopped"), BOUND, may_stop);
         }
         let pid = fs::read_to_string(self.path("cluster/run").join(format!("{name}.pid"))).expect("a pid file");
         let pid: i32 = pid.trim().parse().expect("a number");
         assert!(Command::new("kill").arg(pid.to_string()).status().expect("kill").success());
-        wait_for(&format!("the end of {name}"), BOUND, || (!is_alive(pid)).then_some(()));
+        wait_until(&format!("the end of {name}"), BOUND, || !is_alive(pid));
         self.now(&["dev", "up"]);
     }
 
     /// Waits until `status` shows that a server runs a release.
     fn wait_for_release(&self, server: &str, release: &str) {
         wait_for(&format!("`status` to show {server} with release {release}"), BOUND, || {
-            let status: Value =
-                serde_json::from_slice(&self.call(&program("cairnctl"), &["status", "--json"]).stdout).ok()?;
+            let status: Value = serde_json::from_slice(&self.call(&["status", "--json"]).stdout).ok()?;
             let node = status["nodes"].as_array()?.iter().find(|node| node["name"] == server)?;
             (node["program"]["release"] == release).then_some(())
         });
@@ -104,7 +111,7 @@ impl Upgraded {
         assert_eq!(write_until_refused(&limited.join("stream")), error);
         // The granted directory of an unrestricted client is the root.
         self.now(&["quota", "set", "/", "--bytes", "1T"]);
-        wait_for("`df` to show the quota", BOUND, || (df(&mount)[0] == 1 << 40).then_some(()));
+        wait_until("`df` to show the quota", BOUND, || df(&mount)[0] == 1 << 40);
     }
 
     /// Updates the old mount, and checks that its successor sees everything that it wrote.
@@ -121,21 +128,11 @@ impl Upgraded {
 
 impl Drop for Upgraded {
     fn drop(&mut self) {
-        let ended = self.call(&program("cairnctl"), &["dev", "down"]);
+        let ended = self.call(&["dev", "down"]);
         if !ended.status.success() {
             eprintln!("{}", String::from_utf8_lossy(&ended.stderr));
         }
     }
-}
-
-fn succeeded(arguments: &[&str], output: &Output) {
-    let said = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned()).concat();
-    assert!(output.status.success(), "{arguments:?}: {said}");
-}
-
-fn names(folder: &Path) -> BTreeSet<String> {
-    let entries = fs::read_dir(folder).expect("list");
-    entries.map(|entry| entry.expect("an entry").file_name().into_string().expect("UTF-8")).collect()
 }
 
 /// Both mounts make, rename and remove names in one folder, and each sees at once what the other has done.
@@ -157,7 +154,7 @@ fn work_together(round: &str, mounts: [&Path; 2]) {
         } else {
             expected.insert(name);
         }
-        assert_eq!(names(here), expected, "{round}: after {number} files");
+        assert_eq!(BTreeSet::from_iter(names(here)), expected, "{round}: after {number} files");
     }
 }
 
@@ -165,7 +162,7 @@ fn work_together(round: &str, mounts: [&Path; 2]) {
 fn a_cluster_is_updated_from_0_1_0_while_it_is_used() {
     let cluster = Upgraded::start("0.1.0");
     cluster.update_servers("0.1.0");
-    let refused = cluster.call(&program("cairnctl"), &TWO_COPIES);
+    let refused = cluster.call(&TWO_COPIES);
     assert!(
         String::from_utf8_lossy(&refused.stderr).contains("update it"),
         "the old mount could not read it: {refused:?}"

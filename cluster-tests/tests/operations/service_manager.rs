@@ -2,16 +2,17 @@
 //! an error when it has ended by a fault.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Stopped, free_address, own_loopback, program, wait_for};
+use cairn_cluster_tests::harness::{
+    Running, SmallDisks, Stopped, free_address, own_loopback, program, read_log, run, show_log, wait_for,
+};
 use cairn_runtime::config::{self, NodeConfig};
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Longest time for a start, an end, a message.
 const BOUND: Duration = Duration::from_secs(30);
@@ -61,12 +62,7 @@ impl Lone {
 
     fn format(&self) {
         let format = fs::read_to_string(self.path("format")).expect("the command");
-        let done = Command::new(program("cairn-meta"))
-            .args(format.split_whitespace())
-            .current_dir(self.path("pki"))
-            .status()
-            .expect("cairn-meta starts");
-        assert!(done.success());
+        run(Command::new(program("cairn-meta")).args(format.split_whitespace()).current_dir(self.path("pki")));
     }
 
     fn address(&self) -> SocketAddr {
@@ -74,11 +70,11 @@ impl Lone {
     }
 
     /// The server, started by `command` with the program and its arguments behind it.
-    fn start(&self, mut command: Command) -> Server {
+    fn start(&self, mut command: Command) -> Running {
         let log = File::options().create(true).append(true).open(&self.log).expect("log");
         command.args(["--config".as_ref(), self.path("pki/meta1.toml").as_os_str()]);
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("log")).stderr(log);
-        Server(command.spawn().expect("the server starts"))
+        Running::start(&mut command)
     }
 
     fn said(&self, text: &str) -> Option<()> {
@@ -89,48 +85,15 @@ impl Lone {
 impl Drop for Lone {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", fs::read_to_string(&self.log).unwrap_or_default());
+            show_log(&self.log);
         }
-    }
-}
-
-/// Killed when dropped.
-struct Server(Child);
-
-impl Server {
-    fn end(&mut self) -> ExitStatus {
-        wait_for("the server to end", BOUND, || self.0.try_wait().expect("its own child"))
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// A file system in memory, unmounted when dropped.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(folder: &Path) -> Self {
-        mount("cairn-small-disk", folder, "tmpfs", MountFlags::empty(), c"size=24m")
-            .expect("mounted tests run as root");
-        Self(folder.to_owned())
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        let _ = unmount(&self.0, UnmountFlags::DETACH);
     }
 }
 
 #[test]
 fn a_full_disk_ends_the_server_with_an_error() {
     let lone = Lone::new();
-    let _disk = SmallDisk::mount(&lone.path("data"));
+    let _disk = SmallDisks::mount(lone.folder.path(), &["data".to_owned()], 24);
     lone.format();
     let mut server = lone.start(Command::new(program("cairn-meta")));
     let status = || lone.cairnctl(&["status", "--config", "pki/admin.toml"]).status.success().then_some(());
@@ -141,7 +104,7 @@ fn a_full_disk_ends_the_server_with_an_error() {
     let new = format!("meta9={}", lone.address());
     let ended = wait_for("the server to end", BOUND, || {
         lone.cairnctl(&["node", "replace", "--config", "pki/admin.toml", "--lost", "meta1", "--new", &new]);
-        server.0.try_wait().expect("its own child")
+        server.try_wait().expect("its own child")
     });
     assert_eq!(ended.code(), Some(1), "a service manager starts it again");
     // The server works again once there is free space.
@@ -169,7 +132,7 @@ fn a_server_says_that_it_works_and_a_stopped_one_does_not() {
     for _ in 0..5 {
         assert_eq!(next(), "WATCHDOG=1\n");
     }
-    let stopped = Stopped::new(server.0.id() as i32);
+    let stopped = Stopped::new(server.pid());
     socket.set_read_timeout(Some(Duration::from_millis(600))).expect("a bound");
     // What was under way.
     while socket.recv(&mut [0; 200]).is_ok() {}
@@ -192,7 +155,7 @@ fn an_address_that_comes_late_is_waited_for() {
     command.env("NOTIFY_SOCKET", lone.path("notify"));
     let server = lone.start(command);
     wait_for("the server to miss its address", BOUND, || lone.said("yet; waiting for it"));
-    let pid = server.0.id().to_string();
+    let pid = server.id().to_string();
     let address = format!("{ip}/32");
     let add = ["--net", "-t", &pid, "ip", "address", "add", &address, "dev", "lo"];
     assert!(Command::new("nsenter").args(add).status().expect("nsenter starts").success());
@@ -205,8 +168,7 @@ fn an_address_that_comes_late_is_waited_for() {
 fn what_somebody_must_mend_is_not_tried_again() {
     let lone = Lone::new();
     let mut server = lone.start(Command::new(program("cairn-meta")));
-    assert_eq!(server.end().code(), Some(78));
-    let mut said = String::new();
-    File::open(&lone.log).and_then(|mut log| log.read_to_string(&mut said)).expect("log");
+    assert_eq!(server.exit(BOUND).code(), Some(78));
+    let said = read_log(&lone.log);
     assert!(said.contains("cairnctl cluster init") && said.contains("node replace"), "{said}");
 }

@@ -1,23 +1,17 @@
 //! An administrator creates, lists, schedules and deletes snapshots, and a user recovers files from them.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, program, run, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, run, sync, wait_for, wait_until};
 use serde_json::{Value, json};
 
 /// Turns a hang into a failure.
 const BOUND: Duration = Duration::from_secs(120);
 /// A file of this size is too large to be stored in the metadata, and is written with one request as one block.
 const FILE_BYTES: usize = 20_000;
-
-fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
-    let output = cluster.command(arguments).arg("--json").output().expect("cairnctl starts");
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
-}
 
 fn assert_prints(cluster: &DevCluster, arguments: &[&str], part: &str) {
     let printed = cluster.administer(arguments);
@@ -26,16 +20,11 @@ fn assert_prints(cluster: &DevCluster, arguments: &[&str], part: &str) {
 
 /// Returns the names of a directory's scheduled or manual snapshots, oldest first.
 fn names(cluster: &DevCluster, directory: &str, scheduled: bool) -> Vec<String> {
-    let listed = json_of(cluster, &["snapshot", "list", directory]);
+    let listed = cluster.json(&["snapshot", "list", directory]);
     let all = listed[0]["snapshots"].as_array().expect("snapshots").iter();
     all.filter(|one| one["scheduled"] == scheduled)
         .map(|one| one["name"].as_str().expect("a name").to_owned())
         .collect()
-}
-
-/// Stores everything that was written on the mount that contains the directory.
-fn sync(directory: &Path) {
-    File::open(directory).and_then(|directory| directory.sync_all()).expect("fsync");
 }
 
 /// Reads a file of a snapshot, which a client may notice up to a second late.
@@ -74,7 +63,7 @@ fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
     assert_prints(&cluster, &["snapshot", "create", "/home", "first"], "created snapshot first (ID ");
     check_bad_input(&cluster);
     fs::remove_file(home.join("thesis")).expect("unlink");
-    let second = json_of(&cluster, &["snapshot", "create", "/home"]);
+    let second = cluster.json(&["snapshot", "create", "/home"]);
     let name = second["name"].as_str().expect("a name");
     assert_eq!(name.replace(|c: char| c.is_ascii_digit(), "0"), "0000-00-00_000000");
     assert_eq!(names(&cluster, "/home", false), ["first", name]);
@@ -92,19 +81,16 @@ fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
     cluster.administer(&["snapshot", "schedule", "/home", "--every", "1w", "--monthly", "3"]);
     cluster.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
     assert_prints(&cluster, &["snapshot", "delete", "/home", "first"], "deleted snapshot first");
-    assert_eq!(json_of(&cluster, &["snapshot", "delete", "/home", name]), second);
+    assert_eq!(cluster.json(&["snapshot", "delete", "/home", name]), second);
     assert!(names(&cluster, "/home", false).is_empty());
 
-    cluster.kill9("meta1");
-    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
-    let config = cluster.config("meta1");
-    run(Command::new(program("cairnctl")).args(["meta", "restore", "--config"]).arg(config).arg(&backup));
-    cluster.prepare_start("meta1").go();
+    cluster.lose_metadata();
+    cluster.restore_metadata(&backup);
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
     assert_eq!(names(&cluster, "/home", false), ["first", name]);
     assert_prints(&cluster, &["snapshot", "list", "/home"], "schedule: every 1w, keeping 3 monthly");
     // A new client has nothing cached.
-    let mount = OwnMount::nearby(&cluster, "restored", &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);
+    let mount = OwnMount::with_flags(&cluster, "restored", &[]);
     assert!(read_when_visible(&mount.point().join("home/.snapshots/first/thesis")) == contents);
 }
 
@@ -117,7 +103,7 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
     let wait_for_blocks = |blocks: u8| {
         wait_for(&format!("three replicas of {blocks} blocks"), BOUND, || {
             let status = cluster.try_status()?;
-            let replicas: u64 = status.nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum();
+            let replicas = status.blocks();
             (replicas == 3 * u64::from(blocks)).then_some(())
         })
     };
@@ -127,13 +113,13 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
     // The old versions of these files take several commands to release.
     (0..500).for_each(|file| fs::write(project.join(format!("small{file}")), "text").expect("write"));
     sync(&mount);
-    let id = json_of(&cluster, &["snapshot", "create", "/project", "last"])["id"].to_string();
+    let id = cluster.json(&["snapshot", "create", "/project", "last"])["id"].to_string();
     assert_prints(&cluster, &["replicas", "list"], "snapshots keep");
     fs::remove_dir_all(&project).expect("rm -r");
     sync(&mount);
 
     let listed = wait_for("the snapshot to retain the removed files", BOUND, || {
-        let listed = json_of(&cluster, &["snapshot", "list"])[0].clone();
+        let listed = cluster.json(&["snapshot", "list"])[0].clone();
         let has_all = listed["retained_bytes"].as_u64()? >= u64::from(FILES) * FILE_BYTES as u64;
         (has_all && listed["path"].is_null()).then_some(listed)
     });
@@ -148,12 +134,12 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
         "count": 0, "directories": 0, "schedules": 0, "retained_records": 0, "retained_bytes": 0, "releasing": false,
     });
     wait_for("the new leader to release all old versions", BOUND, || {
-        let output = cluster.command(&["status", "--json"]).output().expect("cairnctl starts");
+        let output = cluster.output(&["status", "--json"]);
         (serde_json::from_slice::<Value>(&output.stdout).ok()?["snapshots"] == nothing).then_some(())
     });
     cluster.prepare_start(&leader).go();
     wait_for_blocks(1);
-    assert_eq!(json_of(&cluster, &["snapshot", "list"]), json!([]));
+    assert_eq!(cluster.json(&["snapshot", "list"]), json!([]));
     assert!(fs::read(cluster.add_mount().join("kept")).expect("read") == [u8::MAX; FILE_BYTES]);
 }
 
@@ -179,9 +165,7 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
         })
     };
     let created = [0, 1, 2].map(|round| change("home", round));
-    wait_for("the oldest snapshots to expire", BOUND, || {
-        (names(&cluster, "/home", true) == created[1..]).then_some(())
-    });
+    wait_until("the oldest snapshots to expire", BOUND, || names(&cluster, "/home", true) == created[1..]);
 
     // Each snapshot of the other directory proves that another interval has begun.
     let others = [0, 1, 2].map(|round| change("busy", round));
@@ -190,8 +174,8 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
     assert_eq!(names(&cluster, "/home", false), ["manual"]);
 
     cluster.administer(&["snapshot", "schedule", "/home", "--off"]);
-    assert_eq!(json_of(&cluster, &["snapshot", "list", "/home"])[0]["schedule"], Value::Null);
+    assert_eq!(cluster.json(&["snapshot", "list", "/home"])[0]["schedule"], Value::Null);
     assert_eq!(names(&cluster, "/home", true), created[1..]);
-    let totals = &json_of(&cluster, &["status"])["snapshots"];
+    let totals = &cluster.json(&["status"])["snapshots"];
     assert!(totals["directories"] == 2 && totals["schedules"] == 1, "{totals}");
 }

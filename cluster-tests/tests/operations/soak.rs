@@ -11,7 +11,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Stopped, Usage, is_alive, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Usage, is_alive, size, wait_until};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -112,7 +112,7 @@ fn work(folders: [&Path; 2], mut dice: StdRng, over: &AtomicBool, done: &AtomicU
 fn unrest(cluster: &DevCluster, dice: &mut StdRng) {
     match dice.random_range(0..3) {
         0 => {
-            let leader = Stopped::new(cluster.pid(&cluster.leader()).expect("the leader runs"));
+            let leader = cluster.freeze(&cluster.leader());
             std::thread::sleep(Duration::from_secs(2));
             drop(leader);
         }
@@ -123,7 +123,7 @@ fn unrest(cluster: &DevCluster, dice: &mut StdRng) {
                 cluster.kill9("mount3");
             } else {
                 assert!(Command::new("umount").arg(path).status().expect("umount").success());
-                wait_for("the end of mount3", Duration::from_secs(30), || (!is_alive(pid)).then_some(()));
+                wait_until("the end of mount3", Duration::from_secs(30), || !is_alive(pid));
             }
             cluster.up();
         }

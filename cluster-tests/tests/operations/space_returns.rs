@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_cached_pages, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_cached_pages, size, sync, wait_for, wait_until};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -64,7 +64,7 @@ fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
     let (mount, mut rng) = (cluster.mount(1), seed.rng(1));
     let kept = random(&mut rng);
     fs::write(mount.join(KEPT), &kept).expect("write");
-    File::open(mount.join(KEPT)).expect("open").sync_all().expect("fsync");
+    sync(mount.join(KEPT));
     cluster.wait_healthy();
     let before = taken(cluster);
     let count = (size("CAIRN_SPACE_MIB", (420, 600, 600)) << 20) / FILE_BYTES;
@@ -84,9 +84,9 @@ fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
     meanwhile();
     rest.iter().for_each(|path| fs::remove_file(path).expect("unlink"));
     let removed = Instant::now();
-    wait_for("the space of removed files", BOUND, || {
+    wait_until("the space of removed files", BOUND, || {
         let is_back = |(now, before): (u64, &u64)| now.saturating_sub(*before) < bytes / 10;
-        taken(cluster).into_iter().zip(&before).all(is_back).then_some(())
+        taken(cluster).into_iter().zip(&before).all(is_back)
     });
     let mib = |taken: Vec<u64>| taken.into_iter().map(|bytes| bytes >> 20).collect::<Vec<_>>();
     eprintln!(
@@ -164,7 +164,7 @@ fn a_full_cluster_is_filled_again_and_again() {
     };
     let (mut paths, mut made) = (Vec::new(), 0);
     for round in 1..=size("CAIRN_FILL_ROUNDS", (2, 10)) {
-        wait_for("the space of the removed files", BOUND, || (used() < 0.65).then_some(()));
+        wait_until("the space of the removed files", BOUND, || used() < 0.65);
         while used() < 0.95 {
             let (path, bytes) = (mount.join(format!("f{made}")), [random(&mut rng), random(&mut rng)].concat());
             made += 1;
@@ -173,7 +173,7 @@ fn a_full_cluster_is_filled_again_and_again() {
                 assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
                 // `df` lags behind the disks, which a fast writer can fill between two reports. The limit is below 0.95
                 // because such small disks have a large write reserve.
-                wait_for("df to show that the disks are full", BOUND, || (used() > 0.85).then_some(()));
+                wait_until("df to show that the disks are full", BOUND, || used() > 0.85);
                 fs::remove_file(&path).expect("unlink");
                 break;
             }

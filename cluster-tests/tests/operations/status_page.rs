@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, require_program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, require_program, wait_until};
 
 /// What a browser would run if it took a name for markup.
 const MARKUP: &str = "<img src=x onerror=document.title=1>";
@@ -31,7 +31,7 @@ fn every_metadata_server_shows_the_cluster() {
     require_program("chromium", "chromium");
     let cluster = DevCluster::start();
     let name = MARKUP.replace('/', "");
-    let _mount = OwnMount::nearby(&cluster, &name, &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"]);
+    let _mount = OwnMount::with_flags(&cluster, &name, &[]);
     cluster.wait_healthy();
     cluster.administer(&["snapshot", "create", "/"]);
     let limited = cluster.mount(1).join(&name);
@@ -49,14 +49,13 @@ fn every_metadata_server_shows_the_cluster() {
         assert!(page.contains("<title>Cairn") || page.contains("<title>⚠ Cairn"), "{page}");
     }
     cluster.kill9("chunk2");
-    wait_for("the page to say what is wrong", Duration::from_secs(60), || {
+    wait_until("the page to say what is wrong", Duration::from_secs(60), || {
         seen(&cluster, &follower)
             .contains("chunk2 is down, so the replicas stored there are unavailable; other servers cannot take over")
-            .then_some(())
     });
     let others = cluster.servers().into_iter().filter(|name| name.starts_with("meta") && *name != follower);
     cluster.kill9_all(&others.collect::<Vec<_>>());
-    wait_for("the page to say that nobody leads", Duration::from_secs(60), || {
-        seen(&cluster, &follower).contains("no metadata server is the leader").then_some(())
+    wait_until("the page to say that nobody leads", Duration::from_secs(60), || {
+        seen(&cluster, &follower).contains("no metadata server is the leader")
     });
 }

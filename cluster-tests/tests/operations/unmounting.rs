@@ -6,8 +6,8 @@ use std::process::Command;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Stopped, wait_for};
-use rustix::process::{Pid, Signal, kill_process};
+use cairn_cluster_tests::harness::{Stopped, signal, sync, wait_for};
+use rustix::process::Signal;
 
 use crate::machines::BOUND;
 use crate::mount_command::{Client, Machine, must, refused, umount};
@@ -20,9 +20,9 @@ fn stop_with_unsent_names(machine: &Machine, clients: &[&Client]) -> (Stopped, S
         let parent = format!("held{attempts}");
         for client in clients {
             (0..6).for_each(|number| fs::create_dir_all(client.point.join(format!("{parent}/{number}"))).unwrap());
-            File::open(&client.point).and_then(|root| root.sync_all()).expect("fsync");
+            sync(&client.point);
         }
-        let (name, stopped) = (format!("{parent}/unsent"), Stopped::new(machine.cluster.pid("meta1").unwrap()));
+        let (name, stopped) = (format!("{parent}/unsent"), machine.cluster.freeze("meta1"));
         scope(|scope| {
             let making = scope.spawn(|| clients.iter().for_each(|it| fs::create_dir(it.point.join(&name)).unwrap()));
             sleep(Duration::from_millis(500));
@@ -41,7 +41,7 @@ fn umount_stores_new_names_or_fails_and_leaves_the_mount_usable() {
     (0..20).for_each(|number| fs::create_dir_all(killed.point.join(format!("new/{number}"))).unwrap());
     // With -i no helper waits for the client. The end of a container kills it right afterwards.
     must(Command::new("umount").arg("-i").arg(&killed.point));
-    let _ = kill_process(Pid::from_raw(killed.pid).unwrap(), Signal::KILL);
+    signal(killed.pid, Signal::KILL);
     assert_eq!(fs::read_dir(whole.join("killed/new")).expect("readdir").count(), 20);
 
     // With `_netdev`, umount(8) calls the helper without a request of its own to the client.
@@ -76,7 +76,7 @@ fn a_signal_loses_no_acknowledged_write(machine: &Machine) {
     let client = machine.client("signal", "rw");
     let mut file = File::create(client.point.join("file")).expect("create");
     file.write_all(b"x").expect("write");
-    kill_process(Pid::from_raw(client.pid).unwrap(), Signal::TERM).unwrap();
+    assert!(signal(client.pid, Signal::TERM));
     let mut acknowledged = 1;
     while file.write_all(b"x").is_ok() {
         acknowledged += 1;
@@ -90,7 +90,7 @@ fn a_signal_leaves_another_file_system_mounted(machine: &Machine) {
     let client = machine.client("covered", "rw");
     must(Command::new("mount").args(["-t", "tmpfs", "other"]).arg(&client.point));
     fs::write(client.point.join("file"), b"other").expect("write");
-    kill_process(Pid::from_raw(client.pid).unwrap(), Signal::TERM).unwrap();
+    assert!(signal(client.pid, Signal::TERM));
     client.wait_for_exit();
     assert_eq!(fs::read(client.point.join("file")).expect("read"), b"other");
     umount(&client.point);

@@ -1,7 +1,7 @@
 //! A copied tree is the same tree: at once, after the kernel forgot it, after the cluster was stopped and
 //! started, and from a second mount.
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, drop_caches, size};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_caches, size};
 use cairn_cluster_tests::oracle::tree;
 
 #[test]
@@ -27,9 +27,8 @@ fn copied_tree_is_the_same_everywhere_and_after_a_restart() {
 /// The embedded form: one metadata server, one chunk server, one replica.
 #[test]
 fn smallest_cluster_keeps_a_tree() {
-    use cairn_cluster_tests::harness::Shape;
     let seed = Seed::new("smallest_cluster");
-    let cluster = DevCluster::with_shape(Shape { meta: 1, chunk: 1, replicas: 1, ..Shape::STANDARD });
+    let cluster = DevCluster::with_shape(Shape::of(1));
     let tree = cluster.copy_new_tree(100, &mut seed.rng(0));
     cluster.down();
     cluster.up();
@@ -39,9 +38,7 @@ fn smallest_cluster_keeps_a_tree() {
 /// Two clusters live side by side and know nothing of each other.
 #[test]
 fn clusters_side_by_side_do_not_meet() {
-    use cairn_cluster_tests::harness::Shape;
-    let shape = Shape { meta: 1, chunk: 1, replicas: 1, ..Shape::STANDARD };
-    let (one, two) = (DevCluster::with_shape(shape), DevCluster::with_shape(shape));
+    let (one, two) = (DevCluster::with_shape(Shape::of(1)), DevCluster::with_shape(Shape::of(1)));
     std::fs::write(one.mount(1).join("file"), b"one").expect("write");
     std::fs::write(two.mount(1).join("file"), b"two").expect("write");
     one.down();

@@ -10,17 +10,16 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, SharedMapping, Stopped, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size, sync, wait_for, wait_until};
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// Only turns a hang into a failure.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster, a folder on it as its two mounts show it.
+/// Returns two new mounts of the shared servers.
 fn two_mounts() -> (DevCluster, PathBuf, PathBuf) {
-    let cluster = DevCluster::start();
-    cluster.add_mount();
-    let (one, two) = (cluster.mount(1).join("shared"), cluster.mount(2).join("shared"));
+    let cluster = DevCluster::shared();
+    let (one, two) = (cluster.mount(1).join("shared"), cluster.add_mount().join("shared"));
     fs::create_dir(&one).expect("mkdir");
     (cluster, one, two)
 }
@@ -252,12 +251,12 @@ fn a_leased_file_costs_few_requests() {
             assert_eq!(fs::read(a.join(format!("f{number}"))).expect("read"), b"some bytes");
         }
     };
-    File::open(&a).and_then(|folder| folder.sync_all()).expect("fsync");
+    sync(&a);
     round();
-    wait_for("the kernel to have all pages", TIMEOUT, || {
+    wait_until("the kernel to have all pages", TIMEOUT, || {
         let before = reads();
         round();
-        (reads() == before).then_some(())
+        reads() == before
     });
     let (before, reads_before, closes_before, begun) = (requests(), reads(), closes(), Instant::now());
     for _ in 0..20 {
@@ -344,12 +343,12 @@ fn change_the_leader_after_many_removals(back_within: Duration) {
     let (follower, before) = (cluster.follower(), check_ins());
     let paths: Vec<PathBuf> = (0..1_000).map(|number| folder.join(number.to_string())).collect();
     paths.iter().for_each(|path| drop(File::create(path).expect("create")));
-    File::open(&folder).and_then(|folder| folder.sync_all()).expect("fsync");
+    sync(&folder);
     for path in &paths {
         fs::metadata(path).and_then(|_| fs::remove_file(path)).expect("stat and unlink");
     }
     cluster.administer(&["node", "lead", &follower]);
-    wait_for("the mount to check in", back_within, || (check_ins() > before).then_some(()));
+    wait_until("the mount to check in", back_within, || check_ins() > before);
 }
 
 /// Creates a file whose attributes the kernel has cached, runs `grow` on it, and meanwhile waits until `probe` shows
@@ -388,7 +387,7 @@ fn assert_size_never_goes_back<H>(
 /// The kernel splits a large write into requests, and updates the size that it has cached only after the last one.
 #[test]
 fn the_size_never_goes_back_during_a_large_write() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let bytes = vec![7; 32 << 20];
     let uncached_size = |file: &File| {
         let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
@@ -406,7 +405,7 @@ fn the_size_never_goes_back_during_a_large_write() {
 fn stat_shows_an_unfinished_append_that_a_read_has_seen() {
     let cluster = DevCluster::start();
     let bytes = vec![7; 100_000];
-    let stop = || [1, 2, 3].map(|number| Stopped::new(cluster.pid(&format!("chunk{number}")).expect("it runs")));
+    let stop = || [1, 2, 3].map(|number| cluster.freeze(&format!("chunk{number}")));
     let grow = |file: &File| file.write_all_at(&bytes, 3).expect("append");
     let readable = |file: &File| 3 + file.read_at(&mut [0; 10], 3).expect("read") as u64;
     let flags = libc::O_APPEND | libc::O_DSYNC | libc::O_NOATIME;

@@ -1,12 +1,12 @@
 //! A mount reads data of chunk servers on its own machine from their files, and of all others over the network. A process
 //! without a certificate gets no file, and nobody holds a disk for long.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Seed, drop_caches, require_program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Seed, drop_caches, require_program, run, sync, wait_until};
 use rand::RngCore;
 
 const LOCAL: &str = "cairn_mount_local_read_bytes_total";
@@ -44,7 +44,7 @@ fn written(cluster: &DevCluster) -> Vec<(String, Vec<u8>)> {
         rng.fill_bytes(&mut bytes);
         let path = cluster.mount(1).join(&name);
         fs::write(&path, &bytes).expect("write");
-        File::open(&path).and_then(|file| file.sync_all()).expect("fsync");
+        sync(&path);
         (name, bytes)
     });
     files.collect()
@@ -93,7 +93,7 @@ fn read_local_files(attempts: usize, closed_within: Duration) {
         (local >= bytes as f64 * 0.9 && all == local && open > 0).then_some((mount, pid))
     });
     let (mount, pid) = reader.expect("a mount reads everything from files and keeps them open for a moment");
-    wait_for("the files to be closed", closed_within, || (segments_of(pid) == 0).then_some(()));
+    wait_until("the files to be closed", closed_within, || segments_of(pid) == 0);
 
     cluster.kill9("chunk1");
     cluster.kill9("chunk2");
@@ -104,8 +104,7 @@ fn read_local_files(attempts: usize, closed_within: Duration) {
 fn a_mount_that_is_told_so_reads_over_the_network() {
     let cluster = DevCluster::start();
     let files = written(&cluster);
-    let config = cluster.config("mount1");
-    let mount = OwnMount::nearby(&cluster, "far", &config, &["--metrics", "127.0.0.1:0", "--local-files=false"]);
+    let mount = OwnMount::with_flags(&cluster, "far", &["--local-files=false"]);
     read_all(mount.point(), &files);
     let chunk_servers =
         ["chunk1", "chunk2", "chunk3"].map(|name| cluster.counter(name, "cairn_chunk_read_bytes_total", ""));
@@ -120,10 +119,7 @@ fn a_process_without_a_certificate_gets_no_file_even_as_root() {
     let address = config["listen"].as_str().expect("an address");
     let answered = |user: u32| {
         use std::os::unix::process::CommandExt;
-        let asked = Command::new("python3").args(["-c", ASK, address]).uid(user).current_dir("/").output();
-        let asked = asked.expect("python3");
-        assert!(asked.status.success(), "{}", String::from_utf8_lossy(&asked.stderr));
-        String::from_utf8_lossy(&asked.stdout).trim().to_owned()
+        run(Command::new("python3").args(["-c", ASK, address]).uid(user).current_dir("/")).trim().to_owned()
     };
     assert_eq!([answered(0), answered(STRANGER)], ["closed closed 16+0 16+0", "closed closed 0+0 0+0"]);
 }

@@ -7,7 +7,6 @@ mod differential;
 mod ext4_conformance;
 mod io_exerciser;
 mod kernel_caches;
-mod library;
 mod linearizable;
 mod local_files;
 mod locks;

@@ -3,9 +3,9 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use cairn_cluster_tests::harness::{DevCluster, size};
+use cairn_cluster_tests::harness::{DevCluster, Running, size};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Something that is mounted for the test, and is not afterwards.
@@ -25,27 +25,6 @@ impl Drop for Mounted {
     fn drop(&mut self) {
         // It may be gone: then the test has said so.
         let _ = unmount(&self.0, UnmountFlags::DETACH);
-    }
-}
-
-/// A program that runs until it is dropped.
-struct Running(Child);
-
-impl Running {
-    fn start(program: &Path) -> Self {
-        Self(Command::new(program).arg("1000").stdin(Stdio::null()).spawn().expect("the program starts"))
-    }
-
-    /// Where the kernel says that it is.
-    fn program(&self) -> PathBuf {
-        fs::read_link(format!("/proc/{}/exe", self.0.id())).expect("it runs")
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
@@ -83,7 +62,7 @@ fn what_lies_on_a_name_stays_while_others_change() {
         format!("lowerdir={},upperdir={1}/up,workdir={1}/work", here.join("image").display(), upper.0.display());
     let overlay = Mounted::new("overlay", cluster.outside().join("container"), &layers);
     let inside = Mounted::new("proc", here.join("root/proc"), "");
-    let running = Running::start(&here.join("program"));
+    let running = Running::start(Command::new(here.join("program")).arg("1000").stdin(Stdio::null()));
     let open = File::open(here.join("image/file")).expect("open");
     let path_of_open = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&open));
 
@@ -93,7 +72,8 @@ fn what_lies_on_a_name_stays_while_others_change() {
         assert_eq!(read.expect("a file of the lower layer"), "of the image", "round {round}");
         assert!(inside.0.join("self").exists(), "round {round}: what was mounted inside is gone");
         assert!(here.join("program").exists());
-        assert_eq!(running.program(), here.join("program"), "round {round}: the path of a running program");
+        let program = fs::read_link(format!("/proc/{}/exe", running.pid())).expect("it runs");
+        assert_eq!(program, here.join("program"), "round {round}: the path of a running program");
         assert!(here.join("image/file").exists());
         let open = fs::read_link(&path_of_open).expect("readlink");
         assert_eq!(open, here.join("image/file"), "round {round}: the path of an open file");

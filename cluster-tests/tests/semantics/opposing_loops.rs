@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size};
+use cairn_cluster_tests::harness::{DevCluster, SharedMapping, names, size};
 
 /// Longest time that one step of a loop may take: a lease that is not given back is waited for 10 s.
 const STEP_MAX: Duration = Duration::from_secs(9);
@@ -36,7 +36,7 @@ struct Loops {
 
 impl Loops {
     fn start(folder: &str) -> Self {
-        let cluster = DevCluster::start();
+        let cluster = DevCluster::shared();
         cluster.add_mount();
         let roots = [1, 2].map(|number| cluster.mount(number).join(folder));
         fs::create_dir(&roots[0]).expect("mkdir");
@@ -90,11 +90,6 @@ impl Loops {
     }
 }
 
-fn names(folder: &Path) -> BTreeSet<String> {
-    let entries = fs::read_dir(folder).expect("read_dir");
-    entries.map(|entry| entry.expect("entry").file_name().into_string().expect("ASCII")).collect()
-}
-
 /// The loser of a race finds nothing to move: that is an answer, anything else a fault.
 fn moved(from: &Path, to: &Path) -> bool {
     match fs::rename(from, to) {
@@ -119,7 +114,7 @@ fn rename(until: Until) {
         moved(&root.join(from).join(name), &root.join(to).join(name))
     });
     for root in &loops.roots {
-        let (one, two) = (names(&root.join("D1")), names(&root.join("D2")));
+        let [one, two] = ["D1", "D2"].map(|folder| BTreeSet::from_iter(names(&root.join(folder))));
         assert!(one.is_disjoint(&two), "a file is in both: {one:?} {two:?}");
         let all: BTreeSet<String> = one.union(&two).cloned().collect();
         assert_eq!(all, files.iter().cloned().collect(), "a file is lost or came from nowhere");
@@ -149,7 +144,7 @@ fn create_and_unlink(until: Until) {
     let stays = |actor: usize| (0..counts[actor]).step_by(10).map(move |number| format!("of{actor}-{number}"));
     let expected: BTreeSet<String> = stays(0).chain(stays(1)).collect();
     for root in &loops.roots {
-        assert_eq!(names(root), expected);
+        assert_eq!(BTreeSet::from_iter(names(root)), expected);
         for name in &expected {
             let text = fs::read_to_string(root.join(name)).expect("read");
             assert_eq!(format!("of{}", text.replace(' ', "-")), *name);

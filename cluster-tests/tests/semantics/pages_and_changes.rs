@@ -114,7 +114,7 @@ fn copy(source: &File, to: &File) {
 
 #[test]
 fn what_changes_past_the_pages_is_read_by_the_next_call() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     cluster.add_mount();
     let (path, there) = (cluster.mount(1).join("file"), cluster.mount(2).join("file"));
     let (file, direct) = (open(&path, 0), open(&path, libc::O_DIRECT));

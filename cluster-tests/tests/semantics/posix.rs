@@ -34,7 +34,7 @@ const CASES: &[(&str, Case)] = &[
 
 #[test]
 fn ordinary_programs_work() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let mut cases = Cases::from_environment();
     cases.run(CASES, &cluster.mount(1), &cluster.add_mount());
     cases.finish();

@@ -7,15 +7,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use cairn_cluster_tests::harness::{DevCluster, size};
+use cairn_cluster_tests::harness::{DevCluster, open, size};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
 const MIB: u64 = 1 << 20;
-
-fn open(path: &Path) -> File {
-    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("open")
-}
 
 fn allocated(path: &Path) -> u64 {
     fs::metadata(path).expect("stat").blocks() * 512
@@ -27,7 +23,7 @@ fn bytes(seed: u64, count: u64) -> Vec<u8> {
 
 #[test]
 fn ranges_change_for_both_mounts() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     allocation(&one.join("allocated"), &two.join("allocated"));
     holes(&one.join("holes"), &two.join("holes"));

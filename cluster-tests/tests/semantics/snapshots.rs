@@ -9,24 +9,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Seed, Shape, drop_cached_pages, wait_for};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, Seed, Shape, drop_cached_pages, errno, names, wait_for, wait_until,
+};
 use cairn_cluster_tests::oracle::{listing, tree};
 use cairn_proto::posix_acl::{AclEntry, AclTag, PosixAcl};
 use rustix::fs::{CWD, FileType, FlockOperation, Mode, XattrFlags, fcntl_lock, flock, mknodat, setxattr};
 
 const BOUND: Duration = Duration::from_secs(30);
 const USER: u32 = 1000;
-
-fn errno<T>(result: io::Result<T>) -> Option<i32> {
-    result.err().and_then(|error| error.raw_os_error())
-}
-
-fn names(directory: &Path) -> Vec<String> {
-    let entries = fs::read_dir(directory).unwrap();
-    let mut names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()));
-    names.sort();
-    names
-}
 
 /// Describes everything in a tree except for the inode numbers, which are the third field of each line.
 fn description(root: &Path) -> Vec<String> {
@@ -240,12 +231,7 @@ fn shows_only_the_past_of_a_chosen_root(cluster: &DevCluster) {
     fs::remove_file(top.join("ann/own")).unwrap();
     assert_eq!(errno(fs::metadata(top.join("ann/.snapshots"))), Some(libc::ENOENT));
 
-    let mount = OwnMount::nearby(
-        cluster,
-        "ann",
-        &cluster.config("mount1"),
-        &["--metrics", "127.0.0.1:0", "--folder", "/home/ann"],
-    );
+    let mount = OwnMount::with_flags(cluster, "ann", &["--folder", "/home/ann"]);
     let hidden = mount.point().join(".snapshots");
     assert_eq!((names(&hidden), names(&hidden.join("s"))), (vec!["s".to_owned()], vec!["own".to_owned()]));
     assert_eq!(fs::read(hidden.join("s/own")).unwrap(), b"own");
@@ -280,7 +266,5 @@ fn becomes_stale(cluster: &DevCluster) {
     });
     wait_for("ESTALE from the open directory", BOUND, || is_stale(fs::read(&relative)));
     cluster.administer(&["snapshot", "delete", "/stale", "s"]);
-    wait_for("the end of .snapshots", BOUND, || {
-        (errno(fs::metadata(top.join(".snapshots"))) == Some(libc::ENOENT)).then_some(())
-    });
+    wait_until("the end of .snapshots", BOUND, || errno(fs::metadata(top.join(".snapshots"))) == Some(libc::ENOENT));
 }

@@ -11,7 +11,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 #[test]
 fn every_mount_reads_the_parts_that_all_mounts_have_written() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let mounts = [cluster.mount(1), cluster.add_mount(), cluster.add_mount()];
     // The parts end in the middle of a page and of a block.
     let part_bytes = size("CAIRN_PART_MIB", (10, 40, 200)) * (1 << 20) + 1234;

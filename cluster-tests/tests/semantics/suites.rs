@@ -27,7 +27,7 @@ fn open_folder(path: PathBuf) -> PathBuf {
 
 #[test]
 fn pjdfstest_finds_nothing() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let folder = open_folder(cluster.mount(1).join("pjdfstest"));
     // Renames and links between two file systems must fail: this one is in memory.
     let elsewhere = tempfile::tempdir_in("/dev/shm").expect("a folder in /dev/shm");

@@ -24,7 +24,7 @@ struct Handle {
 #[test]
 fn each_mount_sees_the_others_last_step() {
     let seed = Seed::new("two_mounts");
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     cluster.add_mount();
     take_turns([cluster.mount(1), cluster.mount(2)], size("CAIRN_STEPS", (300, 1_500, 10_000)), &mut seed.rng(0));
 }
@@ -33,7 +33,7 @@ fn each_mount_sees_the_others_last_step() {
 #[test]
 fn each_mount_sees_the_others_last_step_on_older_kernels() {
     let seed = Seed::new("two_mounts on older kernels");
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     for (usage, release) in ["5.4", "5.10", "5.15", "6.1", "6.6"].into_iter().enumerate() {
         let mounts = [(); 2].map(|()| cluster.add_mount_as_linux(release));
         eprintln!("as Linux {release}:");

@@ -5,19 +5,19 @@
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, FarMachine, Link, NEAR, OwnMount, Seed, Shape, ip, own_network, require_program, require_sqlite, run,
-    size, wait_for,
+    DevCluster, FarMachine, Link, NEAR, OwnMount, Running, Seed, Shape, ip, own_network, require_program,
+    require_sqlite, run, size, wait_for,
 };
 use rand::Rng;
 use serde::Deserialize;
 
 use super::supervised::Supervised;
-use super::support::{BEYOND_LEASE, BOUND, LONG_SESSIONS, freeze};
+use super::support::{BEYOND_LEASE, BOUND, LONG_SESSIONS};
 
 /// The program that runs and checks the applications.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/programs/applications.py");
@@ -53,7 +53,7 @@ fn now() -> f64 {
 
 /// A running instance of the program. It ends when its input is closed.
 struct Loop {
-    process: Child,
+    process: Running,
     output: PathBuf,
 }
 
@@ -61,7 +61,7 @@ impl Loop {
     fn start(mode: &str, directory: &Path, output: PathBuf) -> Self {
         let mut command = Command::new("python3");
         command.args([PROGRAM, mode]).arg(directory).stdin(Stdio::piped());
-        let process = command.stdout(File::create(&output).expect("create")).spawn().expect("Python starts");
+        let process = Running::start(command.stdout(File::create(&output).expect("create")));
         Self { process, output }
     }
 
@@ -73,15 +73,8 @@ impl Loop {
 
     fn finish(&mut self) {
         drop(self.process.stdin.take());
-        let status = wait_for("the end of the applications", BOUND, || self.process.try_wait().expect("wait"));
+        let status = self.process.exit(BOUND);
         assert!(status.success(), "{} has ended with {status}", self.output.display());
-    }
-}
-
-impl Drop for Loop {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -127,7 +120,7 @@ fn applications_lose_nothing_through_pauses_partitions_outages_and_crashes() {
     continue_after("the start", &mut loops, &[]);
 
     for (name, length) in [("mount2", pause), ("mount3", outage)] {
-        let frozen = freeze(&cluster, name);
+        let frozen = cluster.freeze(name);
         sleep(length);
         drop(frozen);
         continue_after(&format!("a freeze of {length:?}"), &mut loops[..4], &[]);
@@ -138,7 +131,7 @@ fn applications_lose_nothing_through_pauses_partitions_outages_and_crashes() {
     ip("link set dev link0 up");
     continue_after("a partition", &mut loops[..4], &[]);
 
-    let frozen = Vec::from_iter(cluster.servers().iter().map(|name| freeze(&cluster, name)));
+    let frozen = Vec::from_iter(cluster.servers().iter().map(|name| cluster.freeze(name)));
     sleep(outage);
     drop(frozen);
     continue_after("an outage of all servers", &mut loops[..4], &[]);

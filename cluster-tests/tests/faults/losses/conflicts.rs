@@ -8,11 +8,10 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, errno, open, wait_until};
 
 use super::support::{
-    BEYOND_SESSION, BOUND, LONG_SESSIONS, SHORT_SESSIONS, assert_contains, assert_still_locked, errno, freeze, lock,
-    open, sync,
+    BEYOND_SESSION, BOUND, LONG_SESSIONS, SHORT_SESSIONS, assert_contains, assert_still_locked, lock, sync,
 };
 
 const SECOND: &[u8] = b"written by the second client";
@@ -31,10 +30,10 @@ fn is_kept_aside(cluster: &DevCluster, bytes: &[u8]) -> bool {
 
 fn wait_until_reported(cluster: &DevCluster, path: &str, bytes: &[u8]) {
     let bound = BOUND / 4;
-    wait_for(&format!("{path} in the recovery directory"), bound, || is_kept_aside(cluster, bytes).then_some(()));
-    wait_for(&format!("{path} in the status"), bound, || {
-        let status = cluster.command(&["status"]).output().expect("cairnctl starts");
-        String::from_utf8_lossy(&status.stdout).contains(path).then_some(())
+    wait_until(&format!("{path} in the recovery directory"), bound, || is_kept_aside(cluster, bytes));
+    wait_until(&format!("{path} in the status"), bound, || {
+        let status = cluster.output(&["status"]);
+        String::from_utf8_lossy(&status.stdout).contains(path)
     });
 }
 
@@ -56,7 +55,7 @@ fn conflicting_writes(timeouts: &'static str, pause: Duration) {
     closed.write_all(b"first client, closed file").expect("write");
     drop(closed);
     fs::write(here.join("unrelated"), "unrelated").expect("write");
-    let (frozen, begun) = (freeze(&cluster, "mount1"), Instant::now());
+    let (frozen, begun) = (cluster.freeze("mount1"), Instant::now());
     for name in ["open", "closed"] {
         let mut file = open(&there.join(name));
         file.write_all(SECOND).and_then(|()| file.sync_all()).expect("a frozen client does not block others");
@@ -106,7 +105,7 @@ fn a_conflicting_create_is_kept_aside_and_reported() {
     for name in ["earlier", "disputed", "later"] {
         fs::write(here.join(name), format!("first client, {name} file")).expect("write");
     }
-    let frozen = freeze(&cluster, "mount1");
+    let frozen = cluster.freeze("mount1");
     fs::write(there.join("disputed"), SECOND).and_then(|()| sync(&there.join("disputed"))).expect("write");
     drop(frozen);
 

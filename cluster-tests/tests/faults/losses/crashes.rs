@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Shape, require_sqlite};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Shape, open, require_sqlite};
 
 use super::supervised::Supervised;
-use super::support::{assert_contains, assert_still_locked, lock, open, sync};
+use super::support::{assert_contains, assert_still_locked, lock, sync};
 
 /// A case gets its directory on the supervised mount and on another mount.
 type Case = fn(&Supervised, &Path, &Path);

@@ -5,11 +5,11 @@ use std::io::{ErrorKind, Write};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, open, wait_for};
 
 use super::support::{
-    BEYOND_LEASE, BEYOND_SESSION, BOUND, LONG_SESSIONS, SHORT_SESSIONS, assert_contains, assert_still_locked, freeze,
-    lock, open, sync,
+    BEYOND_LEASE, BEYOND_SESSION, BOUND, LONG_SESSIONS, SHORT_SESSIONS, assert_contains, assert_still_locked, lock,
+    sync,
 };
 
 fn result(number: usize) -> Vec<u8> {
@@ -34,7 +34,7 @@ fn a_frozen_client_keeps_everything(timeouts: &'static str, pause: Duration) {
     }
     fs::write(here.join("job/settings"), "new settings").expect("write");
     progress.write_all(b"done").expect("write");
-    let (frozen, begun) = (freeze(&cluster, "mount1"), Instant::now());
+    let (frozen, begun) = (cluster.freeze("mount1"), Instant::now());
     fs::metadata(there.join("logs/progress")).expect("a frozen client does not block others");
     sleep(pause.saturating_sub(begun.elapsed()));
     drop(frozen);
@@ -71,7 +71,7 @@ fn an_outage_costs_a_writer_nothing(cluster: &DevCluster, servers: &[String]) {
     sync(&here).expect("fsync");
 
     let seen = scope(|scope| {
-        let frozen = Vec::from_iter(servers.iter().map(|name| freeze(cluster, name)));
+        let frozen = Vec::from_iter(servers.iter().map(|name| cluster.freeze(name)));
         scope.spawn(move || {
             sleep(BEYOND_SESSION);
             drop(frozen);
@@ -116,7 +116,7 @@ fn a_full_quota_costs_a_frozen_client_nothing() {
 
     file.write_all(&result(0)).expect("write");
     drop(file);
-    let frozen = freeze(&cluster, "mount1");
+    let frozen = cluster.freeze("mount1");
     let refusal = wait_for("the quota to fill up", BOUND, || {
         filler.write_all(&vec![7; 1 << 20]).and_then(|()| filler.sync_all()).err()
     });

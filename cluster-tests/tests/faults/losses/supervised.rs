@@ -1,10 +1,9 @@
 //! A mount under a supervisor, whose client a test kills.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, is_alive, wait_for};
-use rustix::process::{Pid, Signal, kill_process};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, is_alive, signal, wait_for, wait_until};
+use rustix::process::Signal;
 
 use super::support::BOUND;
 
@@ -14,7 +13,6 @@ const SERVES: &str = "holding the descriptors of the mount client=";
 /// The mount. It is unmounted when this value is dropped.
 pub(super) struct Supervised {
     mount: OwnMount,
-    log: PathBuf,
     /// The directory of the socket, whose path must be short.
     _sockets: tempfile::TempDir,
 }
@@ -23,9 +21,9 @@ impl Supervised {
     pub(super) fn start(cluster: &DevCluster) -> Self {
         let sockets = tempfile::tempdir_in("/dev/shm").expect("a directory");
         let socket = sockets.path().join("socket");
-        let flags = ["--supervise", "--metrics", "127.0.0.1:0", "--handover-socket", socket.to_str().expect("UTF-8")];
-        let mount = OwnMount::nearby(cluster, "supervised", &cluster.config("mount1"), &flags);
-        let this = Self { mount, log: cluster.outside().join("supervised.log"), _sockets: sockets };
+        let flags = ["--supervise", "--handover-socket", socket.to_str().expect("UTF-8")];
+        let mount = OwnMount::with_flags(cluster, "supervised", &flags);
+        let this = Self { mount, _sockets: sockets };
         this.client();
         this
     }
@@ -37,7 +35,7 @@ impl Supervised {
     /// Waits until a client serves the mount, and returns its process ID.
     fn client(&self) -> i32 {
         wait_for("a supervised client", BOUND, || {
-            let log = fs::read_to_string(&self.log).ok()?;
+            let log = self.mount.log();
             let pid = log.rsplit_once(SERVES)?.1.split_once('\n')?.0.parse().ok()?;
             is_alive(pid).then_some(pid)
         })
@@ -47,18 +45,8 @@ impl Supervised {
     pub(super) fn kill_after<T>(&self, before: impl FnOnce() -> T) -> T {
         let pid = self.client();
         let result = before();
-        kill_process(Pid::from_raw(pid).expect("a process ID"), Signal::KILL).expect("the client runs");
-        wait_for("the death of the client", BOUND, || (!is_alive(pid)).then_some(()));
+        assert!(signal(pid, Signal::KILL));
+        wait_until("the death of the client", BOUND, || !is_alive(pid));
         result
-    }
-}
-
-impl Drop for Supervised {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = fs::read_to_string(&self.log).unwrap_or_default();
-            eprintln!("--- end of supervised.log");
-            Vec::from_iter(log.lines().rev().take(60)).iter().rev().for_each(|line| eprintln!("{line}"));
-        }
     }
 }

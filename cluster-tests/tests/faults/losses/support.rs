@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Stopped};
+use cairn_cluster_tests::harness::open;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
@@ -23,20 +23,8 @@ pub(super) const BEYOND_LEASE: Duration = Duration::from_millis(4500);
 /// A pause that is longer than a short session.
 pub(super) const BEYOND_SESSION: Duration = Duration::from_secs(8);
 
-pub(super) fn freeze(cluster: &DevCluster, name: &str) -> Stopped {
-    Stopped::new(cluster.pid(name).expect("it runs"))
-}
-
-pub(super) fn open(path: &Path) -> File {
-    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("open")
-}
-
 pub(super) fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
-}
-
-pub(super) fn errno<T>(result: io::Result<T>) -> Option<i32> {
-    result.err().and_then(|error| error.raw_os_error())
 }
 
 /// Creates a file and locks it. The file and its name are stored.

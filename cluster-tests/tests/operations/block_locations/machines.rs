@@ -8,10 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, NEAR, OwnMount, Shape, ip, own_network, wait_for};
-use cairn_net::identity::ClusterAuthority;
 use cairn_proto::ids::{ClusterId, Incarnation};
-use cairn_proto::protocol::Role;
-use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::config::NodeConfig;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// With four chunk servers and three replicas, each server lacks a quarter of the blocks.
@@ -101,13 +99,7 @@ impl Machine {
 
     /// Mounts the cluster on this machine, with a new certificate. [`DevCluster::counter`] knows the mount by `name`.
     pub(crate) fn mount(&self, cluster: &DevCluster, name: &str) -> OwnMount {
-        let pki = cluster.data().join("pki");
-        let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("the CA");
-        let directory = cluster.outside().join(format!("{name}-pki"));
-        let identity = authority.issue_into(&directory, Role::Mount, name).expect("a certificate");
-        let metrics = Some(SocketAddr::new(self.address, 9000));
-        let config = config::load(&cluster.config("mount1")).expect("configuration");
-        let config = NodeConfig { name: name.to_owned(), identity, metrics, ..config };
+        let config = NodeConfig { metrics: Some(SocketAddr::new(self.address, 9000)), ..cluster.new_client(name) };
         fs::write(cluster.config(name), config.to_toml().expect("TOML")).expect("write");
         self.run(|| OwnMount::nearby(cluster, name, &cluster.config(name), &[]))
     }

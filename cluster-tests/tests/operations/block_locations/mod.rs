@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, wait_until};
 use cairn_runtime::config;
 use rustix::fs::{XattrFlags, getxattr, listxattr, removexattr, setxattr};
 use rustix::io::Errno;
@@ -110,7 +110,7 @@ fn the_reported_servers_are_those_whose_disks_have_the_bytes() {
     file.set_len(100).expect("truncate");
     assert_eq!(locations(&path), [Location { range: 0..100, ..found[0].clone() }]);
     let in_snapshot = top.join(".snapshots/s/file");
-    wait_for("the snapshot", Duration::from_secs(30), || in_snapshot.exists().then_some(()));
+    wait_until("the snapshot", Duration::from_secs(30), || in_snapshot.exists());
     assert_eq!(locations(&in_snapshot), found);
 }
 

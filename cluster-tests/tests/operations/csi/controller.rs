@@ -5,13 +5,13 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 
+use cairn_cluster_tests::csi_messages::*;
 use cairn_cluster_tests::harness::csi_client::CsiClient;
-use cairn_cluster_tests::harness::{Stopped, wait_for};
-use cairn_csi::messages::*;
+use cairn_cluster_tests::harness::{names, signal, wait_for, wait_until};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::driver::{BOUND, Driver, MIB, code, names_in, signal, wait_for_exit};
+use super::driver::{BOUND, Driver, MIB, code, wait_for_exit};
 
 fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -65,7 +65,7 @@ fn check_bad_creations(driver: &Driver) {
     for (capacity_range, expected) in [(range(-1, 0), Code::InvalidArgument), (range(2, 1), Code::OutOfRange)] {
         assert_eq!(code(driver.controller.create(CreateVolumeRequest { capacity_range, ..valid.clone() })), expected);
     }
-    assert_eq!(names_in(&driver.volumes()), [""; 0]);
+    assert_eq!(names(&driver.volumes()), [""; 0]);
 }
 
 fn check_validation(client: &CsiClient, id: &str) {
@@ -145,13 +145,13 @@ fn volumes_are_created_validated_and_expanded_as_the_specification_requires() {
     let unlimited = client.create_volume("../a b", 0, None).expect("a volume");
     assert_eq!((unlimited.capacity_bytes, client.expand_volume(&unlimited.volume_id, MIB).ok()), (0, Some(MIB)));
     assert_eq!(driver.cluster.administer(&["quota", "list"]).lines().count(), 1);
-    assert_eq!(names_in(&driver.volumes()), ["%2E.%2Fa%20b", "data", "manual"]);
+    assert_eq!(names(&driver.volumes()), ["%2E.%2Fa%20b", "data", "manual"]);
 
     // While the cluster does not respond, one of two equal calls is still in progress when the other arrives.
-    let stopped = Stopped::new(driver.cluster.pid("meta1").expect("the server runs"));
+    let stopped = driver.cluster.freeze("meta1");
     std::thread::scope(|scope| {
         let calls = [(); 2].map(|()| scope.spawn(|| code(client.create_volume("twice", MIB, None))));
-        wait_for("one of the calls", BOUND, || calls.iter().any(|call| call.is_finished()).then_some(()));
+        wait_until("one of the calls", BOUND, || calls.iter().any(|call| call.is_finished()));
         drop(stopped);
         let codes = calls.map(|call| call.join().expect("a code"));
         assert!(codes.contains(&Code::Aborted) && codes.contains(&Code::Ok), "{codes:?}");
@@ -169,9 +169,9 @@ fn the_controller_joins_once_and_needs_only_the_right_to_manage_its_directory() 
     let (token_file, later) = (driver.home.join("controller.token"), driver.home.join("later"));
     fs::rename(&token_file, &later).expect("rename");
     let first = driver.launch(driver.prepare("controller", &[]));
-    wait_for("a failed attempt", BOUND, || driver.log("controller").contains("cannot join").then_some(()));
+    wait_until("a failed attempt", BOUND, || driver.log("controller").contains("cannot join"));
     fs::rename(&later, &token_file).expect("rename");
-    wait_for("the controller", BOUND, || driver.controller.is_ready().then_some(()));
+    wait_until("the controller", BOUND, || driver.controller.is_ready());
     let volume = driver.controller.create_volume("data", MIB, None).expect("a volume");
     signal(first, Signal::TERM);
     wait_for_exit(first);

@@ -4,13 +4,13 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
+use cairn_cluster_tests::csi_messages::{CreateSnapshotRequest, ListSnapshotsRequest, ListSnapshotsResponse};
 use cairn_cluster_tests::harness::csi_client::{CsiClient, Source};
-use cairn_cluster_tests::harness::wait_for;
-use cairn_csi::messages::{CreateSnapshotRequest, ListSnapshotsRequest, ListSnapshotsResponse};
+use cairn_cluster_tests::harness::{names, signal, wait_until};
 use rustix::process::Signal;
 use tonic::{Code, Status};
 
-use super::driver::{BOUND, Driver, MIB, code, names_in, signal, wait_for_exit};
+use super::driver::{BOUND, Driver, MIB, code, wait_for_exit};
 
 /// Returns the handles in a page of snapshots, and the token of the next page.
 fn list(client: &CsiClient, request: ListSnapshotsRequest) -> Result<(Vec<String>, String), Status> {
@@ -126,7 +126,7 @@ fn a_clone_has_the_files_of_its_source_and_is_independent_of_it() {
 
 fn wait_for_no_snapshots(driver: &Driver) {
     let has_none = || !driver.cluster.administer(&["snapshot", "list"]).contains(".creating-");
-    wait_for("the removal of the temporary snapshots", BOUND, || has_none().then_some(()));
+    wait_until("the removal of the temporary snapshots", BOUND, has_none);
 }
 
 #[test]
@@ -139,13 +139,13 @@ fn a_clone_that_a_crash_has_interrupted_is_never_reported_as_complete() {
     (0..FILES).for_each(|number| fs::write(volumes.join(format!("source/{number}")), "x").expect("write"));
     std::thread::scope(|scope| {
         let call = scope.spawn(|| client.create_volume("clone", 0, source.clone()));
-        while !call.is_finished() && names_in(&volumes).len() == 1 {}
+        while !call.is_finished() && names(&volumes).len() == 1 {}
         signal(controller, Signal::KILL);
     });
     wait_for_exit(controller);
     driver.start_controller();
     let clone = client.create_volume("clone", 0, source).expect("a clone");
-    assert_eq!(names_in(&volumes.join("clone")).len(), FILES);
+    assert_eq!(names(&volumes.join("clone")).len(), FILES);
     client.delete_volume(&clone.volume_id).expect("deleted");
     driver.wait_for_volumes(&["source"]);
     wait_for_no_snapshots(&driver);

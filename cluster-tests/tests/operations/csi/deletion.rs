@@ -4,11 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
 
-use cairn_cluster_tests::harness::run;
+use cairn_cluster_tests::harness::{names, run, signal};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::driver::{Driver, MIB, code, names_in, signal, wait_for_exit};
+use super::driver::{Driver, MIB, code, wait_for_exit};
 
 #[test]
 fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() {
@@ -48,7 +48,7 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     let mut expected = vec![".creating-mine", ".deleting-1", "copy", "kept", "manual", "moved", "nested"];
     driver.wait_for_volumes(&expected);
     assert_eq!(["kept/file", "nested/file"].map(|path| fs::read_to_string(at(path)).expect("read")), ["data"; 2]);
-    assert_eq!((names_in(&at("manual")).len(), create("nested")), (0, nested));
+    assert_eq!((names(&at("manual")).len(), create("nested")), (0, nested));
 
     // A new volume with the old name is not affected by a repeated call for the old one.
     let again = create("doomed");

@@ -8,9 +8,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::csi_client::CsiClient;
-use cairn_cluster_tests::harness::{DevCluster, Shape, is_alive, program, run, wait_for};
+use cairn_cluster_tests::harness::{
+    DevCluster, Shape, is_alive, mounts_under, names, program, read_log, run, signal, wait_until,
+};
 use rustix::mount::{UnmountFlags, unmount};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tonic::{Code, Status};
 
 /// The timeout of every wait, which only detects a hang.
@@ -22,33 +24,8 @@ pub(super) fn code<T>(outcome: Result<T, Status>) -> Code {
     outcome.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-/// Returns the sorted names in a directory.
-pub(super) fn names_in(directory: &Path) -> Vec<String> {
-    let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").file_name());
-    let mut names = Vec::from_iter(entries.map(|name| name.to_string_lossy().into_owned()));
-    names.sort();
-    names
-}
-
-pub(super) fn signal(pid: i32, signal: Signal) {
-    // The process may have ended already.
-    let _ = kill_process(Pid::from_raw(pid).expect("a process ID"), signal);
-}
-
 pub(super) fn wait_for_exit(pid: i32) {
-    wait_for("the end of a process", BOUND, || (!is_alive(pid)).then_some(()));
-}
-
-/// Lets the only metadata server of a local cluster accept tokens.
-fn enable_joining(cluster: &DevCluster) {
-    let pki = cluster.data().join("pki");
-    run(Command::new(program("cairnctl")).args(["cluster", "joining", "--dir"]).arg(&pki));
-    let section = format!("\n[joining]\ncertificate = \"{0}/joining.pem\"\nkey = \"{0}/joining.key\"\n", pki.display());
-    let mut config = File::options().append(true).open(cluster.config("meta1")).expect("the configuration");
-    config.write_all(section.as_bytes()).expect("write");
-    cluster.kill9("meta1");
-    cluster.prepare_start("meta1").go();
-    cluster.wait_healthy();
+    wait_until("the end of a process", BOUND, || !is_alive(pid));
 }
 
 pub(super) struct Driver {
@@ -74,7 +51,7 @@ impl Driver {
     /// Prepares a cluster with one metadata server for the driver, and starts no role.
     pub(super) fn on(cluster: DevCluster) -> Self {
         let home = cluster.outside();
-        enable_joining(&cluster);
+        cluster.enable_joining();
         for _ in 0..2 {
             let mut prepare = Command::new(program("cairn-csi"));
             run(prepare.args(["prepare", "--folder", "/k8s/volumes", "--config"]).arg(cluster.config("mount1")));
@@ -94,7 +71,7 @@ impl Driver {
 
     pub(super) fn start_controller(&self) -> i32 {
         let pid = self.launch(self.prepare("controller", &[]));
-        wait_for("the controller", BOUND, || self.controller.is_ready().then_some(()));
+        wait_until("the controller", BOUND, || self.controller.is_ready());
         pid
     }
 
@@ -131,7 +108,7 @@ impl Driver {
     }
 
     pub(super) fn wait_until_ready(&self, role: &str) {
-        wait_for(&format!("the role {role}"), BOUND, || self.is_ready(role).then_some(()));
+        wait_until(&format!("the role {role}"), BOUND, || self.is_ready(role));
     }
 
     /// Starts the roles `node` and `mounts`, and returns their process IDs.
@@ -143,7 +120,7 @@ impl Driver {
     }
 
     pub(super) fn log(&self, role: &str) -> String {
-        String::from_utf8_lossy(&fs::read(self.home.join(format!("{role}.log"))).unwrap_or_default()).into_owned()
+        read_log(&self.home.join(format!("{role}.log")))
     }
 
     /// Returns the running mount processes of this driver, each with its parent.
@@ -154,27 +131,25 @@ impl Driver {
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
             Some((pid, stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?))
         };
-        names_in(Path::new("/proc")).iter().filter_map(|name| name.parse().ok()).filter_map(describe).collect()
+        names(Path::new("/proc")).iter().filter_map(|name| name.parse().ok()).filter_map(describe).collect()
     }
 
     /// Kills a process together with its mount processes, as the end of a container does.
     pub(super) fn kill_container(&self, role: i32) {
         let children = self.mount_processes().into_iter().filter(|(_, parent)| *parent == role).map(|(pid, _)| pid);
         let all = Vec::from_iter([role].into_iter().chain(children));
-        all.iter().for_each(|pid| signal(*pid, Signal::KILL));
+        all.iter().for_each(|pid| _ = signal(*pid, Signal::KILL));
         all.into_iter().for_each(wait_for_exit);
     }
 
     /// Returns the mount points below the driver's directory.
     pub(super) fn mount_points(&self) -> Vec<PathBuf> {
-        let table = fs::read_to_string("/proc/self/mountinfo").expect("the mount table");
-        let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " "));
-        points.map(PathBuf::from).filter(|point| point.starts_with(&self.home)).collect()
+        mounts_under(&self.home)
     }
 
     /// Waits until the directory of the volumes has exactly these entries.
-    pub(super) fn wait_for_volumes(&self, names: &[&str]) {
-        wait_for(&format!("the volumes {names:?}"), BOUND, || (names_in(&self.volumes()) == names).then_some(()));
+    pub(super) fn wait_for_volumes(&self, expected: &[&str]) {
+        wait_until(&format!("the volumes {expected:?}"), BOUND, || names(&self.volumes()) == expected);
     }
 }
 

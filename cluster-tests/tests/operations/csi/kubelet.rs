@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cairn_cluster_tests::harness::csi_client::CsiClient;
-use cairn_csi::messages::access_mode::MULTI_NODE_MULTI_WRITER;
-use cairn_csi::messages::{
+use cairn_cluster_tests::csi_messages::access_mode::MULTI_NODE_MULTI_WRITER;
+use cairn_cluster_tests::csi_messages::{
     MountVolume, NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, VolumeAtPath,
     VolumeCapability,
 };
+use cairn_cluster_tests::harness::csi_client::CsiClient;
 use tonic::Status;
 
 use super::driver::{Driver, MIB};

@@ -5,12 +5,12 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{Stopped, wait_for};
+use cairn_cluster_tests::harness::{names, signal, wait_for};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::driver::{BOUND, Driver, code, names_in, signal};
+use super::driver::{BOUND, Driver, code};
 use super::kubelet::NodeVolume;
 
 fn assert_dead(target: &Path) {
@@ -53,10 +53,10 @@ fn buffered_data_is_saved_if_a_mount_process_dies_during_a_long_outage() {
     let target = NodeVolume::create(&driver, "data").start_pod("pod");
     let mut file = fs::File::create(target.join("result")).expect("create");
     file.write_all(b"stored").and_then(|()| file.sync_all()).expect("a first write");
-    let _stopped = Stopped::new(driver.cluster.pid("chunk1").expect("the server runs"));
+    let _stopped = driver.cluster.freeze("chunk1");
     file.write_all("buffered".repeat(20_000).as_bytes()).expect("a buffered write");
     drop(file);
-    driver.mount_processes().into_iter().for_each(|(pid, _)| signal(pid, Signal::KILL));
+    driver.mount_processes().into_iter().for_each(|(pid, _)| _ = signal(pid, Signal::KILL));
     let mut search = Command::new("grep");
     search.args(["-rqsF", "bufferedbuffered"]).arg(driver.home.join("node/recovery"));
     wait_for("the data in the recovery directory", BOUND, || search.status().ok()?.success().then_some(()));
@@ -72,7 +72,7 @@ fn after_the_loss_of_both_roles_dead_mounts_are_replaced_and_removed() {
     assert_dead(&target);
 
     // The node starts and cleans up without the cluster and without the role `mounts`.
-    let stopped = Stopped::new(driver.cluster.pid("meta1").expect("the server runs"));
+    let stopped = driver.cluster.freeze("meta1");
     driver.launch(driver.prepare("node", &[]));
     driver.wait_until_ready("node");
     other.stop_pod("other");
@@ -99,7 +99,7 @@ fn a_pod_never_writes_to_the_disk_of_the_node() {
     detach(&volume.staging);
     let second = volume.publish("second", false).expect("published");
     fs::write(second.join("a"), "x").expect("write");
-    assert_eq!((names_in(&first), driver.mount_processes()), (vec!["a".to_owned()], processes));
+    assert_eq!((names(&first), driver.mount_processes()), (vec!["a".to_owned()], processes));
 
     // All mounts are gone, as after a reboot.
     [&first, &second, &volume.staging].into_iter().for_each(|path| detach(path));
@@ -109,9 +109,9 @@ fn a_pod_never_writes_to_the_disk_of_the_node() {
     );
     assert_eq!(code(volume.statistics("first")), Code::NotFound);
     fs::write(volume.publish("first", false).expect("published").join("b"), "x").expect("write");
-    assert_eq!(names_in(&driver.volumes().join("data")), ["a", "b"]);
+    assert_eq!(names(&driver.volumes().join("data")), ["a", "b"]);
 
     volume.unpublish("second").expect("unpublished");
     volume.stop_pod("first");
-    assert!(names_in(&volume.staging).is_empty() && names_in(&driver.home.join("pods")).is_empty());
+    assert!(names(&volume.staging).is_empty() && names(&driver.home.join("pods")).is_empty());
 }

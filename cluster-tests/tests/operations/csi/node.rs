@@ -7,13 +7,13 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{run, size, wait_for};
-use cairn_csi::messages::access_mode::{MULTI_NODE_READER_ONLY, SINGLE_NODE_SINGLE_WRITER};
-use cairn_csi::messages::{Capabilities, NodeGetInfoResponse, VolumeUsage, unit};
+use cairn_cluster_tests::csi_messages::access_mode::{MULTI_NODE_READER_ONLY, SINGLE_NODE_SINGLE_WRITER};
+use cairn_cluster_tests::csi_messages::{Capabilities, NodeGetInfoResponse, VolumeUsage, unit};
+use cairn_cluster_tests::harness::{names, run, size, sync, wait_until};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tonic::Code;
 
-use super::driver::{BOUND, Driver, MIB, code, names_in};
+use super::driver::{BOUND, Driver, MIB, code};
 use super::kubelet::NodeVolume;
 
 fn write_error(path: &Path) -> Option<ErrorKind> {
@@ -87,7 +87,7 @@ fn volumes_are_staged_and_published_as_the_specification_requires() {
     assert_eq!((usage[1].used, usage[1].unit, volume.fault("a")), (1, unit::INODES, None));
     driver.controller.expand_volume(&volume.id, 100 * MIB).expect("an expansion");
     let total = || statvfs(&a).map(|space| space.f_blocks * space.f_frsize).expect("statvfs");
-    wait_for("the new size", BOUND, || (total() == 100 * MIB as u64).then_some(()));
+    wait_until("the new size", BOUND, || total() == 100 * MIB as u64);
 
     let (other, mut intruder) = (NodeVolume::create(&driver, "other"), volume.clone());
     intruder.id.clone_from(&other.id);
@@ -112,7 +112,7 @@ fn volumes_are_staged_and_published_as_the_specification_requires() {
     ["a", "a", "reader"].into_iter().for_each(|pod| volume.unpublish(pod).expect("unpublished"));
     (0..2).for_each(|_| volume.stop_pod("b"));
     assert_eq!(fs::read_to_string(driver.volumes().join("data/buffered")).expect("read"), "last");
-    assert!(driver.mount_points().is_empty() && names_in(&driver.home.join("pods")).is_empty());
+    assert!(driver.mount_points().is_empty() && names(&driver.home.join("pods")).is_empty());
 
     // Unpublishing never removes files, even if they are on the node's disk.
     fs::create_dir(&a).and_then(|()| fs::write(a.join("local"), "x")).expect("write");
@@ -137,7 +137,7 @@ fn a_static_volume_is_an_existing_directory_and_a_group_gets_only_its_root() {
         let found = fs::metadata(root.join(path)).expect("stat");
         (found.gid(), found.mode() & 0o7777, found.ctime(), found.ctime_nsec())
     };
-    File::open(&root).and_then(|directory| directory.sync_all()).expect("fsync");
+    sync(&root);
     let before = [".", "old", "old/file"].map(state);
 
     let reader = at("team/data/").with_mode(MULTI_NODE_READER_ONLY).with_options(&[], "2000");
@@ -162,7 +162,7 @@ fn a_static_volume_is_an_existing_directory_and_a_group_gets_only_its_root() {
 
     // The mount follows its directory, but a new pod must not get it for another directory at the same path.
     fs::rename(&root, root.with_file_name("earlier")).and_then(|()| fs::create_dir(&root)).expect("replace");
-    assert_eq!((code(volume.publish("c", false)), names_in(&target).len()), (Code::AlreadyExists, 2));
+    assert_eq!((code(volume.publish("c", false)), names(&target).len()), (Code::AlreadyExists, 2));
 }
 
 #[test]
@@ -181,15 +181,15 @@ fn each_new_volume_with_the_same_name_is_empty_and_nothing_remains() {
     for _ in 0..size("CAIRN_CSI_CYCLES", (3, 30, 300)) {
         let volume = NodeVolume::create(&driver, "data");
         let target = volume.start_pod("pod");
-        assert!(names_in(&target).is_empty());
+        assert!(names(&target).is_empty());
         fs::write(target.join("file"), "x").expect("write");
         volume.stop_pod("pod");
         driver.controller.delete_volume(&volume.id).expect("deleted");
     }
     driver.wait_for_volumes(&[]);
-    wait_for("the end of the mount processes", BOUND, || driver.mount_processes().is_empty().then_some(()));
+    wait_until("the end of the mount processes", BOUND, || driver.mount_processes().is_empty());
     assert!(driver.mount_points().is_empty());
-    assert_eq!(names_in(&driver.home.join("node/sockets")), ["mounts.sock", "node.sock"]);
+    assert_eq!(names(&driver.home.join("node/sockets")), ["mounts.sock", "node.sock"]);
     let sessions = driver.cluster.administer(&["leases"]);
     assert!(sessions.contains("csi-node") && !sessions.contains("staged"), "{sessions}");
 }

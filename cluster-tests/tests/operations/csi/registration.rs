@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use cairn_cluster_tests::csi_messages::{PluginInfo, RegistrationStatus};
 use cairn_cluster_tests::harness::csi_client::CsiClient;
-use cairn_cluster_tests::harness::wait_for;
-use cairn_csi::messages::{PluginInfo, RegistrationStatus};
+use cairn_cluster_tests::harness::{names, signal, wait_for};
 use prost::Message;
 use rustix::process::Signal;
 
-use super::driver::{BOUND, Driver, names_in, signal, wait_for_exit};
+use super::driver::{BOUND, Driver, wait_for_exit};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -86,5 +86,5 @@ fn the_node_registers_and_offers_itself_again_after_a_refusal() {
     notify(true).expect("acknowledged");
     signal(node, Signal::TERM);
     wait_for_exit(node);
-    assert!(names_in(&directory).is_empty(), "the kubelet notices the end of the driver by the missing socket");
+    assert!(names(&directory).is_empty(), "the kubelet notices the end of the driver by the missing socket");
 }

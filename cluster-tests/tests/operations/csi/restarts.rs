@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{is_alive, wait_for};
+use cairn_cluster_tests::harness::{is_alive, signal, wait_for, wait_until};
 use rustix::process::Signal;
 
-use super::driver::{BOUND, Driver, signal, wait_for_exit};
+use super::driver::{BOUND, Driver, wait_for_exit};
 use super::kubelet::NodeVolume;
 use super::writer::Writer;
 
@@ -24,7 +24,7 @@ fn start_writer(driver: &Driver, volume: &NodeVolume, is_locked: bool) -> (Write
 /// Waits until each of `count` volumes has one mount process, which is a child of `mounts`.
 fn wait_for_children(driver: &Driver, mounts: i32, count: usize) {
     let parents = || Vec::from_iter(driver.mount_processes().into_iter().map(|(_, parent)| parent));
-    wait_for("the mount processes", BOUND, || (parents() == vec![mounts; count]).then_some(()));
+    wait_until("the mount processes", BOUND, || parents() == vec![mounts; count]);
     driver.wait_until_ready("mounts");
 }
 
@@ -60,14 +60,14 @@ fn replacing_either_role_causes_no_error_and_keeps_locks() {
 
     // A deleted pod ends before its replacement starts.
     terminate(mounts_2);
-    wait_for("the end of the mount processes", BOUND, || driver.mount_processes().is_empty().then_some(()));
+    wait_until("the end of the mount processes", BOUND, || driver.mount_processes().is_empty());
     wait_for("an abnormal volume", BOUND, || volume.fault("pod").filter(|fault| fault.contains("not running")));
     wait_for_children(&driver, driver.launch(mounts_3), 2);
     writer.wait_for_progress();
 
     // If both pods are deleted, the role `mounts` stays until a new node holds the descriptors.
     signal(node_3, Signal::TERM);
-    wait_for("the node to stop", BOUND, || (driver.log("node").matches("stopping").count() == 2).then_some(()));
+    wait_until("the node to stop", BOUND, || driver.log("node").matches("stopping").count() == 2);
     signal(mounts_3, Signal::TERM);
     wait_for_exit(node_3);
     (0..5).for_each(|_| writer.wait_for_progress());
@@ -112,9 +112,7 @@ fn a_killed_mount_process_is_replaced_even_if_that_takes_long() {
     let set_mode = |mode| fs::set_permissions(&key, fs::Permissions::from_mode(mode)).expect("chmod");
     set_mode(0o644);
     kill_mount_process();
-    wait_for("failed successors", BOUND, || {
-        (driver.log("mounts").matches("has not taken over").count() > 3).then_some(())
-    });
+    wait_until("failed successors", BOUND, || driver.log("mounts").matches("has not taken over").count() > 3);
     set_mode(0o600);
     writer.wait_for_progress();
 
@@ -145,7 +143,7 @@ fn without_a_successor_a_stopped_role_stores_the_data_and_exits() {
     fs::write(target.join("file"), "last").expect("write");
     terminate(mounts);
     assert!(driver.log("mounts").contains("no other process holds the mounts"));
-    wait_for("the end of the mount process", BOUND, || driver.mount_processes().is_empty().then_some(()));
+    wait_until("the end of the mount process", BOUND, || driver.mount_processes().is_empty());
     assert_eq!(fs::read_to_string(driver.volumes().join("data/file")).expect("read"), "last");
     assert_eq!(fs::write(target.join("file"), "x").expect_err("no mount").raw_os_error(), Some(libc::ENOTCONN));
 }

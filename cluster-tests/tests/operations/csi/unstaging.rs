@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::Write;
 
-use cairn_cluster_tests::harness::Stopped;
 use tonic::Code;
 
 use super::driver::{Driver, code};
@@ -17,7 +16,7 @@ fn a_volume_stays_staged_until_its_changes_are_stored() {
     let (target, _) = (volume.start_pod("pod"), idle.start_pod("idle"));
     let mut file = fs::File::create(target.join("result")).expect("create");
     file.write_all(b"x").and_then(|()| file.sync_all()).expect("a first write");
-    let stopped = Stopped::new(driver.cluster.pid("chunk1").expect("the server runs"));
+    let stopped = driver.cluster.freeze("chunk1");
     file.write_all(&[b'x'; 99_999]).expect("a buffered write");
     drop(file);
     volume.unpublish("pod").expect("the pod's mount is removed");
@@ -25,7 +24,7 @@ fn a_volume_stays_staged_until_its_changes_are_stored() {
     assert!(driver.mount_points().contains(&volume.staging));
 
     // A volume without buffered changes does not need the cluster.
-    let leader = Stopped::new(driver.cluster.pid("meta1").expect("the server runs"));
+    let leader = driver.cluster.freeze("meta1");
     idle.stop_pod("idle");
     drop((leader, stopped));
     driver.cluster.wait_healthy();

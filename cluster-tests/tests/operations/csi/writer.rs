@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::wait_for;
+use cairn_cluster_tests::harness::wait_until;
 
 use super::driver::BOUND;
 
@@ -52,7 +52,7 @@ impl Writer {
     /// Waits until a record that was begun after this call has been synced.
     pub(super) fn wait_for_progress(&self) {
         let wanted = self.synced.load(SeqCst) + 2;
-        wait_for("the writer", BOUND, || (self.synced.load(SeqCst) >= wanted).then_some(()));
+        wait_until("the writer", BOUND, || self.synced.load(SeqCst) >= wanted);
     }
 
     /// Stops, checks that the file at `path` has every synced record, and returns the errors.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, NEAR, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, NEAR, read_log, wait_until};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde::Deserialize;
 use serde_json::Value;
@@ -48,7 +48,7 @@ impl Process {
     }
 
     fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
+        read_log(&self.log)
     }
 
     /// Returns whether the program has ended, which it must have done successfully.
@@ -122,7 +122,7 @@ fn spark_gets_the_right_result_near_its_data_while_a_chunk_server_is_killed() {
         command.arg(cluster.outside().join(format!("work{index}"))).arg(&url);
         machines[index].run(|| Process::start(&cluster, WORKERS[index], command))
     });
-    wait_for("both workers", BOUND, || (master.log().matches("Registering worker").count() >= 2).then_some(()));
+    wait_until("both workers", BOUND, || master.log().matches("Registering worker").count() >= 2);
 
     let (events, result) = (cluster.outside().join("events"), cluster.outside().join("result.json"));
     fs::create_dir(&events).expect("mkdir");
@@ -148,10 +148,10 @@ fn spark_gets_the_right_result_near_its_data_while_a_chunk_server_is_killed() {
     let mut driver = Process::start(&cluster, "driver", command);
 
     let table = root.join("table");
-    wait_for("the first data", BOUND, || (bytes_below(&table) > 16 << 20 || driver.has_ended()).then_some(()));
+    wait_until("the first data", BOUND, || bytes_below(&table) > 16 << 20 || driver.has_ended());
     cluster.kill9("chunk4");
     assert!(!table.join("_SUCCESS").exists(), "the server must die while the job writes");
-    wait_for("the end of the job", BOUND, || driver.has_ended().then_some(()));
+    wait_until("the end of the job", BOUND, || driver.has_ended());
 
     let splits: Vec<Split> = serde_json::from_slice(&fs::read(result).expect("read")).expect("JSON");
     let total = |of: fn(&Split) -> u64| splits.iter().map(of).sum::<u64>();

@@ -7,17 +7,20 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread::{Scope, ScopedJoinHandle};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, is_alive, program, said, wait_for};
+use cairn_cluster_tests::harness;
+use cairn_cluster_tests::harness::{
+    DevCluster, Running, Shape, is_alive, program, said, show_log, wait_for, wait_until,
+};
 use cairn_runtime::held_mount::HeldMount;
 use cairn_runtime::mount_control::{self, Watch};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::mount::{UnmountFlags, unmount};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
 /// The longest time that any step may take on a busy machine.
@@ -28,15 +31,7 @@ pub(super) fn small_cluster() -> DevCluster {
 }
 
 pub(super) fn signal(pid: i32, signal: Signal) {
-    kill_process(Pid::from_raw(pid).expect("a process ID"), signal).expect("the process exists");
-}
-
-pub(super) fn errno<T>(result: io::Result<T>) -> Option<i32> {
-    result.err().and_then(|error| error.raw_os_error())
-}
-
-pub(super) fn open(path: &Path) -> File {
-    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("open")
+    assert!(harness::signal(pid, signal), "process {pid} has ended");
 }
 
 pub(super) fn first_byte(file: &File) -> io::Result<u8> {
@@ -57,13 +52,13 @@ pub(super) fn in_progress<'scope, T: Send + 'scope>(
     });
     let stat = format!("/proc/self/task/{}/stat", receiver.recv().expect("a thread ID"));
     let mut checks = 0;
-    wait_for("the client to read the request", BOUND, || {
+    wait_until("the client to read the request", BOUND, || {
         assert!(!thread.is_finished(), "the call must wait for the stopped server");
         let waits = fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") S ") || stat.contains(") D "));
         let mut device = [PollFd::from_borrowed_fd(held.descriptors()[0], PollFlags::IN)];
         let is_read = poll(&mut device, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })) == Ok(0);
         checks = if waits && is_read { checks + 1 } else { 0 };
-        (checks == 5).then_some(())
+        checks == 5
     });
     thread
 }
@@ -78,7 +73,7 @@ pub(super) struct Client {
     pub(super) program: PathBuf,
     pub(super) runtime: Runtime,
     /// The processes that the test has started. The first one has mounted the file system.
-    pub(super) started: Vec<Child>,
+    pub(super) started: Vec<Running>,
     flags: Vec<String>,
     log: PathBuf,
     /// The directory of the socket, whose path must be short.
@@ -156,7 +151,7 @@ impl Client {
 
     fn spawn(&mut self, mut command: Command) {
         let log = File::options().create(true).append(true).open(&self.log).expect("log");
-        self.started.push(command.stdout(Stdio::null()).stderr(log).spawn().expect("the client starts"));
+        self.started.push(Running::start(command.stdout(Stdio::null()).stderr(log)));
     }
 
     /// Waits until a client serves the mount, and gets the descriptors from it.
@@ -167,7 +162,7 @@ impl Client {
     /// Waits until the supervisor has noticed that the current client serves the mount.
     pub(super) fn wait_until_supervised(&self) {
         let line = format!("holding the descriptors of the mount client={}\n", self.pid());
-        wait_for("the supervisor", BOUND, || self.log().contains(&line).then_some(()));
+        wait_until("the supervisor", BOUND, || self.log().contains(&line));
     }
 
     /// Returns the process ID of the current client.
@@ -179,7 +174,7 @@ impl Client {
     pub(super) fn replace_by(&mut self, replace: impl FnOnce(&mut Self, i32)) {
         let old = self.pid();
         replace(self, old);
-        wait_for("the exit of the old client", BOUND, || (!is_alive(old)).then_some(()));
+        wait_until("the exit of the old client", BOUND, || !is_alive(old));
         assert_ne!(self.pid(), old);
     }
 
@@ -221,7 +216,7 @@ impl Client {
 
     /// Waits for the exit of the process that has mounted the file system.
     pub(super) fn exit_status(&mut self) -> Option<i32> {
-        wait_for("the exit", BOUND, || self.started[0].try_wait().expect("a child")).code()
+        self.started[0].exit(BOUND).code()
     }
 
     pub(super) fn log(&self) -> String {
@@ -239,14 +234,10 @@ impl Drop for Client {
         let client = self.runtime.block_on(mount_control::watch(&self.socket)).map(|(_, watch)| watch.pid() as i32);
         let _ = unmount(&self.point, UnmountFlags::FORCE | UnmountFlags::DETACH);
         if std::thread::panicking() {
-            let log = self.log();
-            Vec::from_iter(log.lines().rev().take(60)).iter().rev().for_each(|line| eprintln!("{line}"));
+            show_log(&self.log);
         } else if let Ok(pid) = client {
-            wait_for("the exit of the last client", BOUND, || (!is_alive(pid)).then_some(()));
+            wait_until("the exit of the last client", BOUND, || !is_alive(pid));
         }
-        for process in &mut self.started {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.started.clear();
     }
 }

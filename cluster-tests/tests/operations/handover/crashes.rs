@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Locker, Stopped, run, said, size, wait_for};
+use cairn_cluster_tests::harness::{Locker, Stopped, errno, open, run, said, size, wait_until};
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::mount_control::Ending;
 use rustix::fs::statfs;
 use rustix::process::Signal;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
-use super::client::{BOUND, Client, errno, first_byte, in_progress, open, signal, small_cluster};
+use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster};
 use super::load::Raise;
 use super::planned::sees_changes;
 
@@ -84,7 +84,7 @@ fn a_read_in_progress_is_repeated_and_a_change_in_progress_fails() {
     scope(|scope| {
         let mut calls = None;
         client.replace_by(|_, old| {
-            let _stopped = ["meta1", "chunk1"].map(|name| Stopped::new(cluster.pid(name).expect("it runs")));
+            let _stopped = ["meta1", "chunk1"].map(|name| cluster.freeze(name));
             let changing = in_progress(scope, &held, || changed.set_permissions(Permissions::from_mode(0o600)));
             calls = Some((changing, in_progress(scope, &held, || first_byte(&read))));
             signal(old, Signal::KILL);
@@ -107,10 +107,10 @@ fn a_call_that_a_dying_client_takes_as_its_first_request_is_repeated() {
         client.replace_by(|client, old| {
             let pid = old.to_string();
             // These programs fail if a thread exits meanwhile.
-            wait_for("a change of the scheduling", BOUND, || {
+            wait_until("a change of the scheduling", BOUND, || {
                 let pinned = said(Command::new("taskset").args(["-acp", &processor.to_string(), &pid]));
                 let batched = said(Command::new("chrt").args(["--batch", "-ap", "0", &pid]));
-                (pinned.0 == 0 && batched.0 == 0).then_some(())
+                pinned.0 == 0 && batched.0 == 0
             });
             let kill_and_call = || {
                 sched_setaffinity(None, &one).expect("a usable processor");
@@ -175,7 +175,7 @@ fn kills_under_contention_lose_no_synced_append_and_repeat_none() {
         for _ in 0..size("CAIRN_CLIENT_KILLS", (3, 30, 300)) {
             client.kill();
             let before = done[0].load(Ordering::Relaxed);
-            wait_for("more appends", BOUND, || (done[0].load(Ordering::Relaxed) > before + 5).then_some(()));
+            wait_until("more appends", BOUND, || done[0].load(Ordering::Relaxed) > before + 5);
         }
         drop(raise);
         appenders.map(|appender| appender.join().expect("the appender")).concat()
@@ -241,7 +241,7 @@ fn buffered_data_is_saved_if_no_successor_can_start() {
     client.wait_until_supervised();
     let (mut file, pid) = (open(&client.point.join("file")), client.pid());
     file.write_all(b"stored").and_then(|()| file.sync_all()).expect("a first write");
-    let _stopped = Stopped::new(cluster.pid("chunk1").expect("it runs"));
+    let _stopped = cluster.freeze("chunk1");
     file.write_all("buffered".repeat(20_000).as_bytes()).expect("a buffered write");
     drop(file);
     fs::write(&client.config, "no_such_key = 1").expect("write");

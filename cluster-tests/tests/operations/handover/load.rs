@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Locker, PauseMeter, Seed, require_sqlite, said, size, wait_for};
+use cairn_cluster_tests::harness::{Locker, PauseMeter, Seed, require_sqlite, said, size, wait_for, wait_until};
 use rand::Rng;
 
 use super::client::{BOUND, Client, small_cluster};
@@ -91,7 +91,7 @@ fn handovers_under_fsx_and_sqlite_cause_no_error_and_lose_no_lock() {
     scope(|scope| {
         let _stop = Raise(&stop);
         scope.spawn(|| fsx(seed, &here.join("fsx"), &stop));
-        wait_for("fsx to start", BOUND, || here.join("fsx").exists().then_some(()));
+        wait_until("fsx to start", BOUND, || here.join("fsx").exists());
         for _ in 0..size("CAIRN_HANDOVERS", (3, 100, 1000)) {
             client.reload();
             remote.refused("posix f wr 0 10 try", libc::EAGAIN);

@@ -9,13 +9,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, SharedMapping, free_address, own_loopback, program, released_programs, run, said, wait_for,
+    DevCluster, Locker, SharedMapping, errno, free_address, open, own_loopback, program, released_programs, run, said,
+    wait_for,
 };
 use cairn_runtime::mount_control::Ending;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 
-use super::client::{BOUND, Client, errno, open, signal, small_cluster};
+use super::client::{BOUND, Client, signal, small_cluster};
 
 /// The number of entries in a directory whose listing takes several requests.
 const ENTRIES: usize = 1500;

@@ -6,13 +6,13 @@ use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 use std::thread::scope;
 
-use cairn_cluster_tests::harness::{Locker, Stopped, said, wait_for};
+use cairn_cluster_tests::harness::{Locker, open, said, wait_until};
 use cairn_runtime::mount_control::{self, Channel, Outcome, Request};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::Signal;
 use tokio::net::UnixListener;
 
-use super::client::{BOUND, Client, first_byte, in_progress, open, signal, small_cluster};
+use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster};
 
 /// Passes one message on, and returns it. `meanwhile` runs before the message is sent.
 async fn relay(from: &mut Channel, to: &mut Channel, meanwhile: impl FnOnce()) -> (Outcome, Vec<OwnedFd>) {
@@ -129,14 +129,14 @@ fn a_handover_waits_for_a_slow_call_but_not_forever() {
     let file = File::open(client.point.join("file")).expect("open");
     let attempts = |client: &Client| client.log().matches("calls are still in progress").count();
     scope(|scope| {
-        let stopped = Stopped::new(cluster.pid("chunk1").expect("it runs"));
+        let stopped = cluster.freeze("chunk1");
         let reader = in_progress(scope, &client.hold().0, || first_byte(&file));
         let (status, text) = client.try_reload();
         assert!(status == 1 && text.contains("the calls in progress do not finish"), "{text}");
         let before = attempts(&client);
         client.replace_by(|client, old| {
             signal(old, Signal::HUP);
-            wait_for("a failed attempt to pause", BOUND, || (attempts(client) > before).then_some(()));
+            wait_until("a failed attempt to pause", BOUND, || attempts(client) > before);
             drop(stopped);
         });
         assert_eq!(reader.join().expect("the thread").expect("read"), 7);

@@ -3,7 +3,7 @@
 use std::os::unix::fs::symlink;
 
 use cairn_cluster_tests::harness::csi_client::{CsiClient, Source};
-use cairn_cluster_tests::harness::wait_for;
+use cairn_cluster_tests::harness::wait_until;
 use serde_json::{Value, json};
 
 use super::node::{BOUND, Node};
@@ -32,7 +32,7 @@ impl<'a> Claims<'a> {
         let (directory, link) = (format!("node/lib/kubelet/pods/{pod}/volumes"), node.path(&pod[..8]));
         symlink(node.path(&directory).join("kubernetes.io~empty-dir/socket"), &link).expect("symlink");
         let controller = CsiClient::new(&link.join("csi.sock"));
-        wait_for("the controller", BOUND, || controller.is_ready().then_some(()));
+        wait_until("the controller", BOUND, || controller.is_ready());
         Self { node, controller }
     }
 

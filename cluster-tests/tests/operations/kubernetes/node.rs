@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{program, release_directory, run, said, wait_for};
+use cairn_cluster_tests::harness::{program, release_directory, run, said, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -74,7 +74,7 @@ impl Node {
 
     /// Repeats a shell command until it succeeds.
     pub(super) fn eventually(&self, line: &str) {
-        wait_for(line, BOUND, || (self.attempt(line).0 == 0).then_some(()));
+        wait_until(line, BOUND, || self.attempt(line).0 == 0);
     }
 
     /// Creates an object, and returns it as the API server has stored it.

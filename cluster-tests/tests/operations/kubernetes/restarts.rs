@@ -1,6 +1,6 @@
 //! A pod keeps writing while the driver's pods are replaced.
 
-use cairn_cluster_tests::harness::wait_for;
+use cairn_cluster_tests::harness::{wait_for, wait_until};
 use serde_json::json;
 
 use super::claims::{Claims, MIB};
@@ -26,10 +26,10 @@ fn a_writing_pod_survives_upgrades_and_the_deletion_of_either_pod() {
     let continues = |event: &str| {
         let lines = || node.run(&format!("wc -l <{log}")).parse::<u64>().expect("a number");
         let before = lines();
-        wait_for(&format!("more lines after {event}"), BOUND, || {
+        wait_until(&format!("more lines after {event}"), BOUND, || {
             let phase = node.run("kubectl get pod/writer -o jsonpath={.status.phase}");
             assert_eq!(phase, "Running", "after {event}: {}", node.run("kubectl logs writer"));
-            (lines() > before + 10).then_some(())
+            lines() > before + 10
         });
         assert_eq!(node.attempt(&format!("flock -n -E 9 {log} true")).0, 9, "the lock was lost in {event}");
     };

@@ -1,7 +1,7 @@
 //! What pods can do with the volumes of an existing cluster.
 
 use cairn_cluster_tests::harness::csi_client::Source;
-use cairn_cluster_tests::harness::{size, wait_for};
+use cairn_cluster_tests::harness::{size, wait_until};
 use serde_json::json;
 
 use super::claims::{Claims, MIB};
@@ -34,7 +34,7 @@ fn a_claim_is_shared_expanded_snapshotted_and_cloned() {
     assert_eq!(size(), 16 * MIB);
     node.assert_exec_fails("one", fill, "uota exceeded");
     claims.expand(&shared, 256 * MIB);
-    wait_for("the new size in df", BOUND, || (size() == 256 * MIB).then_some(()));
+    wait_until("the new size in df", BOUND, || size() == 256 * MIB);
     node.exec("one", fill);
 
     let digest = node.exec("two", "md5sum /data/large");
@@ -103,12 +103,12 @@ fn deleted_claims_leave_no_mount_session_or_directory() {
         claims.delete(&claim);
     }
     let mut reported = String::new();
-    wait_for(&format!("the initial state:\n{before}"), BOUND, || {
+    wait_until(&format!("the initial state:\n{before}"), BOUND, || {
         let now = traces();
         if now != before && now != reported {
             eprintln!("still present:\n{now}");
             reported.clone_from(&now);
         }
-        (now == before).then_some(())
+        now == before
     });
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, require_program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, require_program, wait_until};
 use cairn_runtime::telemetry::metric_names;
 use files::{dashboard, folder, panel_expressions, read};
 use serde_json::{Value, json};
@@ -228,13 +228,13 @@ fn a_healthy_cluster_tells_all_that_alerts_look_at() {
     let wanted = metrics_in(&read("cairn-alerts.yaml"));
     // Clocks are compared with other metadata servers.
     let wanted: BTreeSet<String> = wanted.into_iter().filter(|name| name != "cairn_clock_skew_seconds").collect();
-    wait_for("every metric that an alert looks at", Duration::from_secs(60), || {
+    wait_until("every metric that an alert looks at", Duration::from_secs(60), || {
         let told: String = cluster.everything().iter().map(|program| cluster.metrics(program)).collect();
         let told = metrics_in(&told);
         let missing: Vec<_> = wanted.difference(&told).collect();
         if !missing.is_empty() {
             eprintln!("not told yet: {missing:?}");
         }
-        missing.is_empty().then_some(())
+        missing.is_empty()
     });
 }

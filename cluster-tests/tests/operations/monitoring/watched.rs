@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, PauseMeter, Shape, free_address, own_loopback, require_program, size, wait_for,
+    DevCluster, OwnMount, PauseMeter, Running, Shape, free_address, own_loopback, require_program, size, wait_for,
+    wait_until,
 };
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ const OF_THE_MACHINE: [&str; 3] = ["CairnMetadataDiskFull", "CairnMetadataDiskFi
 
 /// Ended when dropped.
 struct Prometheus {
-    process: Child,
+    _process: Running,
     address: SocketAddr,
 }
 
@@ -40,9 +41,8 @@ impl Prometheus {
         command.arg(format!("--config.file={}/prometheus.yml", own.display()));
         command.arg(format!("--storage.tsdb.path={}/series", own.display()));
         command.arg(format!("--web.listen-address={address}"));
-        let process =
-            command.stderr(File::create(own.join("prometheus.log")).expect("log")).spawn().expect("Prometheus starts");
-        let prometheus = Self { process, address };
+        command.stderr(File::create(own.join("prometheus.log")).expect("log"));
+        let prometheus = Self { _process: Running::start(&mut command), address };
         wait_for("Prometheus to reach every program", BOUND, || {
             (prometheus.try_series("up == 1")?.len() == targets.len()).then_some(())
         });
@@ -69,12 +69,6 @@ impl Prometheus {
         let mut alerts = self.alerts("ALERTS");
         alerts.retain(|alert| !OF_THE_MACHINE.contains(&alert.as_str()));
         alerts
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 
@@ -111,12 +105,12 @@ fn prometheus_is_silent_until_servers_die() {
     }
     assert!(empty.is_empty(), "panels that show nothing: {empty:#?}");
     assert_eq!(prometheus.alerts("count_over_time(ALERTS{alertstate=\"firing\"}[1d])"), BTreeSet::new());
-    wait_for("no cause of an alert", BOUND, || prometheus.active_alerts().is_empty().then_some(()));
+    wait_until("no cause of an alert", BOUND, || prometheus.active_alerts().is_empty());
     eprintln!("no alert has fired in {:.0?}", begun.elapsed());
 
     cluster.kill9_all(&[cluster.follower(), "chunk1".to_owned()]);
     let down = ["CairnChunkServerDown", "CairnMetadataServerDown", "CairnProgramDown"].map(str::to_owned).into();
-    wait_for("the alerts", BOUND, || prometheus.active_alerts().is_superset(&down).then_some(()));
+    wait_until("the alerts", BOUND, || prometheus.active_alerts().is_superset(&down));
     cluster.up();
-    wait_for("their end", BOUND, || prometheus.active_alerts().is_empty().then_some(()));
+    wait_until("their end", BOUND, || prometheus.active_alerts().is_empty());
 }

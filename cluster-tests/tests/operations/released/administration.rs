@@ -5,19 +5,18 @@ use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, program, run, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, sync, wait_for, wait_until};
 use cairn_cluster_tests::oracle::listing;
-use cairn_net::identity::{ClusterAuthority, Identity, Validity};
+use cairn_net::identity::{Identity, Validity};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::request;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
 use cairn_proto::protocol::{Role, Service};
-use cairn_runtime::config::{self, JoiningFiles};
-use serde_json::{Value, json};
+use cairn_runtime::config;
+use serde_json::json;
 
 use super::{BOUND, same};
 
@@ -27,16 +26,9 @@ const REVOKED_S: i64 = 1_798_282_524;
 const ONLY_IN_BACKUP: &str = "/kept 100644 65541 1 0:0 300000 586 1798282524.712858057 1798282524.712858057 \
                               1798282524.689182312 0555c5046da791d1450e9663dabe44ef";
 
-pub(super) fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
-    let output = cluster.command(arguments).arg("--json").output().expect("cairnctl starts");
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
-}
-
 /// Writes the configuration of a mount whose certificate dates from a minute before the revocation.
 fn configure_mount(cluster: &DevCluster, name: &str) -> PathBuf {
-    let pki = cluster.data().join("pki");
-    let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("authority");
+    let authority = cluster.authority();
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs().cast_signed();
     let from_s = REVOKED_S - 60 - now_s + Validity::MEMBER.from_s;
     let issued = authority.issue_for(Role::Mount, name, Validity { from_s, ..Validity::MEMBER }).expect("certificate");
@@ -63,12 +55,12 @@ pub(super) fn check_replayed_log(cluster: &DevCluster) {
 pub(super) fn check_pool(cluster: &DevCluster) {
     // The leader works through the conversion queue in the background.
     let replicas = wait_for("an empty conversion queue", BOUND, || {
-        Some(json_of(cluster, &["replicas", "list"])).filter(|replicas| replicas["pending"] == 0)
+        Some(cluster.json(&["replicas", "list"])).filter(|replicas| replicas["pending"] == 0)
     });
     assert_eq!(replicas["folders"].as_array().map(Vec::len), Some(1), "{replicas}");
     let pool = &replicas["folders"][0];
     assert_eq!([&pool["folder"], &pool["replicas"]], [&json!("/t/kinds"), &json!(2)]);
-    let report = json_of(cluster, &["fsck"]);
+    let report = cluster.json(&["fsck"]);
     assert!(report["sound"] == true && report["under_replicated"] == 0, "{report}");
 }
 
@@ -83,37 +75,29 @@ pub(super) fn check_grant(cluster: &DevCluster) {
 
 /// A certificate of the mount `stolen` from before the revocation opens no session.
 pub(super) fn check_revocation(cluster: &DevCluster) {
-    let listed = &json_of(cluster, &["certificate", "revoked"])[0];
+    let listed = &cluster.json(&["certificate", "revoked"])[0];
     assert!(listed["name"] == "stolen" && listed["revoked_s"] == REVOKED_S, "{listed}");
     let config = config::load(&configure_mount(cluster, "stolen")).expect("configuration");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let _entered = runtime.enter();
     let transport = QuicTransport::new(&Identity::load(&config.identity).expect("identity")).expect("transport");
     let message = MetadataRequest::OpenSession { client: "stolen".into() };
-    wait_for("the leader to refuse the revoked certificate", BOUND, || {
+    wait_until("the leader to refuse the revoked certificate", BOUND, || {
         let leader =
             config::load(&cluster.config(&cluster.leader())).expect("configuration").listen.expect("an address");
         let id = RequestId::random();
         let call = request::<_, MetadataReply>(&transport, leader, Service::Metadata, id, BOUND, &message, Vec::new());
         let error = runtime.block_on(call).expect_err("the certificate is revoked");
-        error.to_string().contains("revoked").then_some(())
+        error.to_string().contains("revoked")
     });
 }
 
 /// Replaces all metadata servers by one that is restored from the stored backup, and returns a new mount.
 pub(super) fn restore_backup(cluster: &DevCluster) -> OwnMount {
-    let lost = Vec::from_iter(cluster.servers().into_iter().filter(|name| name.starts_with("meta")));
-    cluster.kill9_all(&lost);
-    lost.iter().for_each(|name| fs::remove_dir_all(cluster.data().join(name)).expect("remove"));
-    let mut restore = Command::new(program("cairn-meta"));
-    run(restore
-        .arg("restore")
-        .arg("--config")
-        .arg(cluster.config("meta1"))
-        .arg(cluster.data().join("metadata.backup")));
-    cluster.prepare_start("meta1").go();
+    cluster.lose_metadata();
+    cluster.restore_metadata(&cluster.data().join("metadata.backup"));
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
-    OwnMount::nearby(cluster, "restored", &cluster.config("mount1"), &["--metrics", "127.0.0.1:0"])
+    OwnMount::with_flags(cluster, "restored", &[])
 }
 
 /// The backup of release 0.2.0 was made before `/late`. The restored tree must include the data that was overwritten or
@@ -124,9 +108,9 @@ pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
     let mut expected: Vec<String> = stored.iter().filter(|line| !line.starts_with("/late")).cloned().collect();
     expected.push(ONLY_IN_BACKUP.to_owned());
     same("after the restore", &expected, &restored, |path| path == "/");
-    assert_eq!(json_of(cluster, &["replicas", "list"])["folders"][0]["folder"], "/t/kinds");
-    assert_eq!(json_of(cluster, &["grant", "list"])[0]["certificate"], "guest");
-    assert_eq!(json_of(cluster, &["certificate", "revoked"])[0]["name"], "stolen");
+    assert_eq!(cluster.json(&["replicas", "list"])["folders"][0]["folder"], "/t/kinds");
+    assert_eq!(cluster.json(&["grant", "list"])[0]["certificate"], "guest");
+    assert_eq!(cluster.json(&["certificate", "revoked"])[0]["name"], "stolen");
 }
 
 /// After the upgrade, `du` agrees with a walk over the files that the release has stored.
@@ -141,10 +125,10 @@ pub(super) fn check_usage(cluster: &DevCluster) {
     }
     let walked = json!([bytes_of.values().sum::<u64>(), bytes_of.len()]);
     // Unlinked files count until the sessions that had them open have ended.
-    wait_for(&format!("`du` to show {walked}"), BOUND, || {
-        let usage = json_of(cluster, &["du", "/"]);
+    wait_until(&format!("`du` to show {walked}"), BOUND, || {
+        let usage = cluster.json(&["du", "/"]);
         eprintln!("du: {usage}");
-        (usage["counting"] == false && json!([usage["used_bytes"], usage["used_inodes"]]) == walked).then_some(())
+        usage["counting"] == false && json!([usage["used_bytes"], usage["used_inodes"]]) == walked
     });
 }
 
@@ -153,21 +137,8 @@ pub(super) fn check_snapshot(cluster: &DevCluster) {
     let tree = cluster.mount(1).join("t");
     cluster.administer(&["snapshot", "create", "/t", "upgraded"]);
     fs::remove_file(tree.join("names/plain")).expect("unlink");
-    fs::File::open(&tree).and_then(|tree| tree.sync_all()).expect("fsync");
+    sync(&tree);
     let old =
         wait_for("the file in the snapshot", BOUND, || fs::read(tree.join(".snapshots/upgraded/names/plain")).ok());
     assert_eq!(old, b"plain");
-}
-
-/// Enables joining in a cluster with one metadata server, and creates a token.
-pub(super) fn create_token(cluster: &DevCluster) {
-    let pki = cluster.data().join("pki");
-    run(Command::new(program("cairnctl")).args(["cluster", "joining", "--dir"]).arg(&pki));
-    let mut config = config::load(&cluster.config("meta1")).expect("configuration");
-    config.joining = Some(JoiningFiles { certificate: pki.join("joining.pem"), key: pki.join("joining.key") });
-    fs::write(cluster.config("meta1"), config.to_toml().expect("TOML")).expect("write");
-    cluster.kill9("meta1");
-    cluster.prepare_start("meta1").go();
-    cluster.wait_healthy();
-    cluster.administer(&["token", "create", "--for", "mount"]);
 }

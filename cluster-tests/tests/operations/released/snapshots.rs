@@ -4,10 +4,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cairn_cluster_tests::harness::{DevCluster, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, wait_until};
 use cairn_cluster_tests::oracle::listing;
 
-use super::administration::json_of;
 use super::{BOUND, Release, lines_of, same};
 use crate::quotas::{df, write_until_refused};
 
@@ -28,7 +27,7 @@ fn without(columns: &[usize], lines: &[String]) -> Vec<String> {
 }
 
 fn list(directory: &Path) -> Vec<String> {
-    wait_for("the snapshot to appear", BOUND, || directory.exists().then_some(()));
+    wait_until("the snapshot to appear", BOUND, || directory.exists());
     listing::lines(directory).expect("the snapshot can be listed")
 }
 
@@ -44,7 +43,7 @@ pub(super) fn check_contents(mount: &Path, release: &Release) {
 /// The schedule exists, and the quotas are enforced. The snapshot `last` and the quota of `/history` were only in the
 /// Raft log when the server was killed.
 pub(super) fn check_settings(cluster: &DevCluster) {
-    let (mount, snapshots) = (cluster.mount(1), json_of(cluster, &["snapshot", "list"]).to_string());
+    let (mount, snapshots) = (cluster.mount(1), cluster.json(&["snapshot", "list"]).to_string());
     assert!(snapshots.contains("\"/scheduled\"") && snapshots.contains("\"keep_last\":3"), "{snapshots}");
     assert_eq!(fs::read(mount.join("history/.snapshots/last/large")).expect("read"), b"0123456789".repeat(100));
     assert_eq!([df(&mount.join("history"))[0], df(&mount.join("limited"))[0]], [1 << 30, 1 << 20]);

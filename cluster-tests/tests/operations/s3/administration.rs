@@ -5,25 +5,26 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::thread::{scope, sleep};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnGateway, S3Connection, S3Key, Shape, TlsFiles, free_address, own_loopback, program, said, wait_for,
+    DevCluster, OwnGateway, S3Key, Shape, TlsFiles, free_address, http, own_loopback, program, said, wait_for,
+    wait_until,
 };
 use cairn_net::identity::{ClusterAuthority, Validity};
 use cairn_net::membership::RENEWED;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config;
 use cairn_runtime::telemetry::metric_names::{S3_CATALOG_FETCHES, S3_REQUESTS};
-use cairn_s3::catalog::{FETCH_SPACING, MAX_AGE};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::installed_machine::InstalledMachine;
 use crate::machines::{BOUND, Machines, failed, succeeded};
 
-fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
-    serde_json::from_str(&cluster.administer(&[arguments, &["--json"]].concat())).expect("JSON")
-}
+/// A change of the keys or the buckets reaches every gateway within this time.
+const MAX_AGE: Duration = Duration::from_secs(2);
+/// The shortest time between two fetches of the keys by one gateway.
+const FETCH_SPACING: Duration = Duration::from_millis(20);
 
 /// Runs a gateway that must fail to start, and returns its exit status and its log.
 fn failed_start(config: &Path, flags: &[&str]) -> (i32, String) {
@@ -44,7 +45,7 @@ fn a_local_cluster_has_a_gateway_that_stops_and_starts_with_it() {
     assert!(status.contains("\ns3        1 gateway connected, 1 access key, 1 bucket\n"), "{status}");
     assert!(status.contains(&s3.endpoint), "{status}");
     assert_eq!(cluster.counter("gateway1", S3_REQUESTS, r#"operation="PutObject",status="200""#), 1.0);
-    let state = || json_of(&cluster, &["dev", "status"])["gateway"]["state"].clone();
+    let state = || cluster.json(&["dev", "status"])["gateway"]["state"].clone();
     assert_eq!(state(), "up");
 
     cluster.down();
@@ -63,7 +64,7 @@ fn a_local_cluster_has_a_gateway_that_stops_and_starts_with_it() {
         let (code, log) = failed_start(&config, &["--tls-certificate", certificate, "--tls-key", key]);
         assert!(code == 78 && log.contains(&format!("cannot use {wrong}")), "{log}");
     }
-    assert_eq!(json_of(&cluster, &["status"])["s3"]["sessions"].as_array().expect("a list").len(), 1);
+    assert_eq!(cluster.json(&["status"])["s3"]["sessions"].as_array().expect("a list").len(), 1);
 }
 
 #[test]
@@ -76,7 +77,7 @@ fn keys_work_at_once_and_stop_soon_after_their_removal() {
     fs::create_dir(cluster.mount(1).join("teams")).expect("mkdir");
     let key = cluster.create_s3_key("ann", &["--user", "7:8", "--groups", "9,10", "--folder", "/teams", "--read-only"]);
     key.request(gateway.address, "GET", "/", "").success();
-    let mut listed = json_of(&cluster, &["s3", "key", "list"])[0].clone();
+    let mut listed = cluster.json(&["s3", "key", "list"])[0].clone();
     assert!(listed["created_s"].take().as_i64() > Some(0));
     let expected = json!({
         "name": "ann", "id": key.id, "uid": 7, "gid": 8, "groups": [9, 10], "folder": "/teams", "read_only": true,
@@ -144,7 +145,7 @@ fn a_bucket_is_a_name_for_a_directory() {
     get(&team, "/lake/a").assert_error(403, "AccessDenied");
     assert!(!get(&team, "/").success().contains("lake"));
     assert_eq!(get(&s3.key, "/lake/a").success(), "a");
-    let listed = json_of(&cluster, &["s3", "bucket", "list"]);
+    let listed = cluster.json(&["s3", "bucket", "list"]);
     assert_eq!(listed, json!([{ "name": "lake", "path": "/moved", "created_s": listed[0]["created_s"].as_i64() }]));
 
     cluster.administer(&["s3", "bucket", "remove", "lake"]);
@@ -164,11 +165,8 @@ fn a_metadata_backup_restores_keys_and_buckets_under_a_running_gateway() {
     let later = cluster.create_s3_key("later", &["--user", "0"]);
     later.request(s3.address, "PUT", "/after", "").success();
 
-    cluster.kill9("meta1");
-    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
-    let mut restore = Command::new(program("cairnctl"));
-    succeeded(&restore.args(["meta", "restore", "--config"]).args([cluster.config("meta1"), backup]).output().unwrap());
-    cluster.prepare_start("meta1").go();
+    cluster.lose_metadata();
+    cluster.restore_metadata(&backup);
     let buckets = wait_for("the gateway", BOUND, || Some(list(&s3.key)).filter(|listed| listed.status == 200)).body;
     assert!(buckets.contains("before") && !buckets.contains("after"), "{buckets}");
     list(&later).assert_error(403, "InvalidAccessKeyId");
@@ -191,19 +189,15 @@ fn only_a_gateway_reads_secrets_and_only_within_its_grant() {
     team.request(s3.address, "PUT", "/lake/a", "a").success();
     assert_eq!(fs::read_to_string(cluster.mount(1).join("teams/lake/a")).expect("read"), "a");
 
-    let readiness = || {
-        let mut connection = S3Connection::open(s3.metrics);
-        connection.send("GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n");
-        connection.response()
-    };
-    readiness().success();
+    let readiness = || http(s3.metrics, "GET", "/readyz").expect("the gateway responds");
+    assert_eq!(readiness().0, 200);
     cluster.administer(&["grant", "add", "gateway1", "--folder", "/teams"]);
     sleep(MAX_AGE);
     assert!(team.request(s3.address, "GET", "/lake/a", "").status >= 400);
     let refused = readiness();
-    assert!(refused.status == 503 && refused.body.contains("is not a gateway"), "{refused:?}");
+    assert!(refused.0 == 503 && refused.1.contains("is not a gateway"), "{refused:?}");
     cluster.administer(&["grant", "add", "gateway1", "--gateway", "--folder", "/teams"]);
-    wait_for("readiness", BOUND, || (readiness().status == 200).then_some(()));
+    wait_until("readiness", BOUND, || readiness().0 == 200);
     assert_eq!(team.request(s3.address, "GET", "/lake/a", "").success(), "a");
 }
 
@@ -240,7 +234,7 @@ fn a_machine_joins_as_a_gateway_and_renews_its_certificate() {
     let mut command = Command::new(program("cairn-s3"));
     command.arg("--config").arg(&config).arg("--state-dir").arg(&state);
     let _gateway = OwnGateway::start(command, &machines.path("m2"));
-    wait_for("the renewed certificate", BOUND, || state.join(RENEWED).exists().then_some(()));
+    wait_until("the renewed certificate", BOUND, || state.join(RENEWED).exists());
     assert_eq!(configured(), before);
 }
 

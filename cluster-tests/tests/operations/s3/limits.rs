@@ -6,10 +6,16 @@ use std::net::TcpStream;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnGateway, S3Connection, S3Key, Shape, TlsFiles, wait_for};
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnGateway, S3Connection, S3Key, Shape, TlsFiles, wait_for, wait_until,
+};
 use cairn_runtime::telemetry::metric_names::{S3_CONNECTIONS, S3_LIMITS};
-use cairn_s3::http::{MAX_HEADER_BYTES, MAX_HEADERS, STOP_TIMEOUT};
 
+/// The limits in `docs/s3.md`.
+const MAX_HEADER_BYTES: usize = 32 << 10;
+const MAX_HEADERS: usize = 256;
+/// How long a stopping gateway waits for running requests.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The header timeout and the idle timeout in these tests.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_FLAGS: [&str; 4] = ["--header-timeout", "3", "--idle-timeout", "3"];
@@ -37,8 +43,7 @@ fn assert_timed_out(since: Instant) {
 fn headers_and_connections_are_limited() {
     let (cluster, key) = start();
     let gateway = cluster.another_gateway(&["--max-connections", "3"]);
-    let wait_until_unused =
-        || wait_for("no connection", SLACK, || (gateway.metric(S3_CONNECTIONS, "") == 0.0).then_some(()));
+    let wait_until_unused = || wait_until("no connection", SLACK, || gateway.metric(S3_CONNECTIONS, "") == 0.0);
     let status_of = |text: String| {
         wait_until_unused();
         let mut connection = S3Connection::open(gateway.address);
@@ -148,7 +153,7 @@ fn stalled_reader(gateway: &OwnGateway, key: &S3Key) {
     connection.send(&(key.head("GET", "/bucket/large", 0) + "\r\n"));
     assert_eq!(connection.response_head(), (200, LARGE));
     // The stalled body reaches the limit, too, but later.
-    wait_for("the timeout", TIMEOUT + SLACK, || (gateway.metric(S3_LIMITS, "idle_time") > 0.0).then_some(()));
+    wait_until("the timeout", TIMEOUT + SLACK, || gateway.metric(S3_LIMITS, "idle_time") > 0.0);
     assert_timed_out(begun);
     assert!(connection.wait_for_close() < LARGE);
 }

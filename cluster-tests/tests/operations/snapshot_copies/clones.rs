@@ -5,11 +5,11 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_cluster_tests::harness::{DevCluster, Shape};
+use cairn_cluster_tests::harness::{DevCluster, Shape, sync};
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, openat, renameat_with};
 use serde_json::json;
 
-use super::trees::{archive, json_of, populate, sync};
+use super::trees::{archive, populate};
 
 const PAGES: usize = 20;
 
@@ -24,14 +24,14 @@ fn a_snapshot_is_compared_cloned_and_rolled_back() {
     fs::remove_file(home.join("fifo")).expect("unlink");
     fs::write(home.join("large"), "shorter").expect("write");
     fs::write(home.join("added"), "").expect("write");
-    let id = json_of(&cluster, &["snapshot", "create", "/home", "two"])["id"].to_string();
+    let id = cluster.json(&["snapshot", "create", "/home", "two"])["id"].to_string();
     let changed = archive(&home);
     let printed = cluster.administer(&["snapshot", "diff", "/home", "one", "two"]);
     assert_eq!(printed, "M ./\n+ added\n- fifo\nM large\nR docs/ -> new\\nname/\n");
-    let backwards = json_of(&cluster, &["snapshot", "diff", "/home", "two", "one"]);
+    let backwards = cluster.json(&["snapshot", "diff", "/home", "two", "one"]);
     assert_eq!(backwards[2], json!({"change": "renamed", "path": "docs", "from": "new\nname", "directory": true}));
 
-    let cloned = json_of(&cluster, &["snapshot", "clone", "/home", "one", "/test"]);
+    let cloned = cluster.json(&["snapshot", "clone", "/home", "one", "/test"]);
     assert!(cloned["bytes"].as_u64() < Some(100) && cloned["shared_bytes"].as_u64() > Some(5 << 20), "{cloned}");
     assert!(archive(&test) == original);
     for (arguments, reason) in [
@@ -46,7 +46,7 @@ fn a_snapshot_is_compared_cloned_and_rolled_back() {
         cluster.assert_refused(&Vec::from_iter(["snapshot"].into_iter().chain(arguments.split(' '))), reason);
     }
 
-    let rolled_back = json_of(&cluster, &["snapshot", "rollback", "/home", "one"]);
+    let rolled_back = cluster.json(&["snapshot", "rollback", "/home", "one"]);
     assert!(archive(&home) == original);
     cluster.administer(&["snapshot", "rollback", "/home", rolled_back["preserved"].as_str().expect("a name")]);
     assert!(archive(&home) == changed);

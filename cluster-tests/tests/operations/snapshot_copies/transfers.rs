@@ -8,14 +8,14 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, wait_for};
 use serde_json::Value;
 
-use super::trees::{archive, json_of, populate};
+use super::trees::{archive, populate};
 
 /// Turns a hang into a failure.
 const BOUND: Duration = Duration::from_secs(120);
 
 /// Returns the name and the UUID of each snapshot of a directory.
 fn snapshots(cluster: &DevCluster, directory: &str) -> Vec<(Value, Value)> {
-    let listed = json_of(cluster, &["snapshot", "list", directory]);
+    let listed = cluster.json(&["snapshot", "list", directory]);
     let all = listed[0]["snapshots"].as_array().expect("snapshots").iter();
     all.map(|one| (one["name"].clone(), one["uuid"].clone())).collect()
 }
@@ -37,7 +37,7 @@ fn an_interrupted_transfer_is_resumed_and_the_next_one_is_incremental() {
     assert!(!sender.wait().expect("wait").success());
     assert!(snapshots(&offsite, "/home").iter().all(|(name, _)| name != "monday"));
     main.up();
-    let resumed = json_of(&main, &["snapshot", "send", "/home", "monday", "--to", &to, "--verify"]);
+    let resumed = main.json(&["snapshot", "send", "/home", "monday", "--to", &to, "--verify"]);
     assert!(archive(&copy) == archive(&home));
     offsite.administer(&["snapshot", "delete", "/home", resumed["preserved"].as_str().expect("the interrupted state")]);
 
@@ -46,7 +46,7 @@ fn an_interrupted_transfer_is_resumed_and_the_next_one_is_incremental() {
     drop(large);
     main.administer(&["snapshot", "create", "/home", "tuesday"]);
     let pull = ["snapshot", "send", &format!("{}:/home", main.config("mount1").display()), "--to", "/home"];
-    let pulled = json_of(&offsite, &pull);
+    let pulled = offsite.json(&pull);
     assert!(pulled["base"] == "monday" && pulled["bytes"] == 50_000 && pulled["preserved"].is_null(), "{pulled}");
     assert!(archive(&copy) == archive(&home));
     assert_eq!(snapshots(&offsite, "/home"), snapshots(&main, "/home"));

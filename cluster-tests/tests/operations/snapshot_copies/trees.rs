@@ -1,11 +1,10 @@
 //! Builds a tree with every kind of file, and reads trees back for comparison.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{DevCluster, require_program, run};
-use serde_json::Value;
+use cairn_cluster_tests::harness::{require_program, run, sync};
 
 const POPULATE: &str = r#"
     mkdir docs empty
@@ -33,15 +32,4 @@ pub(super) fn archive(directory: &Path) -> Vec<u8> {
     let output = Command::new("tar").args(options.split(' ')).current_dir(directory).output().expect("tar starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     output.stdout
-}
-
-/// Stores everything that was written on the mount that contains the directory.
-pub(super) fn sync(directory: &Path) {
-    File::open(directory).and_then(|directory| directory.sync_all()).expect("fsync");
-}
-
-pub(super) fn json_of(cluster: &DevCluster, arguments: &[&str]) -> Value {
-    let output = cluster.command(arguments).arg("--json").output().expect("cairnctl starts");
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
 }

@@ -8,10 +8,11 @@ mod two_mounts;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster};
+use cairn_cluster_tests::harness::{Cases, DevCluster, require_program};
 
-/// Commands of Debian's packages acl, attr, rsync and util-linux.
-const NEEDED: [&str; 5] = ["setfacl", "getfacl", "getfattr", "rsync", "setpriv"];
+/// The programs that the tests run, and their Debian packages.
+const NEEDED: [(&str, &str); 5] =
+    [("setfacl", "acl"), ("getfacl", "acl"), ("getfattr", "attr"), ("rsync", "rsync"), ("setpriv", "util-linux")];
 /// Of <linux/magic.h>.
 const EXT4_SUPER_MAGIC: i64 = 0xEF53;
 
@@ -36,13 +37,6 @@ fn printed(folder: &Path, script: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn assert_programs_are_there() {
-    for program in NEEDED {
-        let found = Command::new("sh").args(["-c", &format!("command -v {program}")]).output().expect("sh runs");
-        assert!(found.status.success(), "{program} is missing: apt-get install acl attr rsync util-linux");
-    }
-}
-
 /// Whether a folder is on the file system whose behaviour is the measure.
 fn is_on_ext4(folder: &Path) -> bool {
     rustix::fs::statfs(folder).is_ok_and(|found| found.f_type == EXT4_SUPER_MAGIC)
@@ -50,8 +44,8 @@ fn is_on_ext4(folder: &Path) -> bool {
 
 #[test]
 fn lists_do_what_they_do_on_a_local_file_system() {
-    assert_programs_are_there();
-    let cluster = DevCluster::start();
+    NEEDED.into_iter().for_each(|(name, package)| require_program(name, package));
+    let cluster = DevCluster::shared();
     let (mount, local) = (cluster.mount(1), cluster.outside());
     assert!(is_on_ext4(&local), "{} is not on ext4; set TMPDIR to a directory that is", local.display());
     let mut faults = Vec::new();
@@ -71,7 +65,7 @@ fn lists_do_what_they_do_on_a_local_file_system() {
 
 #[test]
 fn a_list_that_one_mount_sets_counts_on_the_other() {
-    assert_programs_are_there();
+    NEEDED.into_iter().for_each(|(name, package)| require_program(name, package));
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let mut cases = Cases::from_environment();
@@ -84,7 +78,7 @@ fn a_list_that_one_mount_sets_counts_on_the_other() {
 /// This test must run alone, because other tests drop the kernel's caches.
 #[test]
 fn files_without_lists_cost_no_request() {
-    assert_programs_are_there();
+    NEEDED.into_iter().for_each(|(name, package)| require_program(name, package));
     let cluster = DevCluster::start();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let mut cases = Cases::from_environment();

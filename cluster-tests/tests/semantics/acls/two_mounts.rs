@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Running, size, wait_until};
 
 /// A case, given a folder on two mounts.
 type Case = fn(&Path, &Path);
@@ -30,7 +30,7 @@ fn rounds() -> usize {
 
 /// A user without privileges, in a process that is there already when it is asked.
 struct User {
-    process: Child,
+    _process: Running,
     asks: ChildStdin,
     answers: BufReader<ChildStdout>,
 }
@@ -52,7 +52,7 @@ impl User {
             .spawn()
             .expect("setpriv runs");
         let (asks, answers) = (process.stdin.take().expect("piped"), process.stdout.take().expect("piped"));
-        Self { process, asks, answers: BufReader::new(answers) }
+        Self { _process: Running(process), asks, answers: BufReader::new(answers) }
     }
 
     fn may(&mut self, how: &str, name: &str) -> bool {
@@ -60,13 +60,6 @@ impl User {
         let mut answer = String::new();
         self.answers.read_line(&mut answer).expect("it answers");
         answer.trim() == "yes"
-    }
-}
-
-impl Drop for User {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
     }
 }
 
@@ -223,8 +216,8 @@ pub(crate) fn files_without_lists_cost_no_request(cluster: &DevCluster, one: &Pa
         // The counter is published once a second, together with the number of open files. When that number has risen and
         // fallen again, the counter includes all earlier requests.
         let wait_for_open_files = |are_open: bool| {
-            wait_for("the mount to publish its metrics", Duration::from_secs(60), || {
-                ((cluster.counter("mount2", "cairn_mount_open_files", "") > 0.0) == are_open).then_some(())
+            wait_until("the mount to publish its metrics", Duration::from_secs(60), || {
+                (cluster.counter("mount2", "cairn_mount_open_files", "") > 0.0) == are_open
             });
         };
         let file = File::open(two.join("f0")).expect("open");

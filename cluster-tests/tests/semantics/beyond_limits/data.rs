@@ -6,15 +6,11 @@ use std::path::Path;
 use std::sync::Barrier;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, open, size, wait_until};
 use cairn_proto::tunables::Tunables;
 use rand::Rng;
 
 const LIMITS: Tunables = Tunables::PRODUCTION;
-
-fn open(path: &Path) -> File {
-    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("open")
-}
 
 fn read_at(file: &File, offset: u64, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
@@ -24,7 +20,7 @@ fn read_at(file: &File, offset: u64, length: usize) -> Vec<u8> {
 
 #[test]
 fn a_sparse_file_has_its_data_in_every_window() {
-    let cluster = DevCluster::with_shape(Shape::of(1));
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let window = LIMITS.extent_window_bytes;
     let offsets = [0, window + 1, 2 * window - 2, 40 * window];
@@ -113,11 +109,6 @@ fn an_open_file_with_several_pages_of_extents_is_readable_after_a_conversion() {
     let seen = File::options().read(true).custom_flags(libc::O_DIRECT).open(two.join("directory/log")).expect("open");
     rustix::fs::seek(&seen, rustix::fs::SeekFrom::Data(0)).expect("the client learns all extents");
     cluster.administer(&["replicas", "set", "--wait", "/directory", "2"]);
-    let replicas = || {
-        // The deletion takes seconds, and each look starts a process.
-        std::thread::sleep(Duration::from_millis(500));
-        cluster.status().nodes.iter().flat_map(|node| &node.disks).map(|disk| disk.blocks).sum::<u64>()
-    };
-    wait_for("the deletion of the old block", Duration::from_secs(90), || (replicas() == 2).then_some(()));
+    wait_until("the deletion of the old block", Duration::from_secs(90), || cluster.status().blocks() == 2);
     assert!(read_at(&seen, 0, expected.len()) == expected);
 }

@@ -5,14 +5,12 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Locker, allow_many_open_files, errno, wait_for};
 use cairn_proto::tunables::Tunables;
 use rustix::fs::{FlockOperation, flock};
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// How long the leader reserves a lock for the waiter whose turn it is.
 const TURN: Duration = Duration::from_secs(2);
@@ -35,10 +33,8 @@ fn lock_byte(file: &File, offset: usize) -> io::Result<()> {
 /// The server would refuse a lock beyond the limit when it is told of it, so the client must not grant one.
 #[test]
 fn locally_granted_locks_count_towards_the_limit_of_the_session() {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).expect("more descriptors");
-    let cluster = DevCluster::start();
+    allow_many_open_files();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     fs::create_dir(one.join("many")).expect("mkdir");
     let (most, per_file) =
@@ -47,7 +43,6 @@ fn locally_granted_locks_count_towards_the_limit_of_the_session() {
     for file in &files {
         (0..per_file).for_each(|number| lock_byte(file, 2 * number).expect("a lock within the limit"));
     }
-    let errno = |result: io::Result<()>| result.err().and_then(|error| error.raw_os_error());
     assert_eq!(errno(lock_byte(&files[0], 1000)), Some(libc::ENOLCK));
     assert_eq!(errno(lock_byte(&open(&two.join("many/1"), true), 0)), Some(libc::EAGAIN));
     // Joining two ranges makes room for another one.
@@ -85,12 +80,8 @@ fn pass_a_lock_through_its_waiters() -> Duration {
     let released = thread::scope(|scope| {
         (0..WAITERS).for_each(|_| drop(scope.spawn(wait)));
         wait_for("all waiters are queued", Duration::from_secs(30), || {
-            let report = Command::new(program("cairnctl"))
-                .args(["locks", "--json", "--data"])
-                .arg(cluster.data())
-                .output()
-                .ok()?;
-            let report: serde_json::Value = serde_json::from_slice(&report.stdout).ok()?;
+            let report: serde_json::Value =
+                serde_json::from_slice(&cluster.output(&["locks", "--json"]).stdout).ok()?;
             (report["waiting"].as_array()?.len() == WAITERS).then_some(())
         });
         flock(&holder, FlockOperation::Unlock).expect("unlock");
@@ -103,7 +94,7 @@ fn pass_a_lock_through_its_waiters() -> Duration {
 
 #[test]
 fn no_lock_outlives_the_close_of_its_file() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1).join("file"), cluster.add_mount().join("file"));
     let mut contents = vec![0; 16 << 20];
     rand::fill(&mut contents[..]);
@@ -131,7 +122,7 @@ fn no_lock_outlives_the_close_of_its_file() {
 
 #[test]
 fn closing_any_read_only_descriptor_ends_the_posix_locks_of_the_process() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1).join("file"), cluster.add_mount().join("file"));
     fs::write(&one, b"x").expect("write");
     for other_path in [&one, &two] {

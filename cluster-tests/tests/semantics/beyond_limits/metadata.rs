@@ -5,11 +5,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, size, wait_for};
-use cairn_net::identity::ClusterAuthority;
-use cairn_proto::protocol::Role;
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, size, wait_for, wait_until};
 use cairn_proto::tunables::Tunables;
-use cairn_runtime::config;
 use cairn_runtime::telemetry::metric_names::{NAMESPACE_APPLY_SECONDS, NAMESPACE_SLOWEST_COMMAND_SECONDS};
 use rustix::fs::{FallocateFlags, fallocate};
 
@@ -69,7 +66,7 @@ fn a_directory_that_many_files_have_passed_through_is_listed_in_time() {
 
 /// Returns the time of the fastest listing of a directory that has had so many entries, and that of a new directory.
 fn list_a_used_and_a_new_directory(entries: usize) -> [Duration; 2] {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     for directory in ["used", "new"] {
         fs::create_dir(one.join(directory)).expect("mkdir");
@@ -94,7 +91,7 @@ fn list_a_used_and_a_new_directory(entries: usize) -> [Duration; 2] {
 
 #[test]
 fn the_block_count_falls_on_all_clients_after_a_large_truncation() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let truncated = |name: &str| {
         let file = File::create(one.join(name)).expect("create");
@@ -106,20 +103,7 @@ fn the_block_count_falls_on_all_clients_after_a_large_truncation() {
     wait_for("one block under the exclusive lease", BOUND, || (held.metadata().ok()?.blocks() == 1).then_some(()));
     drop(truncated("shared"));
     let blocks = |mount: &Path| fs::metadata(mount.join("shared")).expect("stat").blocks();
-    wait_for("one block under shared leases", BOUND, || ([blocks(&two), blocks(&one)] == [1, 1]).then_some(()));
-}
-
-/// A mount whose certificate has a grant.
-fn mount_with_grant(cluster: &DevCluster, grant: &[&str]) -> OwnMount {
-    let pki = cluster.data().join("pki");
-    let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("authority");
-    let mut config = config::load(&cluster.config("mount1")).expect("configuration");
-    config.identity = authority.issue_into(&cluster.outside().join("pki"), Role::Mount, "guest").expect("identity");
-    (config.name, config.metrics) = ("guest".to_owned(), None);
-    let path = cluster.outside().join("guest.toml");
-    fs::write(&path, config.to_toml().expect("TOML")).expect("write");
-    cluster.administer(&[&["grant", "add", "--unused", "guest"], grant].concat());
-    OwnMount::nearby(cluster, "guest", &path, &[])
+    wait_until("one block under shared leases", BOUND, || [blocks(&two), blocks(&one)] == [1, 1]);
 }
 
 #[test]
@@ -132,16 +116,15 @@ fn a_file_that_was_moved_out_of_a_grant_fails_no_request_for_other_files() {
         file.write_all_at(b"bytes", 0).expect("write");
         file.set_times(FileTimes::new().set_accessed(SystemTime::UNIX_EPOCH)).expect("utimes");
     }
-    let guest = mount_with_grant(&cluster, &["--folder", "/team"]);
+    let guest = OwnMount::with_grant(&cluster, "guest", &["--folder", "/team"]);
     let moved = File::open(guest.point().join("moved")).expect("open");
     moved.read_exact_at(&mut [0; 5], 0).expect("read");
     fs::rename(all.join("team/moved"), all.join("moved")).expect("rename");
 
     cluster.kill9(&cluster.leader());
-    let log = cluster.outside().join("guest.log");
     // The first line is that of the mount's start.
-    let check_ins = || fs::read_to_string(&log).expect("log").matches("checks in with another leader").count();
-    wait_for("the check-in with the new leader", BOUND, || (check_ins() >= 2).then_some(()));
+    let check_ins = || guest.log().matches("checks in with another leader").count();
+    wait_until("the check-in with the new leader", BOUND, || check_ins() >= 2);
 
     // Both access times are sent in one request, at the latest when the mount ends.
     fs::read(guest.point().join("stays")).expect("read");
@@ -165,7 +148,7 @@ fn acknowledged_changes_survive_when_their_directory_is_moved_out_of_a_grant() {
     let cluster = DevCluster::start();
     let all = cluster.mount(1);
     fs::create_dir_all(all.join("team/outer")).expect("mkdir");
-    let guest = mount_with_grant(&cluster, &["--folder", "/team"]);
+    let guest = OwnMount::with_grant(&cluster, "guest", &["--folder", "/team"]);
     let inner = guest.point().join("outer/inner");
     begin_to_delay_changes(&inner);
     // The other client looks at the outer directory now, so that the move recalls no exclusive lease on it.
@@ -182,7 +165,7 @@ fn a_change_that_a_grant_forbids_is_refused_at_once_and_loses_no_others() {
     let cluster = DevCluster::start();
     let all = cluster.mount(1);
     fs::set_permissions(&all, Permissions::from_mode(0o777)).expect("chmod");
-    let guest = mount_with_grant(&cluster, &["--users", "1000-1999"]);
+    let guest = OwnMount::with_grant(&cluster, "guest", &["--users", "1000-1999"]);
     let directory = guest.point().join("directory");
     begin_to_delay_changes(&directory);
     fs::create_dir(directory.join("kept")).expect("mkdir");

@@ -6,21 +6,11 @@ use std::io::{ErrorKind, Seek, SeekFrom};
 use std::mem::MaybeUninit;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, program, wait_for};
-use cairn_net::identity::ClusterAuthority;
-use cairn_proto::protocol::Role;
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, allow_many_open_files, wait_until};
 use cairn_proto::tunables::Tunables;
-use cairn_runtime::config;
 use rustix::fs::{CWD, FileType, Mode, RawDir};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-fn allow_many_open_files() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("setrlimit");
-}
 
 fn make_empty_file(path: &Path) {
     rustix::fs::mknodat(CWD, path, FileType::RegularFile, Mode::from_raw_mode(0o644), 0).expect("mknod");
@@ -47,7 +37,7 @@ fn open_files_survive_removal_during_a_failover() {
     let check_ins = || cluster.log("mount1").matches("checks in with another leader").count();
     let (leader, before) = (cluster.leader(), check_ins());
     // The reader is held back until the removals wait at the new leader.
-    let reader = Stopped::new(cluster.pid("mount2").expect("it runs"));
+    let reader = cluster.freeze("mount2");
     cluster.kill9(&leader);
     std::thread::scope(|scope| {
         for number in 0..FILES {
@@ -57,7 +47,7 @@ fn open_files_survive_removal_during_a_failover() {
                 _ => fs::rename(new, file).expect("rename"),
             });
         }
-        wait_for("the new leader", Duration::from_secs(30), || (check_ins() > before).then_some(()));
+        wait_until("the new leader", Duration::from_secs(30), || check_ins() > before);
         // The removals follow the lookups of their names.
         std::thread::sleep(Duration::from_millis(150));
         drop(reader);
@@ -153,27 +143,12 @@ fn open_directories_keep_their_attributes_when_another_mount_removes_thousands()
     assert_eq!(open.iter().filter(is_lost).count(), 0, "removed directories without attributes, of {count}");
 }
 
-/// A mount whose certificate speaks for the users 1000 to 1999.
-fn mount_for_some_users(cluster: &DevCluster) -> OwnMount {
-    let pki = cluster.data().join("pki");
-    let authority = ClusterAuthority::load(&pki.join("ca.pem"), &pki.join("ca.key")).expect("authority");
-    let mut config = config::load(&cluster.config("mount1")).expect("configuration");
-    config.identity = authority.issue_into(&cluster.outside().join("pki"), Role::Mount, "users").expect("identity");
-    (config.name, config.metrics) = ("users".to_owned(), None);
-    let path = cluster.outside().join("users.toml");
-    fs::write(&path, config.to_toml().expect("TOML")).expect("write");
-    let mut grant = Command::new(program("cairnctl"));
-    grant.args(["grant", "add", "--unused", "users", "--users", "1000-1999", "--data"]).arg(cluster.data());
-    assert!(grant.output().expect("cairnctl").status.success());
-    OwnMount::nearby(cluster, "users", &path, &[])
-}
-
 #[test]
 fn what_a_grant_forbids_fails_at_once_and_loses_nothing_else() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let one = cluster.mount(1);
     fs::set_permissions(&one, Permissions::from_mode(0o777)).expect("chmod");
-    let mount = mount_for_some_users(&cluster);
+    let mount = OwnMount::with_grant(&cluster, "users", &["--users", "1000-1999"]);
     // Enough work for the client to get inode numbers of its own, if the server gives it any.
     const DIRECTORIES: usize = 200;
     for number in 0..DIRECTORIES {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, wait_for, wait_until};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
@@ -17,7 +17,7 @@ pub(crate) fn remount(cluster: &DevCluster, mount: usize) {
         result => Some(result),
     })
     .expect("unmount");
-    wait_for("the client to exit", TIMEOUT, || cluster.pid(&name).is_none().then_some(()));
+    wait_until("the client to exit", TIMEOUT, || cluster.pid(&name).is_none());
     cluster.up();
 }
 

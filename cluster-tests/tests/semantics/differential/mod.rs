@@ -15,8 +15,7 @@ mod operation;
 mod roots;
 mod threads;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Seed};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Seed, allow_many_open_files};
 
 use disruptions::expect_no_refused_operations;
 use roots::{MOUNTS, Roots};
@@ -51,8 +50,7 @@ fn two_mounts_behave_like_ext4_beyond_the_largest_limits() {
 
 fn compare_with_ext4(list: &[(&str, Case)]) {
     // Hundreds of threads have three descriptors each.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("setrlimit");
+    allow_many_open_files();
     let seed = Seed::new("differential");
     let cluster = DevCluster::start();
     let mounts = [cluster.mount(1), cluster.add_mount()];

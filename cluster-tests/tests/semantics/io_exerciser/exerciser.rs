@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{ErrorKind, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use cairn_cluster_tests::harness::SharedMapping;
+use cairn_cluster_tests::harness::{SharedMapping, open};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 use rustix::fs::{Advice, FallocateFlags, copy_file_range, fadvise, fallocate};
@@ -39,10 +39,6 @@ pub(crate) struct IoExerciser {
     cut: u64,
     steps: u64,
     last: VecDeque<String>,
-}
-
-fn open(path: &Path) -> File {
-    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("open")
 }
 
 fn span(range: &Range<u64>) -> Range<usize> {

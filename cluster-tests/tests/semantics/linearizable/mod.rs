@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::checker::{Operation, check, shorten};
-use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Seed, size, wait_until};
 use rand::Rng;
 
 mod content;
@@ -73,7 +73,7 @@ fn leader_and_chunk_server_are_killed() {
     let seen = run(&cluster, seed, Duration::from_millis(10), operations, |shared| {
         let begun = || shared.begun.load(Ordering::Relaxed);
         let goal = begun() + dice.random_range(50..400);
-        wait_for("operations before the next kill", Duration::from_secs(120), || (begun() >= goal).then_some(()));
+        wait_until("operations before the next kill", Duration::from_secs(120), || begun() >= goal);
         let names = [cluster.leader(), format!("chunk{}", dice.random_range(1..=3))];
         cluster.kill9_all(&names);
         std::thread::sleep(Duration::from_millis(dice.random_range(0..2_000)));

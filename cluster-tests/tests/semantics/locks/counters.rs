@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, require_sqlite, size, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Locker, require_sqlite, size, wait_until};
 
 use super::TIMEOUT;
 
@@ -26,7 +26,7 @@ pub(super) fn count(one: &Path, two: &Path, how: &str, rounds: u64, meanwhile: i
     meanwhile(&|| {
         let goal = (counted() + 8).min(4 * rounds);
         // If a count is lost, the total is never reached.
-        wait_for(&format!("the counter under {how} to reach {goal}"), TIMEOUT, || (counted() >= goal).then_some(()));
+        wait_until(&format!("the counter under {how} to reach {goal}"), TIMEOUT, || counted() >= goal);
     });
     for locker in &lockers {
         assert_eq!(locker.answer(BOUND).as_deref(), Some("ok"), "a counter under {how}");
@@ -39,7 +39,7 @@ pub(super) fn count(one: &Path, two: &Path, how: &str, rounds: u64, meanwhile: i
 
 #[test]
 fn nothing_is_lost_under_a_lock() {
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     for how in ["flock", "posix", "ofd"] {
         count(&one, &two, how, size("CAIRN_LOCK_COUNTS", (25, 100, 2_000)) as u64, |_| {});
@@ -62,7 +62,7 @@ for _ in range(rounds):
 fn sqlite_on_two_mounts_loses_no_transaction() {
     require_sqlite();
     let rounds = size("CAIRN_LOCK_TRANSACTIONS", (5, 30, 500));
-    let cluster = DevCluster::start();
+    let cluster = DevCluster::shared();
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let python = |path: &Path, script: &str| {
         let mut command = Command::new("python3");

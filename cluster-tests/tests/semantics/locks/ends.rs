@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::Locker;
+use cairn_cluster_tests::harness::{Locker, signal};
 
 use super::two_lockers;
 
@@ -100,6 +100,5 @@ pub(super) fn kill_of_the_holder(one: &Path, two: &Path, within: Duration) {
 }
 
 fn kill(pid: i32) {
-    let pid = rustix::process::Pid::from_raw(pid).expect("a process");
-    rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("a child of the locker");
+    assert!(signal(pid, rustix::process::Signal::KILL), "a child of the locker");
 }

@@ -6,14 +6,12 @@ mod failures;
 mod kinds;
 mod unseen;
 mod waits;
-mod wakeups;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, program, wait_for};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Locker, wait_for};
 
 /// A case, given a folder on two mounts.
 type Case = fn(&Path, &Path);
@@ -66,17 +64,10 @@ fn run_waking(cases: &mut Cases, one: &Path, two: &Path, within: Duration) {
     }
 }
 
-/// Returns the report of `cairnctl locks`.
-fn report(cluster: &DevCluster, arguments: &[&str]) -> serde_json::Value {
-    let mut command = Command::new(program("cairnctl"));
-    command.args(["locks", "--json"]).args(arguments).arg("--data").arg(cluster.data());
-    serde_json::from_slice(&command.output().expect("cairnctl starts").stdout).expect("JSON")
-}
-
 /// Waits until the leader has queued the request in which a process is blocked.
 fn wait_until_queued(cluster: &DevCluster, waiter: &Locker) {
     wait_for("the leader to queue a request for a lock", TIMEOUT, || {
-        report(cluster, &[])["waiting"].as_array()?.iter().any(|lock| lock["pid"] == waiter.pid()).then_some(())
+        cluster.json(&["locks"])["waiting"].as_array()?.iter().any(|lock| lock["pid"] == waiter.pid()).then_some(())
     });
 }
 
@@ -113,7 +104,7 @@ fn shown(cluster: &DevCluster, one: &Path, two: &Path) {
     a.expect("posix f wr 5 10 try", "ok");
     b.waits("posix f rd 0 0 wait");
     wait_until_queued(cluster, &b);
-    let locks = |path: &str| report(cluster, &["--path", path]);
+    let locks = |path: &str| cluster.json(&["locks", "--path", path]);
     let told = locks("/shown-to-administrators/file");
     let lock = |kind: &str| {
         assert_eq!(told[kind].as_array().map(Vec::len), Some(1), "{told}");

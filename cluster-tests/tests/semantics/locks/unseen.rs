@@ -1,11 +1,11 @@
 //! A mount that cannot look at its callers, because it lives in a process namespace of its own and they do
 //! not: it does not know which call a lock of a whole file is for.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, program, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Locker, mounts_under, program, wait_until};
 use cairn_proto::limits::CALL_TIMEOUT;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -35,13 +35,8 @@ impl Inside {
             .spawn()
             .expect("unshare starts");
         let inside = Self { unshare, point };
-        wait_for("the mount", TIMEOUT, || inside.is_mounted().then_some(()));
+        wait_until("the mount", TIMEOUT, || !mounts_under(&inside.point).is_empty());
         inside
-    }
-
-    fn is_mounted(&self) -> bool {
-        let table = std::fs::read_to_string("/proc/self/mountinfo").expect("mountinfo");
-        table.lines().any(|line| line.split(' ').nth(4).is_some_and(|at| Path::new(at) == self.point))
     }
 }
 
@@ -88,7 +83,7 @@ fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
     let short = Inside::start(&cluster, CALL);
     let (mut b, open) = (Locker::start(), format!("open f w {}", short.point.join("g").display()));
     // On a slow machine, the open may time out too.
-    wait_for("the open", TIMEOUT, || (b.ask(&open) == "ok").then_some(()));
+    wait_until("the open", TIMEOUT, || b.ask(&open) == "ok");
     let begun = Instant::now();
     b.refused("posix f wr 9 1 wait", libc::ETIMEDOUT);
     eprintln!("locks: a wait of an unseen caller ends after {:?}", begun.elapsed());

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{Locker, is_alive, wait_for};
+use cairn_cluster_tests::harness::{Locker, is_alive, wait_until};
 
 use super::{file, two_lockers};
 
@@ -115,7 +115,7 @@ pub(super) fn killed(one: &Path, two: &Path, within: Duration) {
         assert!(took < within, "{took:?}");
         // Without a handler ^C ends the process.
         c.interrupt();
-        wait_for("^C to end a waiter", within, || (!is_alive(c.pid())).then_some(()));
+        wait_until("^C to end a waiter", within, || !is_alive(c.pid()));
         a.tell("close f");
         assert!(d.wakes("ok") < within, "those that are gone are in nobody's way");
     }

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_in_process::generated_namespace::{contents, generate, path};
 use cairn_cluster_tests::harness::{DevCluster, Shape};
+use cairn_in_process::generated_namespace::{contents, generate, path};
 use cairn_meta::namespace::{exists, invariants};
 use cairn_meta::raft::state_store::StateStore;
 use cairn_meta::storage::RocksEngine;

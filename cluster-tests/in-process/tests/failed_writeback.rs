@@ -8,13 +8,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use cairn_cluster_tests::harness::{Seed, program, wait_for};
-use cairn_cluster_tests::power_loss::Control;
+use cairn_cluster_tests::harness::{PowerLossHost, Seed};
 use cairn_meta::namespace::command::{Action, Command as Entry, Outcome};
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
-use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::fake::FakeTransport;
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId};
 use cairn_proto::protocol::admin::MetadataMember;
@@ -22,16 +20,6 @@ use rand::Rng;
 
 const DATA: &str = "CAIRN_TEST_GROUP";
 const WRITES: &str = "CAIRN_TEST_WRITES";
-
-/// Nobody else is in the group.
-struct Nowhere;
-
-#[async_trait]
-impl Transport for Nowhere {
-    async fn call(&self, address: SocketAddr, _: Call) -> Result<Answer, TransportError> {
-        Err(TransportError::Unreachable { address, reason: "there is no network".into() })
-    }
-}
 
 fn key(number: u64) -> Vec<u8> {
     [&[1][..], &number.to_be_bytes()].concat()
@@ -59,7 +47,7 @@ async fn start(data: PathBuf) -> Arc<MetadataGroup> {
         initial_members: vec![member.clone()],
         member,
         servers: Vec::new(),
-        transport: Arc::new(Nowhere),
+        transport: FakeTransport::unreachable(),
         clock: Arc::new(SystemClock),
         logic: Arc::new(count),
         timings: GroupTimings {
@@ -129,18 +117,8 @@ fn shown(data: &Path) -> u64 {
 fn what_a_server_shows_after_a_failed_writeback_is_on_its_disk() {
     let mut dice = Seed::new("failed_writeback").rng(0);
     let folder = tempfile::tempdir().expect("temporary folder");
-    let (backing, data, socket) = (folder.path().join("b"), folder.path().join("data"), folder.path().join("control"));
-    std::fs::create_dir(&backing).and_then(|()| std::fs::create_dir(&data)).expect("folders");
-    let mut layer = Command::new(program("cairn-power-loss"))
-        .args(["mount", "--control"])
-        .arg(&socket)
-        .arg("--layer")
-        .arg(format!("{}={}", backing.display(), data.display()))
-        .stdin(Stdio::piped())
-        .spawn()
-        .expect("cairn-power-loss starts");
-    wait_for("the layer", Duration::from_secs(60), || socket.exists().then_some(()));
-    let control = Control::new(&socket);
+    let data = folder.path().join("data");
+    let mut layer = PowerLossHost::start(folder.path(), &folder.path().join("backing"), &["data"]);
     let mut acknowledged = 0;
     for round in 0..5 {
         let (mut server, mut lines) = child(&data, true);
@@ -148,16 +126,15 @@ fn what_a_server_shows_after_a_failed_writeback_is_on_its_disk() {
         let fails_after = dice.random_range(5..70);
         let mut more = lines.filter(|line| line == "one more");
         acknowledged += more.by_ref().take(fails_after).count() as u64;
-        control.fail_syncs(1).expect("the layer answers");
+        layer.control.fail_syncs(1).expect("the layer answers");
         acknowledged += more.count() as u64;
         server.wait().expect("its own child");
         let before = shown(&data);
         assert!(before >= acknowledged, "round {round}: {before} of {acknowledged}");
-        control.lose_power(dice.random()).expect("the layer answers");
+        layer.lose_power(dice.random());
         let after = shown(&data);
         assert!(after >= before, "round {round}: {before} were shown, {after} are there after the loss of power");
         acknowledged = after;
     }
-    drop(layer.stdin.take());
-    assert!(layer.wait().expect("its own child").success());
+    assert!(layer.stop());
 }

@@ -1,6 +1,6 @@
 //! The servers work on ext4, XFS and btrfs: data survives a restart, and deleted data frees space that `statvfs` shows.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -10,7 +10,9 @@ use cairn_chunk::block_store::disk::Disk;
 use cairn_chunk::block_store::file_disk::FileDisk;
 use cairn_chunk::block_store::options::Threads;
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
-use cairn_cluster_tests::harness::{DevCluster, FileSystem, LoopDisk, Seed, Shape, program, run, said, size, wait_for};
+use cairn_cluster_tests::harness::{
+    DevCluster, FileSystem, LoopDisk, Seed, Shape, program, run, said, size, sync, wait_until,
+};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{DiskUuid, Generation, PoolId};
 use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
@@ -52,7 +54,7 @@ fn data_survives_a_restart_and_deleted_data_frees_space() {
         cluster.up();
     };
     (0..count).for_each(|number| fs::write(path(number), random(&seed, number, MIB)).expect("write"));
-    File::open(cluster.mount(1)).expect("open").sync_all().expect("fsync");
+    sync(cluster.mount(1));
     restart();
     (0..count).for_each(check);
 
@@ -61,8 +63,8 @@ fn data_survives_a_restart_and_deleted_data_frees_space() {
     removed.iter().for_each(|number| fs::remove_file(path(*number)).expect("unlink"));
     for (index, file_system) in FileSystem::ALL.into_iter().enumerate() {
         let freed = || before[index].saturating_sub(chunk[index].used_bytes());
-        wait_for(&format!("the space of removed files on {file_system:?}"), BOUND, || {
-            (freed() + TOLERANCE >= removed.len() as u64 * MIB).then_some(())
+        wait_until(&format!("the space of removed files on {file_system:?}"), BOUND, || {
+            freed() + TOLERANCE >= removed.len() as u64 * MIB
         });
         let counter = |name| cluster.counter(&format!("chunk{}", index + 1), name, "") as u64;
         let returned = counter("cairn_chunk_returned_bytes_total");

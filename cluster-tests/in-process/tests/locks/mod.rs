@@ -1,0 +1,3 @@
+//! Locks on the client and the leader, without a kernel.
+
+mod wakeups;

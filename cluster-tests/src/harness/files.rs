@@ -1,0 +1,54 @@
+//! File operations that many tests need, and the logs of programs.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// The number of lines of each log that a failed test shows.
+const LOG_LINES: usize = 60;
+
+/// Opens a file for reading and writing, and creates it if it does not exist.
+#[track_caller]
+pub fn open(path: &Path) -> File {
+    File::options().read(true).write(true).create(true).truncate(false).open(path).expect("open")
+}
+
+/// Calls `fsync` on a file or a directory. For a directory, a client stores everything that it has buffered.
+#[track_caller]
+pub fn sync(path: impl AsRef<Path>) {
+    File::open(path).and_then(|file| file.sync_all()).expect("fsync");
+}
+
+/// Returns the sorted names in a directory.
+#[track_caller]
+pub fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry").file_name());
+    let mut names = Vec::from_iter(entries.map(|name| name.into_string().expect("UTF-8")));
+    names.sort();
+    names
+}
+
+/// Returns the error number of a call that has failed.
+pub fn errno<T>(result: io::Result<T>) -> Option<i32> {
+    result.err().and_then(|error| error.raw_os_error())
+}
+
+/// Raises this process's limit of open files to the hard limit.
+pub fn allow_many_open_files() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("setrlimit");
+}
+
+/// Returns the text of a log, which is empty if the file does not exist yet.
+pub fn read_log(path: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+}
+
+/// Prints the end of a log.
+pub fn show_log(path: &Path) {
+    let log = read_log(path);
+    let lines = Vec::from_iter(log.lines());
+    eprintln!("--- end of {}\n{}", path.display(), lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
+}

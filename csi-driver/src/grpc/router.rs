@@ -6,26 +6,28 @@ use std::future::ready;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::FutureExt;
+use bytes::{Buf, BufMut, Bytes};
 use futures::future::BoxFuture;
-use prost::Message;
+use futures::{FutureExt, TryFutureExt};
+use prost::{DecodeError, Message};
 use tokio::net::UnixListener;
 use tokio::task::JoinHandle;
 use tonic::body::Body;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::{Service, http};
 use tonic::server::{Grpc, UnaryService};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
 
 use super::authority;
 use crate::socket;
 
-type Method = Arc<dyn Fn(http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + Send + Sync>;
+/// Starts a call with an encoded request. The code of gRPC sees only bytes, so it is compiled once for all methods.
+type Handler = Arc<dyn Fn(Bytes) -> Result<BoxFuture<'static, Result<Vec<u8>, Status>>, DecodeError> + Send + Sync>;
 
 /// The methods of a server. Any other method gives `Unimplemented`.
 #[derive(Clone, Default)]
-pub(crate) struct Router(Arc<HashMap<&'static str, Method>>);
+pub(crate) struct Router(Arc<HashMap<&'static str, Handler>>);
 
 impl Router {
     /// Adds a method. Its handler runs to completion even if the caller stops waiting, so it is never canceled between
@@ -38,9 +40,9 @@ impl Router {
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
         let state = state.clone();
-        let method: Method = Arc::new(move |request| {
-            let unary = Unary { path, state: state.clone(), handler };
-            async move { Grpc::new(ProstCodec::<R, Q>::default()).unary(unary, request).await }.boxed()
+        let method: Handler = Arc::new(move |request| {
+            let call = handler(state.clone(), Q::decode(request)?);
+            Ok(call.map_ok(|response| response.encode_to_vec()).boxed())
         });
         Arc::make_mut(&mut self.0).insert(path, method);
         self
@@ -76,32 +78,68 @@ impl Service<http::Request<Body>> for Router {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let path = request.uri().path();
-        match self.0.get(path) {
-            Some(method) => method(request).map(Ok).boxed(),
-            None => ready(Ok(Status::unimplemented(format!("this socket does not serve {path}")).into_http())).boxed(),
-        }
+        let Some((&path, handler)) = self.0.get_key_value(path) else {
+            return ready(Ok(Status::unimplemented(format!("this socket does not serve {path}")).into_http())).boxed();
+        };
+        let unary = Unary { path, handler: handler.clone() };
+        async move { Ok(Grpc::new(Unchanged).unary(unary, request).await) }.boxed()
     }
 }
 
 /// One call of a method.
-struct Unary<S, Q, F> {
+struct Unary {
     path: &'static str,
-    state: Arc<S>,
-    handler: fn(Arc<S>, Q) -> F,
+    handler: Handler,
 }
 
-impl<S, Q, R, F> UnaryService<Q> for Unary<S, Q, F>
-where
-    R: Send + 'static,
-    F: Future<Output = Result<R, Status>> + Send + 'static,
-{
-    type Response = R;
-    type Future = BoxFuture<'static, Result<Response<R>, Status>>;
+impl UnaryService<Bytes> for Unary {
+    type Response = Vec<u8>;
+    type Future = BoxFuture<'static, Result<Response<Vec<u8>>, Status>>;
 
-    fn call(&mut self, request: Request<Q>) -> Self::Future {
-        let (method, call) = (self.path, (self.handler)(self.state.clone(), request.into_inner()));
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        let (method, call) = (self.path, (self.handler)(request.into_inner()));
         let log = move |status: &Status| tracing::warn!(method, code = ?status.code(), "{:?}", status.message());
-        let task = tokio::spawn(call.map(move |result| result.inspect_err(log)));
-        async move { task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new) }.boxed()
+        let task = call.map(|call| tokio::spawn(call.inspect_err(log)));
+        Box::pin(async move {
+            let task = task.map_err(|error| Status::internal(error.to_string()))?;
+            task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+        })
+    }
+}
+
+/// A codec that passes the bytes of messages on as they are.
+struct Unchanged;
+
+impl Codec for Unchanged {
+    type Encode = Vec<u8>;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Unchanged {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for Unchanged {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }

@@ -8,7 +8,8 @@ use crate::cluster::{ClientError, MetadataClient};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{NodeKind, Query, QueryResult};
+use cairn_proto::protocol::metadata::{NodeKind, Query};
+use cairn_proto::typed;
 
 /// The reason why a directory cannot be the root of a mount.
 #[derive(Debug, thiserror::Error)]
@@ -48,20 +49,16 @@ pub(crate) async fn find(metadata: &MetadataClient, folder: &Path) -> Result<Ino
         };
         path.push(part);
         let name = Name::new(part.as_bytes().to_vec()).map_err(ClientError::Fs)?;
-        let query = Query::Lookup { parent: found, name };
-        found = match metadata.query(RequestId::random(), query, false).await?.result {
-            Ok(QueryResult::Attributes(there)) if there.kind == NodeKind::Directory => there.inode,
-            Ok(QueryResult::Attributes(there)) => {
-                let is = if there.kind == NodeKind::Symlink { "a symlink" } else { "not a directory" };
-                return Err(RootError::NotDirectory { path, is });
-            }
+        let query = typed!(Query::Lookup { parent: found, name });
+        let there = match metadata.query(RequestId::random(), query.message, false).await?.result {
             Err(FsError::NotFound) => return Err(RootError::Absent { path }),
-            Err(error) => return Err(ClientError::Fs(error).into()),
-            Ok(other) => {
-                let reason = format!("unexpected response to a lookup: {other:?}");
-                return Err(ClientError::Protocol { reason }.into());
-            }
+            result => query.expected.of(result.map_err(ClientError::Fs)?).map_err(ClientError::from)?,
         };
+        if there.kind != NodeKind::Directory {
+            let is = if there.kind == NodeKind::Symlink { "a symlink" } else { "not a directory" };
+            return Err(RootError::NotDirectory { path, is });
+        }
+        found = there.inode;
     }
     Ok(found)
 }

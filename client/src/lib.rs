@@ -2,9 +2,9 @@
 //! `cairn-mount` and other programs can share the implementation. Requests pass through the layers in one direction
 //! only: file system → open files and leases → blocks → backend → cluster.
 
+pub mod api;
 pub mod backend;
 pub mod blocks;
-pub mod calls;
 pub mod chosen_root;
 pub mod cluster;
 pub mod detached_call;
@@ -19,7 +19,6 @@ pub mod lock_table;
 mod loss_reports;
 pub mod on_behalf_of;
 pub mod open_files;
-pub mod paths;
 pub mod release_task;
 pub mod serving;
 pub mod settings;

@@ -16,6 +16,7 @@ use cairn_net::transport::local::LocalTransport;
 use cairn_net::transport::quic::{QuicError, QuicTransport};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::{ClusterId, InodeId};
+use cairn_runtime::backoff::Backoff;
 use cairn_runtime::boxed;
 use cairn_runtime::config::NodeConfig;
 use cairn_runtime::telemetry::metric_names::{
@@ -41,8 +42,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The client tries to open a session for at least this long, even if the call timeout is shorter. A start needs new
 /// connections and several requests, so it takes longer than a call.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// The initial and the maximum delay between attempts to open a new session.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+/// The delays between attempts to open a new session.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 /// The reason why the client cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -299,8 +300,9 @@ impl Connector {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
-            let mut delay = RETRY_DELAYS.0;
+            let mut backoff = BACKOFF;
             let (successor, leftovers) = loop {
+                let delay = backoff.next_delay();
                 match self.succeed(&lost).await {
                     Ok(successor) => break successor,
                     Err(error) => tracing::error!(
@@ -309,7 +311,6 @@ impl Connector {
                     ),
                 }
                 tokio::time::sleep(delay).await;
-                delay = (2 * delay).min(RETRY_DELAYS.1);
             };
             serving.replace(successor.clone());
             drop(lost);

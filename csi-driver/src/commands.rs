@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use cairn_client::api::{Client, parts_of};
 use cairn_client::cluster::ClientError;
-use cairn_client::paths::Client;
 use cairn_client::settings::MountSettings;
+use cairn_client::startup::Connector;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::protocol::metadata::{NewNode, NodeKind};
 use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::telemetry::{self, Health, MetricsServer};
 use futures::FutureExt;
@@ -145,19 +148,26 @@ async fn check_ready(state: &Path, role: HolderRole) -> Result<(), Error> {
 async fn prepare(config_file: &Path, folder: &Path) -> Result<(), Error> {
     let config = config::load(config_file)?;
     let settings = MountSettings { delays_names: false, ..MountSettings::default() };
-    let client = Client::connect(&config, Path::new("/"), "csi-prepare", (0, 0), settings).await?;
-    let create = async {
-        for directory in Vec::from_iter(folder.ancestors().filter(|path| path.parent().is_some())).into_iter().rev() {
-            match client.create_directory(directory, 0o755).await {
-                Err(ClientError::Fs(FsError::Exists))
-                    if client.attributes(directory).await?.kind == NodeKind::Directory => {}
-                result => result.map(drop)?,
-            }
-        }
-        Ok::<_, ClientError>(())
-    };
-    let created = create.await;
+    let connector = Connector::new(&config, Path::new("/"), Path::new("csi-prepare"), settings)?;
+    let client = Client::connect(&connector).await?.keep_session(connector);
+    let created = create_directories(&client.for_purpose("mkdir"), folder).await;
     // Every change is durable already.
     let _ = client.close().await;
     created.map_err(|error| Error::io("create the directory", folder)(std::io::Error::other(error)))
+}
+
+/// Creates a directory and its missing ancestors.
+async fn create_directories(client: &Client, path: &Path) -> Result<(), ClientError> {
+    let mut parent = InodeId::ROOT;
+    for part in parts_of(path) {
+        let name = Name::new(part)?;
+        parent = match client.make_node(parent, name.clone(), NewNode::Directory, 0o755).await {
+            Err(exists @ ClientError::Fs(FsError::Exists)) => match client.lookup(parent, name).await? {
+                found if found.kind == NodeKind::Directory => found.inode,
+                _ => return Err(exists),
+            },
+            made => made?.inode,
+        };
+    }
+    Ok(())
 }

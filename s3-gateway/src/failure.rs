@@ -67,7 +67,7 @@ impl From<Failure> for S3Error {
                 tracing::warn!(%error, "the cluster did not serve an S3 request");
                 s3_error!(ServiceUnavailable, "The cluster did not respond ({error}). Try again.")
             }
-            ClientError::TooOld { .. } | ClientError::Fs(FsError::NotSupported) => {
+            _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
                 s3_error!(NotImplemented, "The cluster does not support this ({error}). Complete its upgrade.")
             }
             _ => {

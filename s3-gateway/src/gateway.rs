@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::api::Client;
 use cairn_client::lease::CacheLimits;
-use cairn_client::serving::Serving;
 use cairn_client::settings::{MountSettings, Relatime};
+use cairn_runtime::boxed;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
@@ -52,17 +53,17 @@ pub struct Gateway {
 
 impl Gateway {
     /// Creates a gateway on a session that has the settings of [`mount_settings`].
-    pub fn new(serving: Arc<Serving>, catalog: Arc<dyn Catalog>) -> Self {
+    pub fn new(client: &Client, catalog: Arc<dyn Catalog>) -> Self {
         let mut config = S3Config::default();
         config.xml_max_body_size = DOCUMENT_BYTES;
         config.presigned_url_max_skew_time_secs = CLOCK_SKEW.as_secs() as u32;
         config.post_object_max_file_size = 0;
-        let admission = Admission { serving: serving.clone(), catalog: catalog.clone() };
+        let admission = Admission { client: client.clone(), catalog: catalog.clone() };
         let mut builder = S3ServiceBuilder::new(Operations { catalog: catalog.clone() });
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         builder.set_auth(admission.clone());
         builder.set_access(admission);
-        Self { service: builder.build(), catalog, files: Files::of_gateway(serving) }
+        Self { service: builder.build(), catalog, files: Files::of_gateway(client) }
     }
 
     /// Serves a request. If the body of the response fails, the caller must close the connection.
@@ -83,6 +84,7 @@ impl Gateway {
         crate::expiry::run(self.files, &*self.catalog, idle).await;
     }
 
+    #[boxed]
     async fn respond(&self, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let (body, routed) = (WatchedBody::new(body), Routed::default());

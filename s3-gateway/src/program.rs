@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use cairn_client::serving::Serving;
+use cairn_client::api::Client;
 use cairn_client::startup::{Connector, StartError};
 use cairn_net::exit_status;
 use cairn_runtime::service_notify::{self, Probe};
@@ -90,18 +90,17 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     // Listings of sessions show the endpoint where they show the mount point of other clients.
     let state = arguments.state_dir.as_deref();
     let connector = Connector::with_state(&config, Path::new("/"), Path::new(&endpoint), mount_settings(), state)?;
-    let serving = Arc::new(Serving::new(connector.connect().await?));
-    let sessions = tokio::spawn(connector.keep_serving(serving.clone()));
+    let client = Client::connect(&connector).await?.keep_session(connector);
     let served = async {
-        let catalog = ClusterCatalog::of(serving.clone());
+        let catalog = ClusterCatalog::of(client.clone());
         catalog.check().await.context("cannot read the access keys and buckets")?;
-        let gateway = Gateway::new(serving.clone(), catalog.clone());
+        let gateway = Gateway::new(&client, catalog.clone());
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let listener = Listener::bind(address, tls, limits)?;
         tokio::spawn(catalog.clone().keep_current());
         let expiry = tokio::spawn(gateway.clone().expire_uploads(Duration::from_secs(arguments.upload_expiry)));
         tracing::info!(endpoint, "serving S3");
-        report_readiness(&health, &serving, catalog);
+        report_readiness(&health, client.clone(), catalog);
         let stop = async {
             tokio::select! {
                 _ = terminate.recv() => {}
@@ -115,25 +114,23 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     let result = served.await;
-    sessions.abort();
     // Every acknowledged write is already durable, so anything that remains belongs to an unfinished request.
-    if let Err(unstored) = serving.core().shut_down().await {
+    if let Err(unstored) = client.close().await {
         tracing::info!(%unstored, "discarded the data of unfinished requests");
     }
     result.inspect(|()| tracing::info!("stopped"))
 }
 
 /// Tells the service manager that the gateway is ready, and installs the health checks.
-fn report_readiness(health: &telemetry::Health, serving: &Arc<Serving>, catalog: Arc<ClusterCatalog>) {
+fn report_readiness(health: &telemetry::Health, client: Client, catalog: Arc<ClusterCatalog>) {
     health.ready_if(move || {
         let catalog = catalog.clone();
         async move { catalog.check().await.map_err(|error| format!("cannot read the access keys: {error}")) }
     });
-    // The probe only takes the locks of the `Filesystem`, so an unreachable cluster does not count as a hang.
-    let serving = serving.clone();
+    // The probe only takes the client's locks, so an unreachable cluster does not count as a hang.
     let probes = vec![Probe::new("core", move || {
-        let filesystem = serving.core();
-        let looking = tokio::task::spawn_blocking(move || (filesystem.dirty_bytes(), filesystem.leases_held()));
+        let client = client.clone();
+        let looking = tokio::task::spawn_blocking(move || client.probe_locks());
         async move { drop(looking.await) }
     })];
     health.alive_if(&probes);

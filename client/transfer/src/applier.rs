@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use cairn_client::detached_call::{keep, run_detached};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Attributes;
+use futures::future::BoxFuture;
 
 use crate::change::{Action, Change, Sink};
 use crate::directory::Directory;
@@ -28,7 +28,7 @@ impl Applier {
     /// `top` is the number that the directory has at the source. `start` is a snapshot of the directory's present
     /// state, which is needed unless the directory is empty.
     pub(crate) fn new(directory: &Directory, top: InodeId, start: Option<Tree>) -> Self {
-        let target = Arc::new(Target::new(directory.core.clone(), directory.inode, top, start));
+        let target = Arc::new(Target::new(directory.client.clone(), directory.inode, top, start));
         Self { target, scheduler: Scheduler::new(), top, is_removing: true }
     }
 
@@ -41,7 +41,7 @@ impl Applier {
     /// durable.
     pub(crate) async fn finish(mut self, pushed: Result<()>) -> Result<()> {
         pushed.and(self.scheduler.drain().await)?;
-        bounded(self.target, |target| async move { target.sync().await }).await
+        bounded(self.target, |target| async move { Ok(target.client.sync().await?) }).await
     }
 }
 
@@ -66,13 +66,16 @@ impl Sink for Applier {
 }
 
 /// Runs a step with the client's timeout. Without it, a mutation would wait for as long as the cluster has no quorum.
-async fn bounded<F: Future<Output = Result<()>> + Send + 'static>(
+fn bounded<F: Future<Output = Result<()>> + Send + 'static>(
     target: Arc<Target>,
     step: impl FnOnce(Arc<Target>) -> F,
-) -> Result<()> {
-    let (bound, step) = (target.core.bound(), step(target));
-    match run_detached(bound, "change the destination", async move { Ok(step.await) }, keep).await {
-        Err(error) | Ok(Err(Error::Cluster(error))) => Err(Error::Destination(error)),
-        Ok(outcome) => outcome,
-    }
+) -> BoxFuture<'static, Result<()>> {
+    let step = step(target.clone());
+    let outcome = target.client.within_timeout("change the destination", Box::pin(async move { Ok(step.await) }));
+    Box::pin(async move {
+        match outcome.await {
+            Err(error) | Ok(Err(Error::Cluster(error))) => Err(Error::Destination(error)),
+            Ok(outcome) => outcome,
+        }
+    })
 }

@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_proto::ids::{InodeId, RequestId};
+use cairn_client::cluster::ClientError;
+use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, NodeKind};
+use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_proto::protocol::snapshot_changes::{
     ChangeCursor, ChangePage, ChangedEntry, ChangedInode, Comparison, NamedInode,
 };
+use cairn_runtime::boxed;
 
 use crate::change::Place;
 use crate::error::{Error, Result};
@@ -39,6 +41,7 @@ impl Delta {
         Ok(Self { removed: added, added: removed, modified: modified.into_iter().map(|(a, b)| (b, a)).collect() })
     }
 
+    #[boxed]
     async fn forward(older: &Tree, newer: &Tree) -> Result<Self> {
         let (mut inodes, mut removed, mut added) = (BTreeMap::new(), Entries::new(), Entries::new());
         let mut cursor = Some(ChangeCursor::default());
@@ -82,13 +85,10 @@ async fn page(older: &Tree, newer: &Tree, from: ChangeCursor) -> Result<ChangePa
     if older.top != newer.top {
         return Err(Error::Unrelated);
     }
-    let backend = newer.core.backend();
     let comparison = Comparison { older: older.snapshot, newer: newer.snapshot, top: newer.top };
-    let message = MetadataRequest::SnapshotChanges { session: backend.session(), comparison, from };
-    match backend.ask(RequestId::random(), "compare snapshots", message).await? {
-        MetadataReply::Changes(Err(FsError::Invalid)) => Err(Error::Unrelated),
-        MetadataReply::Changes(page) => page.map_err(Error::of_read),
-        _ => Err(Error::unexpected("a comparison of snapshots")),
+    match newer.client.snapshot_changes(comparison, from).await {
+        Err(ClientError::Fs(FsError::Invalid)) => Err(Error::Unrelated),
+        page => page.map_err(Error::of_read),
     }
 }
 

@@ -3,16 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use cairn_client::api::{Client, OpenFile};
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
-use cairn_client::open_files::{FileHandle, OpenOptions};
-use cairn_proto::ids::{InodeId, RequestId, SnapshotUuid};
+use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Attributes, NewNode, NodeKind, RenameMode, TimeChange, XattrMode,
+    AllocateMode, AttributeChanges, Attributes, NewNode, NodeKind, RenameMode, TimeChange,
 };
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -26,14 +23,9 @@ use crate::tree::Tree;
 pub(crate) const PRIVATE_DIRECTORY: u32 = 0o700;
 const PRIVATE_FILE: u32 = 0o600;
 
-/// Returns the credentials of root, for one call.
-pub(crate) fn root() -> Caller {
-    Caller { request: RequestId::random(), uid: 0, gid: 0, umask: 0, keeps_suid_sgid: true }
-}
-
 /// The directory that is being changed.
 pub(crate) struct Target {
-    pub(crate) core: Arc<Filesystem>,
+    pub(crate) client: Client,
     directory: InodeId,
     /// A snapshot of the directory before the first change.
     start: Option<Tree>,
@@ -47,17 +39,17 @@ pub(crate) struct Target {
 struct State {
     /// The number at the destination, and whether the inode is still needed after it has been finished.
     inodes: HashMap<InodeId, (InodeId, bool)>,
-    /// The handles of the files that are being written.
-    handles: HashMap<InodeId, u64>,
+    /// The files that are being written.
+    files: HashMap<InodeId, Arc<OpenFile>>,
     /// The inodes that are in the staging directory.
     parked: HashSet<InodeId>,
 }
 
 impl Target {
     /// `top` is the number that the directory has at the source.
-    pub(crate) fn new(core: Arc<Filesystem>, directory: InodeId, top: InodeId, start: Option<Tree>) -> Self {
+    pub(crate) fn new(client: Client, directory: InodeId, top: InodeId, start: Option<Tree>) -> Self {
         let state = State { inodes: HashMap::from([(top, (directory, true))]), ..State::default() };
-        Self { core, directory, start, staging: OnceCell::new(), state: Mutex::new(state) }
+        Self { client, directory, start, staging: OnceCell::new(), state: Mutex::new(state) }
     }
 
     fn inode(&self, source: InodeId) -> Result<InodeId> {
@@ -80,7 +72,7 @@ impl Target {
             Action::Link { place, .. } => self.link(source, self.place(place)?).await,
             Action::Create { place, node, has_links } => self.create(source, self.place(place)?, node, has_links).await,
             Action::Write { offset, length, content } => {
-                self.write(&*self.handle(source).await?, offset, length, content).await
+                write(&*self.file(source).await?, offset, length, content).await
             }
             Action::Finish(metadata) => self.finish(source, &metadata).await,
         }
@@ -88,11 +80,11 @@ impl Target {
 
     async fn remove(&self, source: InodeId, place: (InodeId, Name), kind: NodeKind, is_kept: bool) -> Result<()> {
         if is_kept && self.state.lock().parked.insert(source) {
-            self.core.rename(root(), place, self.parking_place(source).await?, RenameMode::NoReplace).await?;
+            self.client.rename(place, self.parking_place(source).await?, RenameMode::NoReplace).await?;
         } else if kind == NodeKind::Directory {
-            self.core.remove_directory(root(), place.0, place.1).await?;
+            self.client.remove_directory(place.0, place.1).await?;
         } else {
-            self.core.unlink(root(), place.0, place.1).await?;
+            self.client.unlink(place.0, place.1).await?;
         }
         Ok(())
     }
@@ -100,7 +92,7 @@ impl Target {
     async fn parking_place(&self, source: InodeId) -> Result<(InodeId, Name)> {
         let create = || async {
             let name = Name::new(format!(".cairn-moving-{}", SnapshotUuid::random()))?;
-            let made = self.core.make_node(root(), self.directory, name.clone(), NewNode::Directory, PRIVATE_DIRECTORY);
+            let made = self.client.make_node(self.directory, name.clone(), NewNode::Directory, PRIVATE_DIRECTORY);
             Ok::<_, ClientError>((made.await?.inode, name))
         };
         let staging = self.staging.get_or_try_init(create).await?.0;
@@ -109,9 +101,9 @@ impl Target {
 
     async fn link(&self, source: InodeId, place: (InodeId, Name)) -> Result<()> {
         if self.state.lock().parked.remove(&source) {
-            self.core.rename(root(), self.parking_place(source).await?, place, RenameMode::NoReplace).await?;
+            self.client.rename(self.parking_place(source).await?, place, RenameMode::NoReplace).await?;
         } else {
-            self.core.link(root(), self.inode(source)?, place.0, place.1).await?;
+            self.client.link(self.inode(source)?, place.0, place.1).await?;
         }
         Ok(())
     }
@@ -124,12 +116,12 @@ impl Target {
     /// Removes a file from the staging directory.
     pub(crate) async fn discard(&self, source: InodeId) -> Result<()> {
         let (staging, name) = self.parking_place(source).await?;
-        Ok(self.core.unlink(root(), staging, name).await?)
+        Ok(self.client.unlink(staging, name).await?)
     }
 
     pub(crate) async fn remove_staging(&self) -> Result<()> {
         let Some((_, name)) = self.staging.get() else { return Ok(()) };
-        Ok(self.core.remove_directory(root(), self.directory, name.clone()).await?)
+        Ok(self.client.remove_directory(self.directory, name.clone()).await?)
     }
 
     async fn create(
@@ -141,14 +133,13 @@ impl Target {
     ) -> Result<()> {
         let made = match node {
             NewNode::File => {
-                let options = OpenOptions { write: true, exclusive: true, ..OpenOptions::default() };
-                let (made, handle) = self.core.create(root(), parent, name, PRIVATE_FILE, options).await?;
-                self.state.lock().handles.insert(source, handle);
+                let (made, file) = self.client.create(parent, name, PRIVATE_FILE).await?;
+                self.state.lock().files.insert(source, Arc::new(file));
                 made
             }
-            NewNode::Directory => self.core.make_node(root(), parent, name, node, PRIVATE_DIRECTORY).await?,
-            NewNode::Symlink(_) => self.core.make_node(root(), parent, name, node, 0o777).await?,
-            _ => self.core.make_node(root(), parent, name, node, PRIVATE_FILE).await?,
+            NewNode::Directory => self.client.make_node(parent, name, node, PRIVATE_DIRECTORY).await?,
+            NewNode::Symlink(_) => self.client.make_node(parent, name, node, 0o777).await?,
+            _ => self.client.make_node(parent, name, node, PRIVATE_FILE).await?,
         };
         self.state.lock().inodes.insert(source, (made.inode, has_links));
         self.stop_inheritance(&made).await
@@ -157,58 +148,33 @@ impl Target {
     /// Removes the default ACL of a new directory. Otherwise each entry would need a request to remove its copy.
     pub(crate) async fn stop_inheritance(&self, directory: &Attributes) -> Result<()> {
         if directory.xattrs.default_acl {
-            self.set_xattr(directory.inode, AclKind::Default.xattr_name().into(), None).await?;
+            self.client.set_xattr(directory.inode, AclKind::Default.xattr_name().as_bytes(), None).await?;
         }
         Ok(())
     }
 
-    async fn handle(&self, source: InodeId) -> Result<Arc<FileHandle>> {
-        let known = self.state.lock().handles.get(&source).copied();
-        if let Some(handle) = known {
-            return Ok(self.core.handle(handle)?);
+    async fn file(&self, source: InodeId) -> Result<Arc<OpenFile>> {
+        if let Some(file) = self.state.lock().files.get(&source) {
+            return Ok(file.clone());
         }
-        let options = OpenOptions { write: true, ..OpenOptions::default() };
-        let handle = self.core.open(root(), self.inode(source)?, options).await?;
-        self.state.lock().handles.insert(source, handle);
-        Ok(self.core.handle(handle)?)
-    }
-
-    async fn write(&self, file: &FileHandle, offset: u64, length: u64, content: Content) -> Result<()> {
-        let mut done = 0;
-        while done < length {
-            let (at, rest) = (offset + done, length - done);
-            let count = match &content {
-                Content::Hole | Content::Allocated => {
-                    let mode = if content == Content::Hole { AllocateMode::Punch } else { AllocateMode::Zero };
-                    self.core.allocate(root(), file, (at, rest), mode, false).await.map(|()| rest)?
-                }
-                Content::Bytes(bytes) => self.core.write(root(), file, at, bytes.slice(done as usize..)).await?.into(),
-                Content::Shared(snapshot, inode) => {
-                    self.core.copy_from_snapshot(root(), (*snapshot, *inode, at), (file, at), rest).await?
-                }
-                Content::Unread(_) | Content::Hashed(_) => return Err(Error::INCONSISTENT),
-            };
-            if count == 0 {
-                return Err(Error::unexpected("a write"));
-            }
-            done += count;
-        }
-        Ok(())
+        let file = Arc::new(self.client.open(self.inode(source)?, true).await?);
+        self.state.lock().files.insert(source, file.clone());
+        Ok(file)
     }
 
     async fn finish(&self, source: InodeId, wanted: &Metadata) -> Result<()> {
         let inode = self.inode(source)?;
-        let now = self.core.attributes(RequestId::random(), inode).await?;
+        let now = self.client.attributes(inode).await?;
         if now.kind == NodeKind::File && now.size != wanted.size {
             let changes = AttributeChanges { size: Some(wanted.size), ..AttributeChanges::default() };
-            self.core.set_attributes(root(), inode, changes).await?;
+            self.client.set_attributes(inode, changes).await?;
         }
         // An inherited ACL must be gone before the mode makes it effective.
         if now.xattrs.any() {
-            let names = self.core.xattr_names(root(), inode, true).await?;
+            let names = self.client.xattr_names(inode).await?;
             for name in names.split(|byte| *byte == 0) {
                 if !name.is_empty() && wanted.xattrs.binary_search_by(|(other, _)| other[..].cmp(name)).is_err() {
-                    self.set_xattr(inode, Bytes::copy_from_slice(name), None).await?;
+                    self.client.set_xattr(inode, name, None).await?;
                 }
             }
         }
@@ -221,51 +187,38 @@ impl Target {
             mtime: Some(TimeChange::At(wanted.mtime)),
             ..AttributeChanges::default()
         };
-        self.core.set_attributes(root(), inode, changes).await?;
+        self.client.set_attributes(inode, changes).await?;
         // A change of the data or the owner would remove the file capabilities.
         for (name, value) in &wanted.xattrs {
-            self.set_xattr(inode, name.clone(), Some(value.clone())).await?;
+            self.client.set_xattr(inode, name, Some(value.clone())).await?;
         }
-        let handle = {
+        let file = {
             let mut state = self.state.lock();
             if state.inodes.get(&source).is_some_and(|(_, is_needed)| !is_needed) {
                 state.inodes.remove(&source);
             }
-            state.handles.remove(&source)
+            state.files.remove(&source)
         };
-        let Some(handle) = handle else { return Ok(()) };
-        let flushed = self.core.flush(RequestId::random(), &*self.core.handle(handle)?).await;
-        self.core.release(handle);
-        Ok(flushed?)
-    }
-
-    /// Sets or removes an extended attribute, which may be an ACL.
-    async fn set_xattr(&self, inode: InodeId, name: Bytes, value: Option<Bytes>) -> Result<()> {
-        let groups = std::future::ready(CallerGroups { keeps_setgid: true, ..CallerGroups::default() });
-        let result = match (AclKind::of_xattr(&name), value) {
-            (Some(kind), value) => self.core.set_acl(root(), inode, kind, value, groups).await,
-            (None, Some(value)) => self.core.set_xattr(root(), inode, name, value, XattrMode::Any).await,
-            (None, None) => self.core.remove_xattr(root(), inode, name).await,
-        };
-        match result {
-            // Storing a buffered write has removed the file capabilities in the meantime.
-            Err(ClientError::Fs(FsError::NoAttribute)) => Ok(()),
-            result => Ok(result?),
-        }
-    }
-
-    /// Makes all changes durable.
-    pub(crate) async fn sync(&self) -> Result<()> {
-        self.core.sync_directory(root()).await?;
-        match self.core.has_lost_its_session() {
-            true => Err(ClientError::SessionFenced { session: self.core.backend().session() }.into()),
-            false => Ok(()),
-        }
+        let Some(file) = file else { return Ok(()) };
+        Ok(file.flush().await?)
     }
 }
 
-impl Drop for Target {
-    fn drop(&mut self) {
-        self.state.get_mut().handles.values().for_each(|handle| self.core.release(*handle));
+async fn write(file: &OpenFile, offset: u64, length: u64, content: Content) -> Result<()> {
+    let mut done = 0;
+    while done < length {
+        let (at, rest) = (offset + done, length - done);
+        let count = match &content {
+            Content::Hole => file.allocate(at, rest, AllocateMode::Punch).await.map(|()| rest)?,
+            Content::Allocated => file.allocate(at, rest, AllocateMode::Zero).await.map(|()| rest)?,
+            Content::Bytes(bytes) => file.write(at, bytes.slice(done as usize..)).await?.into(),
+            Content::Shared(snapshot, inode) => file.share_from_snapshot(at, (*snapshot, *inode, at), rest).await?,
+            Content::Unread(_) | Content::Hashed(_) => return Err(Error::INCONSISTENT),
+        };
+        if count == 0 {
+            return Err(Error::unexpected("a write"));
+        }
+        done += count;
     }
+    Ok(())
 }

@@ -3,22 +3,19 @@
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_client::api::{Client, Resolved, View};
 use cairn_client::cluster::ClientError;
 use cairn_client::extent_page::ExtentPage;
-use cairn_client::filesystem::Filesystem;
-use cairn_client::snapshots::SnapshotFile;
 use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
+use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{
-    Attributes, MetadataReply, MetadataRequest, NewNode, NodeKind, Query, QueryResult,
-};
+use cairn_proto::protocol::metadata::{Attributes, NewNode, NodeKind, Query};
 use cairn_proto::protocol::snapshot_changes::Location;
+use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 
 use crate::change::Place;
 use crate::error::{Error, Result};
@@ -28,7 +25,7 @@ use crate::window::for_all;
 /// A directory and everything below it in a snapshot.
 #[derive(Clone)]
 pub struct Tree {
-    pub(crate) core: Arc<Filesystem>,
+    pub(crate) client: Client,
     pub(crate) snapshot: SnapshotId,
     pub(crate) top: InodeId,
 }
@@ -45,45 +42,28 @@ pub(crate) struct Entry {
 
 impl Tree {
     /// Selects a directory in a snapshot. The directory does not have to exist any longer.
-    pub fn new(core: &Arc<Filesystem>, snapshot: SnapshotId, top: InodeId) -> Result<Self> {
-        require_root(core)?;
-        Ok(Self { core: core.clone(), snapshot, top })
+    pub fn new(client: &Client, snapshot: SnapshotId, top: InodeId) -> Result<Self> {
+        Ok(Self { client: pinned_root(client)?, snapshot, top })
     }
 
     /// Returns the subtree at a path below the top of this tree.
     pub async fn subtree(&self, path: &Path) -> Result<Self> {
-        let mut top = self.top;
-        for name in names_in(path)? {
-            let found = self.lookup(top, name).await?.filter(|found| found.kind == NodeKind::Directory);
-            top = found.ok_or_else(|| no_directory(path))?.inode;
-        }
-        Ok(Self { top, ..self.clone() })
-    }
-
-    async fn query(&self, query: Query) -> Result<QueryResult> {
-        self.core.backend().query_at(RequestId::random(), self.snapshot, query).await.map_err(Error::of_read)
-    }
-
-    async fn query_attributes(&self, query: Query) -> Result<Attributes> {
-        match self.query(query).await? {
-            QueryResult::Attributes(attributes) => Ok(attributes),
-            _ => Err(Error::unexpected("a query for attributes")),
+        match self.client.resolve(View::Snapshot(self.snapshot), self.top, path).await.map_err(Error::of_read)? {
+            Resolved::Directory(top) => Ok(Self { top, ..self.clone() }),
+            _ => Err(no_directory(path)),
         }
     }
 
-    async fn query_bytes(&self, query: Query) -> Result<Bytes> {
-        match self.query(query).await? {
-            QueryResult::Bytes(bytes) => Ok(bytes),
-            _ => Err(Error::unexpected("a query for a value")),
-        }
+    async fn query<T: 'static>(&self, query: Typed<Query, T>) -> Result<T> {
+        self.client.query(Some(self.snapshot), query).await.map_err(Error::of_read)
     }
 
     pub(crate) async fn attributes(&self, inode: InodeId) -> Result<Attributes> {
-        self.query_attributes(Query::Attributes { inode }).await
+        self.query(typed!(Query::Attributes { inode })).await
     }
 
     pub(crate) async fn lookup(&self, parent: InodeId, name: Name) -> Result<Option<Attributes>> {
-        match self.query_attributes(Query::Lookup { parent, name }).await {
+        match self.query(typed!(Query::Lookup { parent, name })).await {
             Err(Error::Cluster(ClientError::Fs(FsError::NotFound))) => Ok(None),
             result => result.map(Some),
         }
@@ -92,15 +72,9 @@ impl Tree {
     /// Returns a page of the entries that follow a cookie, and the cookie for the next page if there is one.
     pub(crate) async fn entries(&self, parent: InodeId, after: u64) -> Result<(Vec<Entry>, Option<u64>)> {
         let limit = tunables().first_page_entries;
-        let query = Query::ReadDirectory { inode: parent, after, up_to: u64::MAX, limit, attributes: true };
-        let (entries, next) = match self.query(query).await? {
-            QueryResult::Entries { entries, end: true, .. } => (entries, None),
-            QueryResult::Entries { entries, .. } if !entries.is_empty() => {
-                let next = entries.last().map(|last| last.cookie);
-                (entries, next)
-            }
-            _ => return Err(Error::unexpected("a listing")),
-        };
+        let query = typed!(Query::ReadDirectory { inode: parent, after, up_to: u64::MAX, limit, attributes: true });
+        let (entries, end, _) = self.query(query).await?;
+        let next = if end { None } else { Some(entries.last().ok_or_else(|| Error::unexpected("a listing"))?.cookie) };
         let entries = entries.into_iter().map(|entry| Entry {
             place: Place { parent, name: entry.name },
             inode: entry.inode,
@@ -113,12 +87,10 @@ impl Tree {
     pub(crate) async fn metadata(&self, attributes: &Attributes) -> Result<Metadata> {
         let (inode, mut xattrs) = (attributes.inode, Vec::new());
         if attributes.xattrs.any() {
-            let QueryResult::Names(mut names) = self.query(Query::Xattrs { inode }).await? else {
-                return Err(Error::unexpected("a query for extended attributes"));
-            };
+            let mut names = self.query(typed!(Query::Xattrs { inode })).await?;
             names.sort();
             for name in names {
-                xattrs.push((name.clone(), self.query_bytes(Query::Xattr { inode, name }).await?));
+                xattrs.push((name.clone(), self.query(typed!(Query::Xattr { inode, name })).await?));
             }
         }
         Ok(Metadata::new(attributes, xattrs))
@@ -130,10 +102,11 @@ impl Tree {
 
     /// Returns the properties of an inode that cannot change after its creation.
     pub(crate) async fn node(&self, attributes: &Attributes) -> Result<NewNode> {
+        let inode = attributes.inode;
         Ok(match attributes.kind {
             NodeKind::File => NewNode::File,
             NodeKind::Directory => NewNode::Directory,
-            NodeKind::Symlink => NewNode::Symlink(self.query_bytes(Query::ReadLink { inode: attributes.inode }).await?),
+            NodeKind::Symlink => NewNode::Symlink(self.query(typed!(Query::ReadLink { inode })).await?),
             NodeKind::Fifo => NewNode::Fifo,
             NodeKind::Socket => NewNode::Socket,
             NodeKind::CharDevice => NewNode::CharDevice(attributes.device),
@@ -144,7 +117,7 @@ impl Tree {
     /// Returns the extents of the first part of a range that is not empty, and the end of that part.
     pub(crate) async fn extents(&self, inode: InodeId, range: Range<u64>) -> Result<(Vec<Extent>, u64)> {
         let query = Query::Extents { inode, from: range.start, to: range.end };
-        let result = self.query(query.clone()).await?;
+        let result = self.client.query_untyped(Some(self.snapshot), query.clone()).await.map_err(Error::of_read)?;
         let page = ExtentPage::of(&query, &result).ok_or_else(|| Error::unexpected("a query for extents"))?;
         let extents = page.extents().iter().filter_map(|extent| extent.slice(range.start, range.end));
         Ok((extents.collect(), page.covered().end))
@@ -152,10 +125,8 @@ impl Tree {
 
     /// Reads a range that is not larger than a block. The result is shorter if the file ends within the range.
     pub(crate) async fn read(&self, inode: InodeId, offset: u64, length: u64) -> Result<Bytes> {
-        let (reader, request) = (self.core.snapshots(), RequestId::random());
-        // A file that has just been opened does not read ahead, so no other data is transferred.
-        let file = SnapshotFile::open(reader, request, self.snapshot, inode).await.map_err(Error::of_read)?;
-        Ok(file.read(reader, request, offset, length as u32).await.map_err(Error::of_read)?.into())
+        let read = self.client.read_in_snapshot(self.snapshot, inode, offset, length as u32);
+        Ok(read.await.map_err(Error::of_read)?.into())
     }
 
     /// Returns the bytes of a part of a file that lies within one extent or hole.
@@ -183,14 +154,9 @@ impl Tree {
     }
 
     async fn locate_group(self, inodes: Vec<InodeId>) -> Result<Vec<Option<Location>>> {
-        let (backend, count) = (self.core.backend(), inodes.len());
-        let (session, snapshot, top) = (backend.session(), self.snapshot, self.top);
-        let message = MetadataRequest::Locate { session, snapshot, top, inodes };
-        match backend.ask(RequestId::random(), "find files in a snapshot", message).await? {
-            MetadataReply::Located(Ok(found)) if found.len() == count => Ok(found),
-            MetadataReply::Located(Err(error)) => Err(Error::of_read(error)),
-            _ => Err(Error::unexpected("a search for files")),
-        }
+        let count = inodes.len();
+        let found = self.client.locate(self.snapshot, self.top, inodes).await.map_err(Error::of_read)?;
+        if found.len() == count { Ok(found) } else { Err(Error::unexpected("a search for files")) }
     }
 
     /// Adds a place for each of these inodes of the tree to `places`, and for each of their ancestors below the top.
@@ -217,15 +183,9 @@ impl Tree {
     }
 }
 
-pub(crate) fn require_root(core: &Filesystem) -> Result<()> {
-    if core.settings().grant.grant.users.0 == 0 { Ok(()) } else { Err(Error::NotRoot) }
-}
-
-/// Returns the names in a path, which must not contain `..`.
-pub(crate) fn names_in(path: &Path) -> Result<Vec<Name>> {
-    let parts = path.as_os_str().as_encoded_bytes().split(|byte| *byte == b'/');
-    let names = parts.filter(|part| !matches!(part, [] | [b'.'])).map(|part| Name::new(part.to_vec()));
-    names.map(|name| name.map_err(|_| no_directory(path))).collect()
+/// Returns a client that acts as root, and that stays in its session. The applier applies the timeouts.
+pub(crate) fn pinned_root(client: &Client) -> Result<Client> {
+    if client.may_act_as_root() { Ok(client.as_user(0, 0).pinned()) } else { Err(Error::NotRoot) }
 }
 
 pub(crate) fn no_directory(path: &Path) -> Error {

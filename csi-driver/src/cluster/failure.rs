@@ -14,7 +14,7 @@ pub(crate) fn status_of(error: ClientError) -> Status {
         ClientError::Fs(FsError::AccessDenied | FsError::NotPermitted) | ClientError::Refused { .. } => {
             Code::PermissionDenied
         }
-        ClientError::Fs(FsError::NotSupported) | ClientError::TooOld { .. } => {
+        _ if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => {
             let remedy = "the driver needs feature level 6; run `cairnctl feature-level --raise`";
             return Status::failed_precondition(format!("{error}; {remedy}"));
         }

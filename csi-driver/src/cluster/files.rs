@@ -1,21 +1,18 @@
-//! The file operations of the driver, by inode number. Queries take no lease, so they always show the present state.
+//! Finds volumes, and what they contain. Queries take no lease, so they always show the present state.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_client::calls::Calls;
+use cairn_client::api::{Call, Client, Resolved, View};
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::{Caller, Filesystem};
-use cairn_proto::ids::{ClusterId, InodeId, SessionId};
+use cairn_proto::ids::{ClusterId, InodeId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::management::{ManageReply, ManageRequest};
-use cairn_proto::protocol::metadata::{
-    Attributes, DirectoryEntry, MetadataReply, MetadataRequest, NodeKind, Query, QueryResult, RenameMode,
-};
+use cairn_proto::protocol::management::ManageRequest;
+use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind, Query, RenameMode};
 use cairn_proto::protocol::quotas::InodeUsage;
+use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use tonic::Status;
 
 use super::failure::status_of;
@@ -35,53 +32,22 @@ pub(crate) fn trash_name(directory: InodeId) -> Name {
 #[derive(Clone)]
 pub(crate) struct Files {
     pub(crate) cluster: ClusterId,
-    calls: Calls,
+    pub(crate) client: Client,
 }
 
 impl Files {
-    pub(super) fn new(cluster: ClusterId, calls: Calls) -> Self {
-        Self { cluster, calls }
-    }
-
-    /// Returns the current client, for an operation that applies its own timeouts.
-    pub(crate) fn core(&self) -> Arc<Filesystem> {
-        self.calls.serving.core()
-    }
-
-    /// Runs a call within the client's timeout.
-    pub(crate) async fn run<T: Send + 'static, F: Future<Output = Result<T, ClientError>> + Send>(
-        &self,
-        what: &'static str,
-        call: impl FnOnce(Arc<Filesystem>, Caller) -> F + Send + 'static,
-    ) -> Result<T, Status> {
-        self.calls.run(what, call).await.map_err(status_of)
-    }
-
     /// Performs a query. Returns `None` if its object does not exist.
-    async fn query(&self, query: Query) -> Result<Option<QueryResult>, Status> {
-        let call = |core: Arc<Filesystem>, caller: Caller| async move {
-            match core.backend().query(caller.request, query, false).await?.result {
-                Err(FsError::NotFound | FsError::Stale | FsError::NoAttribute | FsError::NotDirectory) => Ok(None),
-                result => Ok(Some(result?)),
-            }
-        };
-        self.run("query", call).await
-    }
-
-    async fn query_attributes(&self, query: Query) -> Result<Option<Attributes>, Status> {
-        match self.query(query).await? {
-            Some(QueryResult::Attributes(found)) => Ok(Some(found)),
-            other => absent(other),
-        }
+    pub(crate) async fn query<T: 'static>(&self, query: Typed<Query, T>) -> Result<Option<T>, Status> {
+        if_present(self.client.query(None, query).await)
     }
 
     /// Returns the attributes of an inode if it is a directory.
     pub(crate) async fn directory(&self, inode: InodeId) -> Result<Option<Attributes>, Status> {
-        Ok(self.query_attributes(Query::Attributes { inode }).await?.filter(|found| found.kind == NodeKind::Directory))
+        Ok(self.query(typed!(Query::Attributes { inode })).await?.filter(|found| found.kind == NodeKind::Directory))
     }
 
     pub(crate) async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Option<Attributes>, Status> {
-        self.query_attributes(Query::Lookup { parent, name: name.clone() }).await
+        self.query(typed!(Query::Lookup { parent, name: name.clone() })).await
     }
 
     /// Returns whether a name refers to this inode.
@@ -89,31 +55,19 @@ impl Files {
         Ok(self.lookup(parent, name).await?.is_some_and(|found| found.inode == inode))
     }
 
-    pub(crate) async fn xattr(&self, inode: InodeId, name: &'static str) -> Result<Option<Bytes>, Status> {
-        match self.query(Query::Xattr { inode, name: name.into() }).await? {
-            Some(QueryResult::Bytes(value)) => Ok(Some(value)),
-            other => absent(other),
-        }
-    }
-
     /// Returns a page of the entries that follow a cookie. The page is empty after the last entry.
     pub(crate) async fn entries(&self, inode: InodeId, after: u64) -> Result<Vec<DirectoryEntry>, Status> {
         let limit = tunables().first_page_entries;
-        match self.query(Query::ReadDirectory { inode, after, up_to: u64::MAX, limit, attributes: false }).await? {
-            Some(QueryResult::Entries { entries, .. }) => Ok(entries),
-            other => absent(other).map(Option::unwrap_or_default),
-        }
+        let query = typed!(Query::ReadDirectory { inode, after, up_to: u64::MAX, limit, attributes: false });
+        Ok(self.query(query).await?.map(|(entries, ..)| entries).unwrap_or_default())
     }
 
     /// Returns the names in the granted directory that begin with a prefix.
     pub(crate) async fn names_with_prefix(&self, prefix: &'static str) -> Result<Vec<Name>, Status> {
         let (mut names, mut from) = (Vec::new(), Bytes::from(prefix));
         loop {
-            let query = Query::Scan { directory: InodeId::ROOT, from, limit: tunables().first_page_entries };
-            let (entries, end) = match self.query(query).await? {
-                Some(QueryResult::Scanned { entries, end }) => (entries, end),
-                other => return absent(other).map(Option::unwrap_or_default),
-            };
+            let query = typed!(Query::Scan { directory: InodeId::ROOT, from, limit: tunables().first_page_entries });
+            let Some((entries, end)) = self.query(query).await? else { return Ok(Vec::new()) };
             let has_prefix = |name: &Name| name.as_bytes().starts_with(prefix.as_bytes());
             let last = entries.last().map(|last| last.name.clone()).filter(|last| !end && has_prefix(last));
             names.extend(entries.into_iter().map(|entry| entry.name).filter(has_prefix));
@@ -124,39 +78,19 @@ impl Files {
 
     /// Renames an entry. Returns false if the new name is in use.
     pub(crate) async fn rename(&self, from: (InodeId, Name), to: (InodeId, Name)) -> Result<bool, Status> {
-        let call = |core: Arc<Filesystem>, caller| async move {
-            match core.rename(caller, from, to, RenameMode::NoReplace).await {
-                Err(ClientError::Fs(FsError::Exists)) => Ok(false),
-                result => result.map(|()| true),
-            }
-        };
-        self.run("rename", call).await
+        match self.client.rename(from, to, RenameMode::NoReplace).await {
+            Err(ClientError::Fs(FsError::Exists)) => Ok(false),
+            result => result.map(|()| true).map_err(status_of),
+        }
     }
 
     pub(crate) async fn usage(&self, inode: InodeId) -> Result<InodeUsage, Status> {
-        match self.ask("read a quota", move |session| MetadataRequest::Usage { session, inode }).await? {
-            MetadataReply::Usage(usage) => usage.map_err(|error| status_of(error.into())),
-            _ => Err(unexpected()),
-        }
+        self.client.usage(inode).await.map_err(status_of)
     }
 
     /// Sends a request that needs the right to manage the granted directory.
-    pub(crate) async fn manage(&self, request: ManageRequest) -> Result<Result<ManageReply, FsError>, Status> {
-        match self.ask("manage a volume", |session| MetadataRequest::Manage { session, request }).await? {
-            MetadataReply::Managed(result) => Ok(result),
-            _ => Err(unexpected()),
-        }
-    }
-
-    async fn ask(
-        &self,
-        what: &'static str,
-        message: impl FnOnce(SessionId) -> MetadataRequest + Send + 'static,
-    ) -> Result<MetadataReply, Status> {
-        let call = move |core: Arc<Filesystem>, caller: Caller| async move {
-            core.backend().ask(caller.request, what, message(core.backend().session())).await
-        };
-        self.run(what, call).await
+    pub(crate) fn manage<T: 'static>(&self, request: Typed<ManageRequest, T>) -> Call<T> {
+        self.client.manage("manage a volume", request)
     }
 
     /// Returns the directory of a volume that has not been deleted. A static volume names it in its attributes.
@@ -184,25 +118,24 @@ impl Files {
     }
 
     async fn resolve(&self, path: &str) -> Result<InodeId, Status> {
-        let mut directory = InodeId::ROOT;
-        for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
-            let invalid = |_| Status::invalid_argument(format!("the path {path:?} cannot contain {part:?}"));
-            let found = self.lookup(directory, &Name::new(part.to_owned()).map_err(invalid)?).await?;
-            let Some(found) = found.filter(|found| found.kind == NodeKind::Directory) else {
+        match if_present(self.client.resolve(View::Uncached, InodeId::ROOT, path.as_ref()).await)? {
+            Some(Resolved::Directory(directory)) => Ok(directory),
+            Some(Resolved::InvalidName(part)) => {
+                Err(Status::invalid_argument(format!("the path {path:?} cannot contain {part:?}")))
+            }
+            _ => {
                 let rule = "paths start at the granted directory, and symbolic links are not followed";
-                return Err(Status::not_found(format!("there is no directory {path:?}; {rule}")));
-            };
-            directory = found.inode;
+                Err(Status::not_found(format!("there is no directory {path:?}; {rule}")))
+            }
         }
-        Ok(directory)
     }
 }
 
-/// Handles a result that is not of the expected kind.
-fn absent<T>(result: Option<QueryResult>) -> Result<Option<T>, Status> {
-    result.map_or(Ok(None), |_| Err(unexpected()))
-}
-
-fn unexpected() -> Status {
-    Status::internal("the response of the metadata server does not match the request")
+/// Turns the errors that mean that the object of a query does not exist into `None`.
+fn if_present<T>(result: Result<T, ClientError>) -> Result<Option<T>, Status> {
+    use FsError::{NoAttribute, NotDirectory, NotFound, Stale};
+    match result {
+        Err(ClientError::Fs(NotFound | Stale | NoAttribute | NotDirectory)) => Ok(None),
+        result => result.map(Some).map_err(status_of),
+    }
 }

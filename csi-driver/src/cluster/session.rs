@@ -2,11 +2,9 @@
 //! the cluster is unreachable.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::calls::Calls;
-use cairn_client::serving::Serving;
+use cairn_client::api::Client;
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_client::startup::Connector;
 use cairn_net::identity::ShownCertificate;
@@ -28,7 +26,7 @@ const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Session {
     pub(crate) cluster: ClusterId,
     /// The client, or the reason why there is none yet.
-    state: watch::Receiver<Result<Arc<Serving>, String>>,
+    state: watch::Receiver<Result<Client, String>>,
     task: JoinHandle<()>,
 }
 
@@ -41,9 +39,9 @@ impl Session {
         let connector = Connector::new(config, Path::new("/"), Path::new(label), settings)?;
         let (sender, state) = watch::channel(Err("the first attempt is in progress".to_owned()));
         let task = tokio::spawn(async move {
-            let serving = loop {
-                match connector.connect().await {
-                    Ok(core) => break Arc::new(Serving::new(core)),
+            let client = loop {
+                match Client::connect(&connector).await {
+                    Ok(client) => break client,
                     Err(error) => {
                         tracing::warn!(%error, "no session yet");
                         sender.send_modify(|state| *state = Err(error.to_string()));
@@ -51,15 +49,14 @@ impl Session {
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             };
-            sender.send_modify(|state| *state = Ok(serving.clone()));
-            connector.keep_serving(serving).await;
+            sender.send_modify(|state| *state = Ok(client.keep_session(connector)));
         });
         Ok(Self { cluster, state, task })
     }
 
     /// Returns whether calls can be served now.
     pub(crate) fn is_open(&self) -> bool {
-        self.state.borrow().as_ref().is_ok_and(|serving| !serving.core().may_have_lost_its_session())
+        self.state.borrow().as_ref().is_ok_and(Client::has_session)
     }
 
     /// Returns the files of the cluster, after waiting briefly for the first session.
@@ -67,17 +64,17 @@ impl Session {
         let mut state = self.state.clone();
         // After a timeout, the state contains the reason.
         let _ = tokio::time::timeout(FIRST_SESSION_TIMEOUT, state.wait_for(Result::is_ok)).await;
-        let serving = self.state.borrow().clone();
-        let serving = serving.map_err(|reason| Status::unavailable(format!("the driver has no session: {reason}")))?;
-        Ok(Files::new(self.cluster, Calls::new(serving, (0, 0))))
+        let client = self.state.borrow().clone();
+        let client = client.map_err(|reason| Status::unavailable(format!("the driver has no session: {reason}")))?;
+        Ok(Files { cluster: self.cluster, client })
     }
 
     /// Closes the session.
     pub(crate) async fn close(&self) {
         self.task.abort();
-        let serving = self.state.borrow().clone();
-        if let Ok(serving) = serving
-            && let Err(unstored) = serving.core().shut_down().await
+        let client = self.state.borrow().clone();
+        if let Ok(client) = client
+            && let Err(unstored) = client.close().await
         {
             tracing::info!(%unstored, "discarded the data of an unfinished clone");
         }

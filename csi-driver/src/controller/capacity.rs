@@ -3,6 +3,7 @@
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::quotas::Quota;
+use cairn_proto::typed;
 use tonic::Status;
 
 use crate::cluster::{Files, status_of};
@@ -41,7 +42,7 @@ impl Capacity {
 }
 
 pub(super) async fn set_quota(files: &Files, directory: InodeId, quota: Quota) -> Result<(), Status> {
-    files.manage(ManageRequest::SetQuota { directory, quota }).await?.map(drop).map_err(|error| status_of(error.into()))
+    files.manage(typed!(ManageRequest::SetQuota { directory, quota })).await.map_err(status_of)
 }
 
 #[cfg(test)]

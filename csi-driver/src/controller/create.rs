@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
@@ -120,11 +119,8 @@ async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeI
             Some((directory, snapshots::take(files, directory, temporary).await?))
         }
     };
-    let name = entry_name(temporary)?;
-    let create = |core: Arc<Filesystem>, caller| async move {
-        core.make_node(caller, InodeId::ROOT, name, NewNode::Directory, DEFAULT_MODE).await
-    };
-    let inode = files.run("create a volume", create).await?.inode;
+    let (client, name) = (files.client.for_purpose("create a volume"), entry_name(temporary)?);
+    let inode = client.make_node(InodeId::ROOT, name, NewNode::Directory, DEFAULT_MODE).await.map_err(status_of)?.inode;
     let Parameters { mode, uid, gid, inodes } = wanted.parameters;
     let quota = Quota { bytes: wanted.capacity.bytes(), inodes };
     set_quota(files, inode, quota).await?;
@@ -137,9 +133,7 @@ async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeI
         }
     } else if (mode, uid, gid) != (None, None, None) {
         let changes = AttributeChanges { mode, uid, gid, ..AttributeChanges::default() };
-        let change =
-            move |core: Arc<Filesystem>, caller| async move { core.set_attributes(caller, inode, changes).await };
-        files.run("set the owner of a volume", change).await?;
+        client.for_purpose("set the owner of a volume").set_attributes(inode, changes).await.map_err(status_of)?;
     }
     wanted.mark(inode).write(files).await?;
     if !files.rename((InodeId::ROOT, entry_name(temporary)?), (InodeId::ROOT, entry_name(&wanted.name)?)).await? {
@@ -151,9 +145,9 @@ async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeI
 
 /// Copies a directory of a snapshot. The copy shares all blocks with the snapshot.
 async fn copy(files: &Files, (snapshot, top): (SnapshotId, InodeId), to: &str) -> Result<(), Status> {
-    let (core, progress) = (files.core(), Progress::default());
+    let (client, progress) = (files.client.pinned(), Progress::default());
     let copied = async {
-        let (source, destination) = (Tree::new(&core, snapshot, top)?, Directory::open(&core, to.as_ref()).await?);
+        let (source, destination) = (Tree::new(&client, snapshot, top)?, Directory::open(&client, to.as_ref()).await?);
         cairn_transfer::clone(&source, &destination, &progress).await
     };
     copied.await.map(drop).map_err(|error| match error {

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use tonic::Status;
 
 use super::mark::Mark;
 use super::state::Controller;
-use crate::cluster::{Files, trash_name};
+use crate::cluster::{Files, status_of, trash_name};
 use crate::handles::{VolumeHandle, require};
 use crate::messages::{Empty, Reference};
 
@@ -52,8 +51,7 @@ async fn place_of(files: &Files, inode: InodeId, first_name: String) -> Result<O
     {
         return Ok(Some((InodeId::ROOT, name)));
     }
-    let find = move |core: Arc<Filesystem>, caller: Caller| async move { core.parent(caller.request, inode).await };
-    let (parent, mut after) = (files.run("find a volume", find).await?, 0);
+    let (parent, mut after) = (files.client.for_purpose("find a volume").parent(inode).await.map_err(status_of)?, 0);
     loop {
         let entries = files.entries(parent, after).await?;
         let Some(last) = entries.last() else { return Ok(None) };

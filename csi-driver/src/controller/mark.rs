@@ -1,15 +1,13 @@
 //! The extended attribute that marks a directory as a volume that the driver has created.
 
-use std::sync::Arc;
-
-use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::XattrMode;
+use cairn_proto::protocol::metadata::Query;
+use cairn_proto::typed;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use super::parameters::Parameters;
-use crate::cluster::Files;
+use crate::cluster::{Files, status_of};
 
 /// Only privileged processes can read or change the attributes in the namespace `trusted`.
 const ATTRIBUTE: &str = "trusted.cairn.volume";
@@ -29,15 +27,14 @@ pub(super) struct Mark {
 impl Mark {
     /// Returns the mark of an inode, if it has a valid one.
     pub(super) async fn read(files: &Files, inode: InodeId) -> Result<Option<Self>, Status> {
-        let mark = files.xattr(inode, ATTRIBUTE).await?.and_then(|value| serde_json::from_slice::<Self>(&value).ok());
+        let value = files.query(typed!(Query::Xattr { inode, name: ATTRIBUTE.into() })).await?;
+        let mark = value.and_then(|value| serde_json::from_slice::<Self>(&value).ok());
         Ok(mark.filter(|mark| mark.inode == inode.0))
     }
 
     pub(super) async fn write(&self, files: &Files) -> Result<(), Status> {
         let (inode, value) = (InodeId(self.inode), serde_json::to_vec(self).expect("a mark has only plain fields"));
-        let set = move |core: Arc<Filesystem>, caller| async move {
-            core.set_xattr(caller, inode, ATTRIBUTE.into(), value.into(), XattrMode::Any).await
-        };
-        files.run("mark a volume", set).await
+        let client = files.client.for_purpose("mark a volume");
+        client.set_xattr(inode, ATTRIBUTE.as_bytes(), Some(value.into())).await.map_err(status_of)
     }
 }

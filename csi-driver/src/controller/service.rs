@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_client::cluster::ClientError;
 use cairn_proto::ids::SnapshotId;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::quotas::Quota;
+use cairn_proto::typed;
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -14,7 +16,7 @@ use super::parameters::Parameters;
 use super::state::Controller;
 use super::{create, delete, snapshots, trash};
 use crate::access::{Access, Refusal};
-use crate::cluster::Session;
+use crate::cluster::{Session, status_of};
 use crate::grpc::Router;
 use crate::handles::require;
 use crate::messages::controller_capability::{
@@ -54,9 +56,11 @@ pub(crate) fn start(router: Router, session: Arc<Session>) -> Router {
 async fn probe(controller: Arc<Controller>, _: Empty) -> Result<ProbeResponse, Status> {
     let value = controller.session.is_open();
     if value {
-        let harmless = ManageRequest::Snapshots { after: SnapshotId(u64::MAX - 1) };
-        let outcome = controller.session.files().await?.manage(harmless).await;
-        outcome.map(drop).map_err(|status| Status::failed_precondition(status.message()))?;
+        let harmless = typed!(ManageRequest::Snapshots { after: SnapshotId(u64::MAX - 1) });
+        match controller.session.files().await?.manage(harmless).await {
+            Ok(_) | Err(ClientError::Fs(_)) => {}
+            Err(error) => return Err(Status::failed_precondition(status_of(error).message())),
+        }
     }
     Ok(ProbeResponse { ready: Some(BoolValue { value }) })
 }

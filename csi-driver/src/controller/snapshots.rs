@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_client::cluster::ClientError;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::management::{ManageReply, ManageRequest};
+use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::snapshots::SnapshotStatus;
+use cairn_proto::typed;
 use tonic::Status;
 
 use super::parameters;
@@ -91,20 +93,20 @@ pub(super) async fn list_snapshots(
 
 /// Creates a snapshot that includes everything that pods have written.
 pub(super) async fn take(files: &Files, directory: InodeId, name: &str) -> Result<SnapshotStatus, Status> {
-    let request = ManageRequest::CreateSnapshot { directory, name: name.to_owned(), uuid: SnapshotUuid::random() };
-    match files.manage(request).await? {
-        Ok(ManageReply::Snapshot(snapshot)) => Ok(snapshot),
-        Ok(_) => Err(Status::internal("the metadata server did not return the snapshot")),
-        Err(FsError::Exists) => {
-            Err(Status::already_exists("an administrator's snapshot has this name; choose another"))
+    let (name, uuid) = (name.to_owned(), SnapshotUuid::random());
+    files.manage(typed!(ManageRequest::CreateSnapshot { directory, name, uuid })).await.map_err(|error| match error {
+        ClientError::Fs(FsError::Exists) => {
+            Status::already_exists("an administrator's snapshot has this name; choose another")
         }
-        Err(FsError::NoSpace) => Err(Status::resource_exhausted("the volume has too many snapshots; delete some")),
-        Err(error) => Err(status_of(error.into())),
-    }
+        ClientError::Fs(FsError::NoSpace) => {
+            Status::resource_exhausted("the volume has too many snapshots; delete some")
+        }
+        error => status_of(error),
+    })
 }
 
 pub(super) async fn remove(files: &Files, snapshot: SnapshotId) -> Result<(), Status> {
-    files.manage(ManageRequest::DeleteSnapshot(snapshot)).await?.map(drop).map_err(|error| status_of(error.into()))
+    files.manage(typed!(ManageRequest::DeleteSnapshot(snapshot))).await.map_err(status_of)
 }
 
 /// Returns the snapshot with a handle.
@@ -127,10 +129,7 @@ pub(super) async fn all(files: &Files) -> Result<Vec<Found>, Status> {
 }
 
 async fn page(files: &Files, after: SnapshotId) -> Result<Vec<Found>, Status> {
-    match files.manage(ManageRequest::Snapshots { after }).await?.map_err(|error| status_of(error.into()))? {
-        ManageReply::Snapshots(page) => Ok(page),
-        _ => Err(Status::internal("the metadata server did not return the snapshots")),
-    }
+    files.manage(typed!(ManageRequest::Snapshots { after })).await.map_err(status_of)
 }
 
 fn handle_of(files: &Files, (directory, snapshot): &Found) -> SnapshotHandle {

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::NodeKind;
@@ -14,7 +13,7 @@ use tonic::Status;
 use super::mark::Mark;
 use super::snapshots;
 use super::state::{CREATING, Controller};
-use crate::cluster::{DELETING, Files, trash_name};
+use crate::cluster::{DELETING, Files, status_of, trash_name};
 
 /// The delay after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -100,16 +99,18 @@ async fn remove_tree(files: &Files, top: Entry) -> Result<(), Status> {
         }
         let entries = files.entries(inode, 0).await?;
         if entries.is_empty() {
-            let remove =
-                move |core: Arc<Filesystem>, caller| async move { core.remove_directory(caller, parent, name).await };
-            files.run("remove a directory", remove).await?;
+            files.client.for_purpose("remove a directory").remove_directory(parent, name).await.map_err(status_of)?;
             stack.pop();
             continue;
         }
         let (directories, others): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|entry| entry.kind == NodeKind::Directory);
-        let removals = Vec::from_iter(others.into_iter().map(|entry| unlink(files.clone(), inode, entry.name)));
-        futures::stream::iter(removals).buffer_unordered(REMOVALS_AT_ONCE).try_collect::<()>().await?;
+        let removals = Vec::from_iter(others.into_iter().map(|entry| files.client.unlink(inode, entry.name)));
+        futures::stream::iter(removals)
+            .buffer_unordered(REMOVALS_AT_ONCE)
+            .try_collect::<()>()
+            .await
+            .map_err(status_of)?;
         stack.extend(directories.into_iter().map(|entry| Entry {
             parent: inode,
             name: entry.name,
@@ -118,12 +119,6 @@ async fn remove_tree(files: &Files, top: Entry) -> Result<(), Status> {
     }
     tracing::info!(inode = %top.inode, "removed the files of a deleted volume");
     Ok(())
-}
-
-async fn unlink(files: Files, parent: InodeId, name: Name) -> Result<(), Status> {
-    files
-        .run("unlink", move |core: Arc<Filesystem>, caller| async move { core.unlink(caller, parent, name).await })
-        .await
 }
 
 /// Moves a volume that an administrator has placed inside the deleted volume back to the granted directory.

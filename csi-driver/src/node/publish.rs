@@ -43,7 +43,7 @@ async fn bind(node: &Node, volume: &Volume, path: &Path, is_read_only: bool, is_
             return Ok(());
         }
         let is_connected = node.holder.all().iter().any(|other| other.device == mount.device);
-        if is_connected || !mount.is_of(&volume.staging.id) {
+        if is_connected || !mount_table::is_of(&mount, &volume.staging.id) {
             let path = path.display();
             return Err(Status::already_exists(format!(
                 "{path} has another volume or access mode; unpublish it first"
@@ -85,7 +85,7 @@ pub(super) async fn unpublish_volume(node: Arc<Node>, request: VolumeAtPath) -> 
     let path = table_path("target_path", &request.path)?;
     let _operation = node.pending.begin(path.display().to_string())?;
     while let Some(mount) = mount_at(&path)? {
-        if !mount.is_of(&request.volume_id) {
+        if !mount_table::is_of(&mount, &request.volume_id) {
             return Ok(Empty {});
         }
         mount_table::detach(&path).await.map_err(failed("unmount", &path))?;

@@ -87,7 +87,7 @@ async fn mount(node: &Node, wanted: &Staging) -> Result<Arc<Volume>, Status> {
         if let Some(known) = node.holder.at(path).filter(|known| known.device == mount.device) {
             return Ok(known);
         }
-        if !mount.is_of(&wanted.id) {
+        if !mount_table::is_of(&mount, &wanted.id) {
             return Err(Status::already_exists(format!("something else is mounted at {}; unmount it", path.display())));
         }
         // A mount process can outlive both roles if they do not run in containers.
@@ -124,7 +124,7 @@ pub(super) async fn unstage_volume(node: Arc<Node>, request: VolumeAtPath) -> Re
     if known.as_ref().is_some_and(|known| known.staging.id != request.volume_id) {
         return Ok(Empty {});
     }
-    while mount_at(&path)?.is_some_and(|mount| mount.is_of(&request.volume_id)) {
+    while mount_at(&path)?.is_some_and(|mount| mount_table::is_of(&mount, &request.volume_id)) {
         if let Some(known) = &known {
             store_changes(known).await?;
         }

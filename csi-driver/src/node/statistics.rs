@@ -3,14 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_client::filesystem::Filesystem;
 use cairn_proto::ids::InodeId;
 use tonic::Status;
 
 use super::stage::mount_at;
 use super::state::{Node, table_path};
+use crate::cluster::status_of;
 use crate::handles::require;
-use crate::holding::Client;
+use crate::holding::{Client, mount_table};
 use crate::messages::{NodeGetVolumeStatsResponse, VolumeAtPath, VolumeCondition, VolumeUsage, unit};
 
 pub(super) async fn volume_stats(node: Arc<Node>, request: VolumeAtPath) -> Result<NodeGetVolumeStatsResponse, Status> {
@@ -18,7 +18,7 @@ pub(super) async fn volume_stats(node: Arc<Node>, request: VolumeAtPath) -> Resu
     require("volume_id", &volume_id)?;
     let is_relative = !path.is_empty() && Path::new(&path).is_relative();
     let mount = if is_relative { None } else { mount_at(&table_path("volume_path", &path)?)? };
-    let Some(mount) = mount.filter(|mount| mount.is_of(&volume_id)) else {
+    let Some(mount) = mount.filter(|mount| mount_table::is_of(mount, &volume_id)) else {
         return Err(Status::not_found(format!("the volume is not mounted at {path:?}")));
     };
     let (usage, fault) = match node.holder.all().into_iter().find(|volume| volume.device == mount.device) {
@@ -42,9 +42,7 @@ async fn usage(node: &Node, inode: InodeId) -> Result<Vec<VolumeUsage>, Status> 
         return Err(Status::not_found("the volume's directory has been deleted"));
     }
     let used = files.usage(inode).await?.used.unwrap_or_default();
-    let space =
-        files.run("statfs", move |core: Arc<Filesystem>, caller| async move { core.space(caller, inode).await });
-    let space = space.await?;
+    let space = files.client.space(inode).await.map_err(status_of)?;
     let entry = |unit, amounts: [u64; 3]| {
         let [total, used, available] = amounts.map(|amount| amount.try_into().unwrap_or(i64::MAX));
         VolumeUsage { available, total, used, unit }

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
-use cairn_client::serving::Serving;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::catalog::{self as wire, GatewayReply, GatewayRequest};
+use cairn_proto::protocol::catalog::{self as wire, GatewayRequest};
+use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names::S3_CATALOG_FETCHES;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
@@ -63,8 +63,8 @@ pub struct ClusterCatalog {
 
 impl ClusterCatalog {
     /// Creates the catalog that a session has access to. It is fetched at the first use.
-    pub fn of(serving: Arc<Serving>) -> Arc<Self> {
-        Self::with_source(serving)
+    pub fn of(client: Client) -> Arc<Self> {
+        Self::with_source(Arc::new(client))
     }
 
     fn with_source(source: Arc<dyn Source>) -> Arc<Self> {
@@ -120,12 +120,10 @@ impl ClusterCatalog {
         let request = {
             let known = self.contents.read();
             let (keys, buckets) = if reloads { (None, None) } else { (known.key_version, known.bucket_version) };
-            GatewayRequest::Fetch { keys, buckets }
+            typed!(GatewayRequest::Fetch { keys, buckets })
         };
         metrics::counter!(S3_CATALOG_FETCHES).increment(1);
-        let GatewayReply::Catalog { keys, buckets } = self.source.ask(request).await? else {
-            return Err(FsError::Io.into());
-        };
+        let (keys, buckets) = request.expected.of(self.source.ask(request.message).await?)?;
         let keys = keys.map(|(version, keys)| (Some(version), keys.into_iter().map(key_entry).collect()));
         let buckets = buckets.map(|(version, all)| (Some(version), all.into_iter().map(bucket_entry).collect()));
         let contents = &mut *self.contents.write();

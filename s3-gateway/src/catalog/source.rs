@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
-use cairn_client::serving::Serving;
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::catalog::{GatewayReply, GatewayRequest};
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
 use tokio::time::{sleep, timeout};
 
 const WHAT: &str = "use the catalog of access keys and buckets";
@@ -24,18 +21,14 @@ pub(super) trait Source: Send + Sync {
 }
 
 #[async_trait]
-impl Source for Serving {
+impl Source for Client {
     async fn ask(&self, request: GatewayRequest) -> Result<GatewayReply, ClientError> {
         let attempts = async {
             loop {
-                let core = self.ready().await;
-                let message = MetadataRequest::Gateway { session: core.backend().session(), request: request.clone() };
-                match core.backend().ask(RequestId::random(), WHAT, message).await {
+                match self.pinned_when_ready().await.use_catalog(WHAT, request.clone()).await {
                     // Every request is idempotent.
                     Err(ClientError::SessionFenced { .. }) => sleep(RETRY_DELAY).await,
-                    Err(error) => return Err(error),
-                    Ok(MetadataReply::Gateway(reply)) => return reply.map_err(ClientError::Fs),
-                    Ok(_) => return Err(FsError::Io.into()),
+                    result => return result,
                 }
             }
         };

@@ -1,6 +1,7 @@
 //! How old the copy of the catalog may be, and how often the leader is asked.
 
-use cairn_proto::protocol::catalog::{Credentials, KeyUser};
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::catalog::{Credentials, GatewayReply, KeyUser};
 use futures::future::join_all;
 use parking_lot::Mutex;
 

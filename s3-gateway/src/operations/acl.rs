@@ -5,7 +5,7 @@ use cairn_proto::protocol::metadata::Attributes;
 use s3s::S3Request;
 use s3s::dto::{
     AccessControlPolicy, GetBucketAclInput, GetBucketAclOutput, GetObjectAclInput, GetObjectAclOutput, Grant, Grantee,
-    Permission, PutBucketAclInput, PutBucketAclOutput, PutObjectAclInput, PutObjectAclOutput, Type,
+    Permission, PutBucketAclInput, PutObjectAclInput, Type,
 };
 
 use super::output::owner;
@@ -56,13 +56,9 @@ pub(super) async fn get_bucket_acl(_: S3Request<GetBucketAclInput>, bucket: &Ope
     Ok(GetBucketAclOutput { grants: private(bucket.root.uid), owner: Some(owner(bucket.root.uid)) })
 }
 
-pub(super) async fn put_bucket_acl(
-    request: S3Request<PutBucketAclInput>,
-    bucket: &OpenBucket,
-) -> Result<PutBucketAclOutput> {
+pub(super) async fn put_bucket_acl(request: S3Request<PutBucketAclInput>, bucket: &OpenBucket) -> Result<()> {
     Declared::of(&request)?.verify_document(&request)?;
-    require_private(bucket, &bucket.root, request.input.acl.is_some(), request.input.access_control_policy.as_ref())?;
-    Ok(PutBucketAclOutput::default())
+    require_private(bucket, &bucket.root, request.input.acl.is_some(), request.input.access_control_policy.as_ref())
 }
 
 pub(super) async fn get_object_acl(
@@ -73,12 +69,8 @@ pub(super) async fn get_object_acl(
     Ok(GetObjectAclOutput { grants: private(uid), owner: Some(owner(uid)), ..Default::default() })
 }
 
-pub(super) async fn put_object_acl(
-    request: S3Request<PutObjectAclInput>,
-    bucket: &OpenBucket,
-) -> Result<PutObjectAclOutput> {
+pub(super) async fn put_object_acl(request: S3Request<PutObjectAclInput>, bucket: &OpenBucket) -> Result<()> {
     Declared::of(&request)?.verify_document(&request)?;
     let object = attributes(bucket, &request.input.key).await?;
-    require_private(bucket, &object, request.input.acl.is_some(), request.input.access_control_policy.as_ref())?;
-    Ok(PutObjectAclOutput::default())
+    require_private(bucket, &object, request.input.acl.is_some(), request.input.access_control_policy.as_ref())
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_client::api::OpenFile;
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt, stream};
 use s3s::S3Request;
@@ -14,7 +15,7 @@ use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
 use crate::request::payload::{Declared, checksum_in};
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::Conditions;
-use crate::store::files::{Files, OpenFile};
+use crate::store::files::Files;
 use crate::store::key::Key;
 use crate::store::label::{Label, Multipart};
 use crate::store::metadata::Metadata;

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use cairn_client::api::OpenFile;
 use hyper::HeaderMap;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, UploadPartCopyInput,
@@ -18,7 +19,7 @@ use crate::request::signature::text;
 use crate::request::supported::check_value;
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::Conditions;
-use crate::store::files::{Files, OpenFile};
+use crate::store::files::Files;
 use crate::store::key::Key;
 use crate::store::label::Label;
 use crate::store::metadata::Metadata;

@@ -1,9 +1,7 @@
 //! Implements DeleteObject and DeleteObjects.
 
 use futures::{StreamExt, stream};
-use s3s::dto::{
-    self, DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, ObjectIdentifier,
-};
+use s3s::dto::{self, DeleteObjectInput, DeleteObjectsInput, DeleteObjectsOutput, ObjectIdentifier};
 use s3s::{S3Error, S3Request};
 
 use crate::failure::{Result, refuse};
@@ -15,15 +13,11 @@ use crate::store::conditions::{Conditions, seconds};
 use crate::store::key::Key;
 use crate::store::remove::delete;
 
-pub(super) async fn delete_object(
-    request: S3Request<DeleteObjectInput>,
-    bucket: &OpenBucket,
-) -> Result<DeleteObjectOutput> {
+pub(super) async fn delete_object(request: S3Request<DeleteObjectInput>, bucket: &OpenBucket) -> Result<()> {
     let input = request.input;
     let (modified_at, size) = (input.if_match_last_modified_time.map(seconds), input.if_match_size);
     let conditions = Conditions { modified_at, size, ..Conditions::from_headers(&request.headers, "")? };
-    delete(bucket, &Key::parse(&input.key)?, &conditions).await?;
-    Ok(DeleteObjectOutput::default())
+    delete(bucket, &Key::parse(&input.key)?, &conditions).await
 }
 
 pub(super) async fn delete_objects(

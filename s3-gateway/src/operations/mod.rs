@@ -34,10 +34,12 @@ fn files<T>(request: &S3Request<T>) -> Result<Files> {
 }
 
 /// Implements [`S3`]. The functions in `on_bucket` take the request and its bucket, and return the output. Those in
-/// `with_catalog` take the request, the user's files and the catalog.
+/// `without_output` do the same, but their output is empty. Those in `with_catalog` take the request, the user's
+/// files and the catalog.
 macro_rules! operations {
     (
         on_bucket { $($name:ident($input:ty) -> $output:ty = $function:path;)* }
+        without_output { $($plain_name:ident($plain_input:ty) -> $plain_output:ty = $plain_function:path;)* }
         with_catalog { $($other_name:ident($other_input:ty) -> $other_output:ty = $other_function:path;)* }
     ) => {
         #[async_trait::async_trait]
@@ -45,6 +47,12 @@ macro_rules! operations {
             $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                 let bucket = OpenBucket::open(&files(&request)?, &*self.catalog, &request.input.bucket).await?;
                 Ok(S3Response::new($function(request, &bucket).await?))
+            })*
+
+            $(async fn $plain_name(&self, request: S3Request<$plain_input>) -> S3Result<S3Response<$plain_output>> {
+                let bucket = OpenBucket::open(&files(&request)?, &*self.catalog, &request.input.bucket).await?;
+                $plain_function(request, &bucket).await?;
+                Ok(S3Response::new(Default::default()))
             })*
 
             $(async fn $other_name(&self, request: S3Request<$other_input>) -> S3Result<S3Response<$other_output>> {
@@ -58,7 +66,6 @@ macro_rules! operations {
 operations! {
     on_bucket {
         put_object(PutObjectInput) -> PutObjectOutput = put::put_object;
-        delete_object(DeleteObjectInput) -> DeleteObjectOutput = delete::delete_object;
         delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput = delete::delete_objects;
         list_objects(ListObjectsInput) -> ListObjectsOutput = list::list_objects;
         list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output = list::list_objects_v2;
@@ -67,7 +74,6 @@ operations! {
         create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput = multipart::create;
         upload_part(UploadPartInput) -> UploadPartOutput = multipart::upload_part;
         list_parts(ListPartsInput) -> ListPartsOutput = multipart::list_parts;
-        abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput = multipart::abort;
         complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput = complete::complete;
         list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput = list_uploads::list_uploads;
         head_bucket(HeadBucketInput) -> HeadBucketOutput = buckets::head_bucket;
@@ -75,18 +81,22 @@ operations! {
         get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput = buckets::get_location;
         get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput = buckets::get_versioning;
         get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput = settings::get_cors;
+        get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput = settings::get_bucket_tags;
+        get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput = settings::get_object_tags;
+        get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput = acl::get_bucket_acl;
+        get_object_acl(GetObjectAclInput) -> GetObjectAclOutput = acl::get_object_acl;
+    }
+    without_output {
         put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput = settings::put_cors;
         delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput = settings::delete_cors;
-        get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput = settings::get_bucket_tags;
         put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput = settings::put_bucket_tags;
         delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput = settings::delete_bucket_tags;
-        get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput = settings::get_object_tags;
         put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput = settings::put_object_tags;
         delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput = settings::delete_object_tags;
-        get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput = acl::get_bucket_acl;
         put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput = acl::put_bucket_acl;
-        get_object_acl(GetObjectAclInput) -> GetObjectAclOutput = acl::get_object_acl;
         put_object_acl(PutObjectAclInput) -> PutObjectAclOutput = acl::put_object_acl;
+        delete_object(DeleteObjectInput) -> DeleteObjectOutput = delete::delete_object;
+        abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput = multipart::abort;
     }
     with_catalog {
         get_object(GetObjectInput) -> GetObjectOutput = get::get_object;

@@ -3,8 +3,8 @@
 use futures::{StreamExt, TryStreamExt};
 use s3s::S3Request;
 use s3s::dto::{
-    AbortMultipartUploadInput, AbortMultipartUploadOutput, CreateMultipartUploadInput, CreateMultipartUploadOutput,
-    ListPartsInput, ListPartsOutput, Part, StorageClass, UploadPartInput, UploadPartOutput,
+    AbortMultipartUploadInput, CreateMultipartUploadInput, CreateMultipartUploadOutput, ListPartsInput,
+    ListPartsOutput, Part, StorageClass, UploadPartInput, UploadPartOutput,
 };
 
 use super::output::{initiator, owner, page_size};
@@ -97,10 +97,7 @@ fn describe((number, part): &(i32, Object)) -> Part {
     with_checksum!(part.label.checksum.as_ref(), Part { part_number, size, e_tag, last_modified })
 }
 
-pub(super) async fn abort(
-    request: S3Request<AbortMultipartUploadInput>,
-    bucket: &OpenBucket,
-) -> Result<AbortMultipartUploadOutput> {
+pub(super) async fn abort(request: S3Request<AbortMultipartUploadInput>, bucket: &OpenBucket) -> Result<()> {
     let AbortMultipartUploadInput { key, upload_id, .. } = &request.input;
     let upload = if owns(&bucket.files.user, &bucket.root) {
         Upload::find(bucket, key, upload_id).await?
@@ -108,6 +105,5 @@ pub(super) async fn abort(
         Upload::open(bucket, key, upload_id).await?
     };
     upload.remove(&bucket.files).await?;
-    tidy(bucket).await?;
-    Ok(AbortMultipartUploadOutput::default())
+    tidy(bucket).await
 }

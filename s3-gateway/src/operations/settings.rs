@@ -38,21 +38,13 @@ pub(super) async fn get_cors(_: S3Request<GetBucketCorsInput>, bucket: &OpenBuck
     Ok(GetBucketCorsOutput { cors_rules: Some(rules) })
 }
 
-pub(super) async fn put_cors(
-    request: S3Request<PutBucketCorsInput>,
-    bucket: &OpenBucket,
-) -> Result<PutBucketCorsOutput> {
+pub(super) async fn put_cors(request: S3Request<PutBucketCorsInput>, bucket: &OpenBucket) -> Result<()> {
     Declared::of(&request)?.verify_document(&request)?;
-    set_on_bucket(bucket, CORS_XATTR, cors::encode(request.input.cors_configuration.cors_rules)?).await?;
-    Ok(PutBucketCorsOutput::default())
+    set_on_bucket(bucket, CORS_XATTR, cors::encode(request.input.cors_configuration.cors_rules)?).await
 }
 
-pub(super) async fn delete_cors(
-    _: S3Request<DeleteBucketCorsInput>,
-    bucket: &OpenBucket,
-) -> Result<DeleteBucketCorsOutput> {
-    set_on_bucket(bucket, CORS_XATTR, Bytes::new()).await?;
-    Ok(DeleteBucketCorsOutput::default())
+pub(super) async fn delete_cors(_: S3Request<DeleteBucketCorsInput>, bucket: &OpenBucket) -> Result<()> {
+    set_on_bucket(bucket, CORS_XATTR, Bytes::new()).await
 }
 
 pub(super) async fn get_bucket_tags(
@@ -66,21 +58,13 @@ pub(super) async fn get_bucket_tags(
     }
 }
 
-pub(super) async fn put_bucket_tags(
-    request: S3Request<PutBucketTaggingInput>,
-    bucket: &OpenBucket,
-) -> Result<PutBucketTaggingOutput> {
+pub(super) async fn put_bucket_tags(request: S3Request<PutBucketTaggingInput>, bucket: &OpenBucket) -> Result<()> {
     Declared::of(&request)?.verify_document(&request)?;
-    set_on_bucket(bucket, TAGS_XATTR, encode_tags(&request.input.tagging.tag_set, BUCKET_TAGS)?).await?;
-    Ok(PutBucketTaggingOutput::default())
+    set_on_bucket(bucket, TAGS_XATTR, encode_tags(&request.input.tagging.tag_set, BUCKET_TAGS)?).await
 }
 
-pub(super) async fn delete_bucket_tags(
-    _: S3Request<DeleteBucketTaggingInput>,
-    bucket: &OpenBucket,
-) -> Result<DeleteBucketTaggingOutput> {
-    set_on_bucket(bucket, TAGS_XATTR, Bytes::new()).await?;
-    Ok(DeleteBucketTaggingOutput::default())
+pub(super) async fn delete_bucket_tags(_: S3Request<DeleteBucketTaggingInput>, bucket: &OpenBucket) -> Result<()> {
+    set_on_bucket(bucket, TAGS_XATTR, Bytes::new()).await
 }
 
 pub(super) async fn get_object_tags(
@@ -92,19 +76,14 @@ pub(super) async fn get_object_tags(
     Ok(GetObjectTaggingOutput { tag_set: decode_tags(&metadata.tags), version_id: None })
 }
 
-pub(super) async fn put_object_tags(
-    request: S3Request<PutObjectTaggingInput>,
-    bucket: &OpenBucket,
-) -> Result<PutObjectTaggingOutput> {
+pub(super) async fn put_object_tags(request: S3Request<PutObjectTaggingInput>, bucket: &OpenBucket) -> Result<()> {
     Declared::of(&request)?.verify_document(&request)?;
-    set_object_tags(bucket, &request.input.key, encode_tags(&request.input.tagging.tag_set, OBJECT_TAGS)?).await?;
-    Ok(PutObjectTaggingOutput::default())
+    set_object_tags(bucket, &request.input.key, encode_tags(&request.input.tagging.tag_set, OBJECT_TAGS)?).await
 }
 
 pub(super) async fn delete_object_tags(
     request: S3Request<DeleteObjectTaggingInput>,
     bucket: &OpenBucket,
-) -> Result<DeleteObjectTaggingOutput> {
-    set_object_tags(bucket, &request.input.key, Bytes::new()).await?;
-    Ok(DeleteObjectTaggingOutput::default())
+) -> Result<()> {
+    set_object_tags(bucket, &request.input.key, Bytes::new()).await
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use cairn_client::serving::Serving;
+use cairn_client::api::Client;
 use hyper::Method;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
@@ -24,7 +24,7 @@ pub(crate) struct Routed(pub(crate) Arc<OnceLock<&'static str>>);
 /// Adds the [`Files`] of its access key to each request that it admits.
 #[derive(Clone)]
 pub(crate) struct Admission {
-    pub(crate) serving: Arc<Serving>,
+    pub(crate) client: Client,
     pub(crate) catalog: Arc<dyn Catalog>,
 }
 
@@ -57,7 +57,7 @@ impl Admission {
                 body.keep_document();
             }
         }
-        context.extensions_mut().insert(Files::new(self.serving.clone(), key));
+        context.extensions_mut().insert(Files::new(&self.client, key));
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_runtime::boxed;
 
 use super::files::Files;
 use super::permissions::{SEARCH, permits, require};
@@ -71,6 +72,7 @@ pub(crate) async fn is_reachable(files: &Files, mut directory: Attributes) -> Re
 }
 
 impl OpenBucket {
+    #[boxed]
     pub(crate) async fn open(files: &Files, catalog: &dyn Catalog, name: &str) -> Result<Self> {
         let root = find(files, catalog, name).await?.ok_or_else(no_such_bucket)?;
         if !is_reachable(files, root).await? {

@@ -3,11 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use cairn_client::api::OpenFile;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 
 use super::bucket::OpenBucket;
-use super::files::{Files, OpenFile};
+use super::files::Files;
 use super::key::Key;
 use super::label::{EXPLICIT, Label};
 use super::metadata::{HEADERS_XATTR, Metadata, TAGS_XATTR};
@@ -111,7 +112,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) async fn open(files: &Files, version: &Attributes) -> Result<Self> {
-        let file = if_present(files.open(version.inode).await)?.ok_or_else(contended)?;
+        let file = if_present(files.open(version.inode, false).await)?.ok_or_else(contended)?;
         Ok(Self { files: files.clone(), file, version: *version })
     }
 
@@ -129,8 +130,14 @@ impl Reader {
     }
 
     /// Makes another file share the blocks of a range.
-    pub(crate) async fn share_with(&self, target: &OpenFile, offset: u64, range: Range<u64>) -> Result<()> {
-        self.check(target.share(offset, &self.file, range).await?).await
+    pub(crate) async fn share_with(&self, target: &OpenFile, mut offset: u64, mut range: Range<u64>) -> Result<()> {
+        while !range.is_empty() {
+            match target.share(offset, (&self.file, range.start), range.end - range.start).await? {
+                0 => break,
+                done => (offset, range.start) = (offset + done, range.start + done),
+            }
+        }
+        self.check(range.is_empty()).await
     }
 
     /// Reads a range in order to hash it.

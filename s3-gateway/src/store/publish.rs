@@ -2,6 +2,7 @@
 //! conditional writers, on gateways or on mounts, only one succeeds.
 
 use bytes::Bytes;
+use cairn_client::api::OpenFile;
 use cairn_client::cluster::ClientError;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
@@ -11,7 +12,7 @@ use s3s::{S3Error, S3ErrorCode};
 
 use super::bucket::{OpenBucket, Trail};
 use super::conditions::{Conditions, precondition_failed};
-use super::files::{OpenFile, unchanged};
+use super::files::unchanged;
 use super::key::Key;
 use super::label::{EXPLICIT, IMPLICIT};
 use super::metadata::Metadata;
@@ -50,7 +51,7 @@ impl Destination<'_> {
         let mut bucket = self.bucket.clone();
         for _ in 0..ATTEMPTS {
             let trail = self.follow(&bucket).await?;
-            if let Some(file) = if_present(bucket.files.create_unnamed(trail.deepest().inode).await)? {
+            if let Some(file) = if_present(bucket.files.create_file(trail.deepest().inode).await)? {
                 return Ok(file);
             }
             bucket.refresh().await?;

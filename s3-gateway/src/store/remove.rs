@@ -34,12 +34,12 @@ async fn try_delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> 
     require_removal(files, directory, &entry).await?;
     let removed = if key.is_directory {
         // The data version of a directory changes with its entries, but the object that it stands for does not.
-        files.remove_directory(directory.inode, &key.name).await
+        files.remove_directory(directory.inode, key.name.clone()).await
     } else if !conditions.is_empty() || directory.mode & 0o1000 != 0 {
         files.remove(directory.inode, &key.name, &entry).await
     } else {
         // A file that is being written must not make an unconditional DELETE fail.
-        files.unlink(directory.inode, &key.name).await
+        files.unlink(directory.inode, key.name.clone()).await
     };
     match removed {
         Err(ClientError::Fs(FsError::NotEmpty)) => make_implicit(files, directory, &key.name, &entry).await?,
@@ -85,6 +85,6 @@ async fn prune_one(files: &Files, parent: &Attributes, name: &Name, directory: &
         return Ok(false);
     }
     require_removal(files, parent, directory).await?;
-    files.remove_if(parent.inode, name, Condition::Labeled(IMPLICIT)).await?;
+    files.remove_if(parent.inode, name.clone(), Condition::Labeled(IMPLICIT)).await?;
     Ok(true)
 }

@@ -4,12 +4,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use cairn_client::api::OpenFile;
 use cairn_proto::protocol::publication::Content;
 use cairn_proto::tunables::tunables;
 use futures::future::{Either, ready};
 use futures::{Stream, TryStreamExt};
 
-use super::files::OpenFile;
 use super::object::Reader;
 use crate::checksum::{Algorithm, Digester, Digests};
 use crate::failure::Result;
@@ -54,7 +54,7 @@ impl Staged {
             } else {
                 Either::Right(digester.update_apart(batch.clone()))
             };
-            file.write(offset, &std::mem::take(&mut batch)).await?;
+            write(&file, offset, &std::mem::take(&mut batch)).await?;
             offset += length as u64;
             (batch, length) = if length < PIECE_BYTES { (batch, 0) } else { next_batch(&mut body).await? };
             digester = hashing.await?;
@@ -79,6 +79,22 @@ impl Staged {
         }
         Ok(Self::Inline(data.into()))
     }
+}
+
+/// Writes consecutive pieces of data.
+async fn write(file: &OpenFile, mut offset: u64, mut pieces: &[Bytes]) -> Result<()> {
+    while let [first, rest @ ..] = pieces
+        && let Some(written) = file.try_write(offset, first)
+    {
+        (offset, pieces) = (offset + u64::from(written?), rest);
+    }
+    // A write that cannot be buffered becomes a block of its own, so the remaining pieces are written together.
+    let data = match pieces {
+        [] => return Ok(()),
+        [only] => only.clone(),
+        _ => pieces.concat().into(),
+    };
+    Ok(file.write(offset, data).await.map(drop)?)
 }
 
 /// Returns the next pieces and their length, which is less than [`PIECE_BYTES`] only if the stream has ended.

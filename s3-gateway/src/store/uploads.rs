@@ -4,6 +4,7 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use cairn_client::api::OpenFile;
 use cairn_client::cluster::ClientError;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
@@ -15,7 +16,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use s3s::{S3Error, s3_error};
 
 use super::bucket::OpenBucket;
-use super::files::{Files, OpenFile};
+use super::files::Files;
 use super::key::{UPLOADS_DIRECTORY, name};
 use super::metadata::Metadata;
 use super::object::Object;
@@ -88,7 +89,7 @@ pub(crate) async fn tidy(bucket: &OpenBucket) -> Result<()> {
     if let Some(directory) = uploads_directory(bucket).await?
         && bucket.files.is_empty(directory).await?
     {
-        match bucket.files.remove_directory(bucket.root.inode, &name(UPLOADS_DIRECTORY)?).await {
+        match bucket.files.remove_directory(bucket.root.inode, name(UPLOADS_DIRECTORY)?).await {
             Err(ClientError::Fs(FsError::NotEmpty | FsError::NotFound | FsError::Stale)) => {}
             removed => removed?,
         }
@@ -163,7 +164,7 @@ impl Upload {
     }
 
     pub(crate) async fn create_file(&self, files: &Files) -> Result<OpenFile> {
-        Ok(if_present(files.create_unnamed(self.directory.inode).await)?.ok_or_else(no_such_upload)?)
+        Ok(if_present(files.create_file(self.directory.inode).await)?.ok_or_else(no_such_upload)?)
     }
 
     /// Adds a part, or replaces the part with the same number.
@@ -190,10 +191,10 @@ impl Upload {
         let directory = self.directory.inode;
         for _ in 0..ATTEMPTS {
             let unlink = |entry: ScannedEntry| async move {
-                Ok(if_present(files.unlink(directory, &entry.name).await).map(drop)?)
+                Ok(if_present(files.unlink(directory, entry.name).await).map(drop)?)
             };
             entries(files, directory, Bytes::new()).try_for_each_concurrent(CALLS_AT_ONCE, unlink).await?;
-            match files.remove_directory(self.parent, &name(&self.id)?).await {
+            match files.remove_directory(self.parent, name(&self.id)?).await {
                 // Another part has arrived.
                 Err(ClientError::Fs(FsError::NotEmpty)) => {}
                 removed => return Ok(if_present(removed).map(drop)?),

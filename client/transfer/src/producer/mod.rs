@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_runtime::boxed;
 
 pub(crate) use self::plan::Data;
 use self::plan::{Plan, Planner};
@@ -18,6 +19,7 @@ use crate::tree::{Entry, Tree};
 use crate::window::Window;
 
 /// Passes all changes from `old` to `new` to a sink. Both trees must have the same top.
+#[boxed]
 pub(crate) async fn produce(old: Option<&Tree>, new: &Tree, data: Data, sink: &mut dyn Sink) -> Result<()> {
     let mut producer = Producer {
         planner: Planner { old: old.cloned(), new: new.clone(), data },

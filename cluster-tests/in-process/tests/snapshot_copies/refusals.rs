@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
+use cairn_client::api::Client;
 use cairn_in_process::memory_cluster::{caller, impatient, mount_under, name};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::admin::AdminRequest;
@@ -258,11 +259,11 @@ async fn a_manager_pulls_with_a_read_only_grant() {
     there.directory("/vault").await;
     there.cluster.grant("manager", "/vault", false, (0, u32::MAX)).await;
     there.cluster.administer(&AdminRequest::AppointManager { certificate: "manager".into() }).await.expect("appoint");
-    let user = mount_under(&site.cluster, "user", impatient(true)).await.filesystem;
+    let user = Client::of(mount_under(&site.cluster, "user", impatient(true)).await.filesystem);
     assert!(matches!(Directory::open(&user, Path::new("/")).await, Err(Error::NotRoot)));
 
-    let reader = mount_under(&site.cluster, "reader", impatient(true)).await.filesystem;
-    let manager = Manager(mount_under(&there.cluster, "manager", impatient(true)).await.filesystem);
+    let reader = Client::of(mount_under(&site.cluster, "reader", impatient(true)).await.filesystem);
+    let manager = Manager(Client::of(mount_under(&there.cluster, "manager", impatient(true)).await.filesystem));
     let (from, progress) = (Directory::open(&reader, Path::new("/")).await.expect("the root"), Progress::default());
     let root = Directory::open(&manager.0, Path::new("/")).await.expect("the root");
     let refused = send(&from, &old, &root, &manager, &progress).await.expect_err("the granted directory");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use cairn_client::api::Client;
 use cairn_client::filesystem::{CallerGroups, Filesystem};
 use cairn_in_process::memory_cluster::{MemoryCluster, caller, mount, name, read_write};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
@@ -22,13 +23,13 @@ use super::walk::Walked;
 pub(super) struct Site {
     pub(super) cluster: Arc<MemoryCluster>,
     pub(super) user: Arc<Filesystem>,
-    pub(super) copier: Arc<Filesystem>,
+    pub(super) copier: Client,
 }
 
 impl Site {
     pub(super) async fn start() -> Self {
         let cluster = MemoryCluster::start().await;
-        Self { user: mount(&cluster).await.filesystem, copier: mount(&cluster).await.filesystem, cluster }
+        Self { user: mount(&cluster).await.filesystem, copier: Client::of(mount(&cluster).await.filesystem), cluster }
     }
 
     pub(super) async fn directory(&self, path: &str) -> Directory {

@@ -1,0 +1,128 @@
+//! Reads and changes inodes and directory entries. The reads take leases, and are served from the cache if possible.
+
+use std::future::ready;
+
+use bytes::Bytes;
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use cairn_proto::posix_acl::AclKind;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode, XattrMode};
+use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
+
+use super::{Call, Client};
+use crate::cluster::ClientError;
+use crate::filesystem::CallerGroups;
+use crate::filesystem::usage::Space;
+
+/// Defines methods that run the method of the same name of the current `Filesystem`. The text names them in a timeout.
+macro_rules! forward {
+    ($($(#[$doc:meta])* $what:literal fn $name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
+        impl Client {
+            $($(#[$doc])*
+            pub fn $name(&self, $($argument: $kind),*) -> Call<$result> {
+                self.run($what, move |core, caller| async move { core.$name(caller, $($argument),*).await })
+            })*
+        }
+    };
+}
+
+forward! {
+    /// Returns the attributes of an inode, and the label that belongs to them.
+    "getxattr" fn label(inode: InodeId) -> (Attributes, Bytes);
+    /// Changes the attributes of an inode.
+    "setattr" fn set_attributes(inode: InodeId, changes: AttributeChanges) -> Attributes;
+    /// Returns the capacity and the free space, within the quotas that apply to an inode.
+    "statfs" fn space(inode: InodeId) -> Space;
+    /// Creates an inode with one name.
+    "mknod" fn make_node(parent: InodeId, name: Name, node: NewNode, mode: u32) -> Attributes;
+    /// Creates or replaces an entry together with its contents, in one step.
+    "publish" fn publish(publication: Publication) -> Attributes;
+    /// Gives a file another name.
+    "link" fn link(inode: InodeId, parent: InodeId, name: Name) -> Attributes;
+    /// Renames an entry atomically.
+    "rename" fn rename(from: (InodeId, Name), to: (InodeId, Name), mode: RenameMode) -> ();
+    /// Removes an entry that is not a directory.
+    "unlink" fn unlink(parent: InodeId, name: Name) -> ();
+    /// Removes an empty directory.
+    "rmdir" fn remove_directory(parent: InodeId, name: Name) -> ();
+    /// Removes a file or an empty directory if a condition holds.
+    "remove" fn remove_if(parent: InodeId, name: Name, condition: Condition) -> ();
+}
+
+impl Client {
+    /// Returns the attributes of an inode.
+    pub fn attributes(&self, inode: InodeId) -> Call<Attributes> {
+        match self.serving.core().try_attributes(inode) {
+            Some(known) => Box::pin(ready(Ok(known))),
+            None => self.run("stat", move |core, caller| async move { core.attributes(caller.request, inode).await }),
+        }
+    }
+
+    /// Returns the attributes of an entry.
+    pub fn lookup(&self, parent: InodeId, name: Name) -> Call<Attributes> {
+        match self.serving.core().try_lookup(parent, &name) {
+            Some(known) => Box::pin(ready(known)),
+            None => self.run("lookup", move |core, caller| async move { core.lookup(caller, parent, name).await }),
+        }
+    }
+
+    /// Returns the parent of a directory.
+    pub fn parent(&self, directory: InodeId) -> Call<InodeId> {
+        self.run("lookup", move |core, caller| async move { core.parent(caller.request, directory).await })
+    }
+
+    /// Returns up to `limit` entries from the name `from` on, and whether they are the last ones.
+    pub fn scan(&self, directory: InodeId, from: Bytes, limit: usize) -> Call<(Vec<ScannedEntry>, bool)> {
+        self.run("list", move |core, caller| async move { core.scan(caller, directory, from, limit as u32).await })
+    }
+
+    /// Fetches the label of a file, these attributes and its first extent together, unless the label is cached.
+    pub fn prefetch(&self, file: &Attributes, xattrs: &[&'static str]) -> Call<()> {
+        if !self.serving.core().lacks_label(file) {
+            return Box::pin(ready(Ok(())));
+        }
+        let (inode, xattrs) = (file.inode, xattrs.iter().map(|name| Bytes::from(*name)).collect());
+        self.run("getxattr", move |core, caller| async move {
+            core.prefetch_object(caller, inode, xattrs).await;
+            Ok(())
+        })
+    }
+
+    /// Returns the value of an extended attribute.
+    pub fn xattr(&self, inode: InodeId, name: &[u8]) -> Call<Bytes> {
+        if let Some(known) = self.serving.core().try_xattr(inode, name) {
+            return Box::pin(ready(known));
+        }
+        let name = Bytes::copy_from_slice(name);
+        self.run("getxattr", move |core, caller| async move { core.xattr(caller, inode, name).await })
+    }
+
+    /// Returns the names of the extended attributes, each followed by a zero byte.
+    pub fn xattr_names(&self, inode: InodeId) -> Call<Bytes> {
+        self.run("listxattr", move |core, caller| async move { core.xattr_names(caller, inode, caller.uid == 0).await })
+    }
+
+    /// Sets or removes an extended attribute, which may be an ACL. Removing an absent attribute succeeds.
+    pub fn set_xattr(&self, inode: InodeId, name: &[u8], value: Option<Bytes>) -> Call<()> {
+        let name = Bytes::copy_from_slice(name);
+        self.run("setxattr", move |core, caller| async move {
+            let groups = ready(CallerGroups { keeps_setgid: caller.keeps_suid_sgid, ..CallerGroups::default() });
+            let result = match (AclKind::of_xattr(&name), value) {
+                (Some(kind), value) => core.set_acl(caller, inode, kind, value, groups).await,
+                (None, Some(value)) => core.set_xattr(caller, inode, name, value, XattrMode::Any).await,
+                (None, None) => core.remove_xattr(caller, inode, name).await,
+            };
+            if matches!(result, Err(ClientError::Fs(FsError::NoAttribute))) { Ok(()) } else { result }
+        })
+    }
+
+    /// Makes all earlier changes durable. Fails if the session has ended.
+    pub fn sync(&self) -> Call<()> {
+        self.run("sync", |core, caller| async move {
+            core.sync_directory(caller).await?;
+            let session = core.backend().session();
+            if core.has_lost_its_session() { Err(ClientError::SessionFenced { session }) } else { Ok(()) }
+        })
+    }
+}

@@ -1,0 +1,91 @@
+//! Sends requests that take no lease, and whose results are not cached.
+
+use cairn_proto::ids::{InodeId, SessionId, SnapshotId};
+use cairn_proto::protocol::catalog::{GatewayReply, GatewayRequest};
+use cairn_proto::protocol::management::{ManageReply, ManageRequest};
+use cairn_proto::protocol::metadata::{MetadataRequest, Query, QueryResult};
+use cairn_proto::protocol::quotas::InodeUsage;
+use cairn_proto::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
+use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_proto::protocol::{FsError, Typed};
+use cairn_proto::typed;
+
+use super::{Call, Client};
+
+impl Client {
+    /// Performs a query in a snapshot, or in the present state.
+    pub fn query<T: 'static>(&self, snapshot: Option<SnapshotId>, query: Typed<Query, T>) -> Call<T> {
+        let result = self.query_untyped(snapshot, query.message);
+        Box::pin(async move { Ok(query.expected.of(result.await?)?) })
+    }
+
+    /// Works like [`Self::query`], but returns the result as it was received.
+    pub fn query_untyped(&self, snapshot: Option<SnapshotId>, query: Query) -> Call<QueryResult> {
+        self.run("query", move |core, caller| async move {
+            match snapshot {
+                Some(snapshot) => core.backend().query_at(caller.request, snapshot, query).await,
+                None => Ok(core.backend().query(caller.request, query, false).await?.result?),
+            }
+        })
+    }
+
+    /// Sends a request that needs the right to manage the granted directory. An error names it by `what`.
+    pub fn manage<T: 'static>(&self, what: &'static str, request: Typed<ManageRequest, T>) -> Call<T> {
+        let reply = self.manage_untyped(what, request.message);
+        Box::pin(async move { Ok(request.expected.of(reply.await?)?) })
+    }
+
+    fn manage_untyped(&self, what: &'static str, request: ManageRequest) -> Call<ManageReply> {
+        self.ask(what, |session| typed!(MetadataRequest::Manage { session, request }))
+    }
+
+    /// Sends a request about the catalog of access keys and buckets. An error names it by `what`.
+    pub fn use_catalog(&self, what: &'static str, request: GatewayRequest) -> Call<GatewayReply> {
+        self.ask(what, |session| typed!(MetadataRequest::Gateway { session, request }))
+    }
+
+    /// Returns the quota of an inode, and its usage.
+    pub fn usage(&self, inode: InodeId) -> Call<InodeUsage> {
+        self.ask("read a quota", move |session| typed!(MetadataRequest::Usage { session, inode }))
+    }
+
+    /// Returns the snapshots that show a directory, oldest first. The client's root also has those of its ancestors.
+    pub fn snapshots(&self, directory: InodeId) -> Call<Vec<VisibleSnapshot>> {
+        self.run("list snapshots", move |core, caller| async move {
+            core.snapshots().snapshots(caller.request, directory, None).await
+        })
+    }
+
+    /// Returns the snapshots of exactly this directory, oldest first.
+    pub fn own_snapshots(&self, directory: InodeId) -> Call<Vec<VisibleSnapshot>> {
+        self.run("list snapshots", move |core, caller| async move {
+            let session = core.backend().session();
+            let request = typed!(MetadataRequest::Snapshots { session, directory, of_ancestors: false, name: None });
+            core.backend().request(caller.request, "list snapshots", request).await
+        })
+    }
+
+    /// Returns a page of the differences between two snapshots.
+    pub fn snapshot_changes(&self, comparison: Comparison, from: ChangeCursor) -> Call<ChangePage> {
+        self.ask("compare snapshots", move |session| {
+            typed!(MetadataRequest::SnapshotChanges { session, comparison, from })
+        })
+    }
+
+    /// Returns the location of each inode that lies below `top` in a snapshot.
+    pub fn locate(&self, snapshot: SnapshotId, top: InodeId, inodes: Vec<InodeId>) -> Call<Vec<Option<Location>>> {
+        self.ask("find files in a snapshot", move |session| {
+            typed!(MetadataRequest::Locate { session, snapshot, top, inodes })
+        })
+    }
+
+    fn ask<T: Send + 'static>(
+        &self,
+        what: &'static str,
+        request: impl FnOnce(SessionId) -> Typed<MetadataRequest, Result<T, FsError>> + Send + 'static,
+    ) -> Call<T> {
+        self.run(what, move |core, caller| async move {
+            Ok(core.backend().request(caller.request, what, request(core.backend().session())).await??)
+        })
+    }
+}

@@ -93,7 +93,7 @@ fn secrets(arguments: &[String]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::token_source::tests::token;
+    use crate::setup::token_source::tests::token;
 
     fn line(arguments: &[&str]) -> CommandLine {
         CommandLine::new(["cairnctl"].iter().chain(arguments).map(OsString::from).collect())

@@ -175,8 +175,7 @@ pub(crate) enum ControlError {
     NotReady(Vec<Failure>),
     /// A process did not exit after SIGKILL.
     #[error(
-        "{name} (pid {pid}) has not exited after SIGKILL, because it is blocked in the kernel. See \
-        /proc/{pid}/stack."
+        "{name} (pid {pid}) has not exited after SIGKILL, because it is blocked in the kernel. See /proc/{pid}/stack."
     )]
     Unkillable {
         /// The server.
@@ -250,17 +249,6 @@ pub(crate) enum ControlError {
     /// The leader is too old to support the request.
     #[error("the leader {address} runs an older release, which cannot {what}: update the metadata servers first")]
     OldLeader {
-        /// The leader.
-        address: SocketAddr,
-        /// A description of the request.
-        what: &'static str,
-    },
-    /// The leader responded with the wrong type of message.
-    #[error(
-        "the leader {address} sent an unexpected response when asked to {what}: it runs a different version than \
-        this cairnctl"
-    )]
-    WrongResponse {
         /// The leader.
         address: SocketAddr,
         /// A description of the request.
@@ -478,6 +466,16 @@ pub(crate) enum ControlError {
 }
 
 impl ControlError {
+    /// Returns whether the leader has rejected the request for a reason that may pass.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Refused { error: ServiceError::Unavailable { .. }, .. })
+    }
+
+    /// Returns the error for a program or an operation that has failed.
+    pub(crate) fn failed(name: impl ToString, reason: impl ToString) -> Self {
+        Self::Failed { name: name.to_string(), reason: reason.to_string() }
+    }
+
     /// Returns the error for a file or directory that is unsuitable for the intended use.
     pub(crate) fn unusable(path: impl Into<PathBuf>, reason: impl Into<String>) -> Self {
         Self::Unusable { path: path.into(), reason: reason.into() }
@@ -495,6 +493,13 @@ pub(crate) struct Failure {
     pub(crate) log: Option<PathBuf>,
     /// The last lines of the log.
     pub(crate) last_lines: Vec<String>,
+}
+
+impl Failure {
+    /// Returns a failure that has no log.
+    pub(crate) fn new(name: &str, reason: impl ToString) -> Self {
+        Self { name: name.to_owned(), reason: reason.to_string(), log: None, last_lines: Vec::new() }
+    }
 }
 
 impl std::fmt::Display for Failure {

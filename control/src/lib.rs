@@ -3,69 +3,43 @@
 //!
 //! The crate is a library so that the manual pages can be generated from its command-line definition.
 
-mod admin_client;
-mod backup_output;
-mod cairn_mounts;
-mod certificates;
-mod chunk_requests;
-mod chunk_restart;
-mod cluster;
+mod access;
+mod admin;
+mod clients;
 mod command_line;
-mod connect;
-mod create;
-mod defrag;
+mod compat;
 mod dev;
-mod directories;
-mod disk_removal;
-mod drain;
 mod error;
-mod feature_level;
-mod fsck;
-mod grants;
-mod guest;
-mod identity_files;
-mod installation;
-mod join;
-mod join_mount;
-mod join_plan;
-mod known_names;
-mod leases;
-mod local_disks;
-mod locks;
-mod machine;
-mod may_stop;
-mod members;
-mod meta;
-mod metadata_group;
-mod node;
+mod files;
+mod health;
+mod nodes;
 mod output;
-mod pending;
-mod preflight;
-mod progress;
 mod quotas;
-mod repair;
-mod replicas;
 mod s3;
-mod server_address;
+mod setup;
 mod snapshots;
-mod status;
+mod storage;
 mod system;
 mod target;
-mod token_source;
-mod tokens;
-mod units;
-mod workers;
 
 use std::process::ExitCode;
 
 use cairn_proto::printable::PrintableLines;
+use cairn_runtime::boxed;
 use cairn_runtime::help_text::{examples, section};
 use clap::{CommandFactory, Parser, Subcommand};
+use futures::FutureExt;
 use rustix::fs::Mode;
 use rustix::process::umask;
 
+use crate::access::{certificates, grants, tokens};
+use crate::clients::{leases, locks};
 use crate::command_line::CommandLine;
 use crate::error::ControlError;
+use crate::health::{fsck, repair, status, workers};
+use crate::nodes::drain;
+use crate::setup::{cluster, join, token_source};
+use crate::storage::{defrag, feature_level, meta, replicas};
 
 /// Set up and administer clusters of the Cairn distributed file system.
 #[derive(Parser)]
@@ -125,7 +99,7 @@ enum Command {
     Repair(repair::RepairArguments),
     /// List, add, drain, replace and remove servers.
     #[command(subcommand)]
-    Node(node::NodeCommand),
+    Node(nodes::NodeCommand),
     /// Add, drain and remove the disks of chunk servers.
     #[command(subcommand)]
     Disk(drain::DiskCommand),
@@ -177,7 +151,7 @@ enum Command {
     #[command(after_help = examples(&[
         ("Check whether background work is failing or stuck", "cairnctl workers"),
     ]))]
-    Workers(workers::WorkersArguments),
+    Workers(target::Listing),
     /// List client sessions, or evict a client.
     #[command(subcommand)]
     Session(leases::SessionCommand),
@@ -222,7 +196,7 @@ pub fn run() -> anyhow::Result<ExitCode> {
     };
     restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(execute(arguments.command)));
+    let outcome = check_token(&line, &arguments.command).and_then(|()| runtime.block_on(execute(&arguments.command)));
     // A thread may still be blocked in a probe of an unresponsive mount, so do not wait for it.
     runtime.shutdown_background();
     match outcome {
@@ -253,31 +227,33 @@ fn check_token(line: &CommandLine, command: &Command) -> Result<(), ControlError
     }
 }
 
-async fn execute(command: Command) -> Result<ExitCode, ControlError> {
-    match command {
-        Command::Fsck(arguments) => return fsck::run(&arguments).await,
-        Command::Status(arguments) => return status::run(&arguments).await,
-        Command::Node(command) => return node::run(&command).await,
-        Command::Disk(command) => drain::run(&command).await,
-        Command::Repair(arguments) => repair::run(&arguments).await,
-        Command::Replicas(command) => replicas::run(&command).await,
-        Command::Snapshot(command) => snapshots::run(&command).await,
-        Command::Quota(command) => quotas::run(&command).await,
-        Command::S3(command) => s3::run(&command).await,
-        Command::Du(arguments) => quotas::du(&arguments).await,
-        Command::Defrag(arguments) => defrag::run(&arguments).await,
-        Command::Dev(command) => dev::run(command).await,
-        Command::Cluster(command) => cluster::run(command).await,
-        Command::Join(arguments) => join::run(&arguments).await,
-        Command::Token(command) => tokens::run(&command).await,
-        Command::Leases(arguments) => leases::show(&arguments).await,
-        Command::Locks(arguments) => locks::show(&arguments).await,
-        Command::Workers(arguments) => workers::run(&arguments).await,
-        Command::Session(command) => leases::run(&command).await,
-        Command::Grant(command) => grants::run(&command).await,
-        Command::Certificate(command) => certificates::run(&command).await,
-        Command::Meta(command) => meta::run(&command).await,
-        Command::FeatureLevel(arguments) => feature_level::run(&arguments).await,
-    }?;
-    Ok(ExitCode::SUCCESS)
+/// Runs a command. The futures of the commands are boxed, so that they do not add up to one very large future.
+#[boxed(?Send)]
+async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
+    let running = match command {
+        Command::Fsck(arguments) => return fsck::run(arguments).boxed_local().await,
+        Command::Status(arguments) => return status::run(arguments).boxed_local().await,
+        Command::Node(command) => return nodes::run(command).boxed_local().await,
+        Command::Disk(command) => drain::run(command).boxed_local(),
+        Command::Repair(arguments) => repair::run(arguments).boxed_local(),
+        Command::Replicas(command) => replicas::run(command).boxed_local(),
+        Command::Snapshot(command) => snapshots::run(command).boxed_local(),
+        Command::Quota(command) => quotas::run(command).boxed_local(),
+        Command::S3(command) => s3::run(command).boxed_local(),
+        Command::Du(arguments) => quotas::du(arguments).boxed_local(),
+        Command::Defrag(arguments) => defrag::run(arguments).boxed_local(),
+        Command::Dev(command) => dev::run(command).boxed_local(),
+        Command::Cluster(command) => cluster::run(command).boxed_local(),
+        Command::Join(arguments) => join::run(arguments).boxed_local(),
+        Command::Token(command) => tokens::run(command).boxed_local(),
+        Command::Leases(arguments) => leases::show(arguments).boxed_local(),
+        Command::Locks(arguments) => locks::show(arguments).boxed_local(),
+        Command::Workers(arguments) => workers::run(arguments).boxed_local(),
+        Command::Session(command) => leases::run(command).boxed_local(),
+        Command::Grant(command) => grants::run(command).boxed_local(),
+        Command::Certificate(command) => certificates::run(command).boxed_local(),
+        Command::Meta(command) => meta::run(command).boxed_local(),
+        Command::FeatureLevel(arguments) => feature_level::run(arguments).boxed_local(),
+    };
+    running.await.map(|()| ExitCode::SUCCESS)
 }

@@ -8,12 +8,12 @@ use cairn_proto::protocol::Role;
 use cairn_runtime::config;
 use clap::Args;
 
-use crate::admin_client::AdminClient;
-use crate::connect::connect;
+use crate::admin::AdminClient;
+use crate::admin::connect::connect;
 use crate::dev;
 use crate::error::ControlError;
-use crate::machine::only_config;
-use crate::units::CONFIG_DIRECTORY;
+use crate::files::locations::only_config;
+use crate::system::units::CONFIG_DIRECTORY;
 
 /// The options that select a cluster.
 #[derive(Args)]
@@ -27,6 +27,16 @@ pub(crate) struct Target {
     /// [default: none]
     #[arg(long, value_name = "DIR", help_heading = "Cluster selection")]
     data: Option<PathBuf>,
+}
+
+/// The options of a command that only lists something.
+#[derive(Args)]
+pub(crate) struct Listing {
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// Print the output as JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 /// Formats the option that selected the cluster as the user gave it, quoted for a shell.
@@ -60,8 +70,7 @@ pub(crate) fn own_administrator() -> Result<PathBuf, ControlError> {
     only_config(
         Path::new(CONFIG_DIRECTORY),
         Role::Admin,
-        "--config FILE, or the directory of a local cluster with --data \
-        DIR",
+        "--config FILE, or the directory of a local cluster with --data DIR",
     )
 }
 

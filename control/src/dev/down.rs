@@ -9,13 +9,11 @@ use super::process::{self, STOP_TIMEOUT};
 use super::settings::Settings;
 use crate::error::ControlError;
 use crate::output;
-use crate::progress::Progress;
+use crate::output::progress::Progress;
 
 /// Unmounts and stops the cluster in `data`.
 pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
-    let layout = Layout::open(data)?;
-    let _lock = layout.lock()?;
-    let settings = Settings::load(&layout)?;
+    let (layout, _lock, settings) = Settings::lock(data)?;
     let mut progress = Progress::new();
     if let Some(gateway) = &settings.gateway {
         stop(&layout, &mut progress, "S3 gateway", std::slice::from_ref(&gateway.name))?;
@@ -31,9 +29,7 @@ pub(crate) fn down(data: &Path) -> Result<(), ControlError> {
     }
     let mounts: Vec<String> = settings.mount.iter().map(|mount| mount.name.clone()).collect();
     stop(&layout, &mut progress, "mounts", &mounts)?;
-    let metadata = settings.metadata.iter().map(|server| server.name.clone());
-    let servers: Vec<String> = metadata.chain(settings.chunk.iter().map(|server| server.name.clone())).collect();
-    stop(&layout, &mut progress, "servers", &servers)?;
+    stop(&layout, &mut progress, "servers", &settings.server_names())?;
     progress.finish();
     output::line(format!("stopped the cluster; its data remains in {}", layout.dir().display()));
     Ok(())

@@ -8,14 +8,15 @@ use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::catalog::{CatalogRequest, Credentials, KeyUser};
+use cairn_proto::typed;
 use cairn_runtime::durable_file::{self, Access};
 
 use super::layout::Layout;
-use super::process::{self, failure, program, running};
+use super::process::{self, failure, running};
 use super::settings::ServerEntry;
-use crate::admin_client::AdminClient;
+use crate::admin::{AdminClient, catalog};
 use crate::error::ControlError;
-use crate::s3::requests;
+use crate::system::programs::program;
 
 const WHAT: &str = "set up the S3 gateway";
 /// The name of the local user's access key.
@@ -32,10 +33,10 @@ pub(super) async fn start(
     client: &AdminClient,
 ) -> Result<String, ControlError> {
     let Credentials { id, secret } = provide_key(layout, gateway, client).await?;
-    if !requests::summary(client).await?.certificates.contains(&gateway.name) {
+    if !catalog::summary(client).await?.certificates.contains(&gateway.name) {
         let (certificate, folder, users) = (gateway.name.clone(), Some(b"/".to_vec()), Grant::ALL.users);
-        client.execute(WHAT, &AdminRequest::Grant { certificate, folder, read_only: false, users }).await?;
-        requests::execute(client, WHAT, CatalogRequest::AppointGateway(gateway.name.clone())).await?;
+        client.request(WHAT, &typed!(AdminRequest::Grant { certificate, folder, read_only: false, users })).await?;
+        client.request(WHAT, &typed!(CatalogRequest::AppointGateway(gateway.name.clone()))).await?;
     }
     if running(layout, &gateway.name).is_none() {
         process::start(layout, &gateway.name, &program("cairn-s3")?, &[])?;
@@ -71,7 +72,7 @@ async fn provide_key(
     let text = durable_file::read_to_string(&file).unwrap_or_default();
     let value =
         |name: &str| text.lines().find_map(|line| line.strip_prefix(&format!("export {name}="))).map(str::to_owned);
-    let existing = requests::keys(client, WHAT).await?.into_iter().find(|key| key.name == KEY);
+    let existing = catalog::keys(client, WHAT).await?.into_iter().find(|key| key.name == KEY);
     if let Some(existing) = existing {
         match value("AWS_ACCESS_KEY_ID").zip(value("AWS_SECRET_ACCESS_KEY")) {
             Some((id, secret)) if id == existing.id => return Ok(Credentials { id, secret }),
@@ -98,7 +99,8 @@ async fn provide_key(
     // The root directory of a new cluster belongs to root, so a key of another user could create no bucket.
     let user = KeyUser { uid: 0, gid: 0, groups: Vec::new(), read_only: false };
     let (name, folder) = (KEY.to_owned(), b"/".to_vec());
-    requests::execute(client, WHAT, CatalogRequest::CreateKey { name, credentials: credentials.clone(), user, folder })
+    client
+        .request(WHAT, &typed!(CatalogRequest::CreateKey { name, credentials: credentials.clone(), user, folder }))
         .await?;
     Ok(credentials)
 }

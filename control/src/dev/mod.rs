@@ -14,17 +14,14 @@ mod settings;
 mod status;
 mod up;
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use self::layout::Layout;
-pub(crate) use self::process::program;
-use self::settings::{RequestedSettings, Settings, Sizes};
-use crate::admin_client::AdminClient;
-use crate::connect::connect;
+use self::settings::{RequestedSettings, Settings};
+use crate::admin::AdminClient;
 use crate::error::ControlError;
 
 /// `cairnctl dev …`
@@ -55,19 +52,8 @@ pub(crate) enum DevCommand {
         /// again.
         #[arg(long)]
         s3: bool,
-        /// The number of metadata servers in a new cluster: 1, 3 or 5 [default: 3]
-        #[arg(long, value_name = "N", help_heading = "New cluster")]
-        meta: Option<u64>,
-        /// The number of chunk servers in a new cluster [default: 3]
-        #[arg(long, value_name = "N", help_heading = "New cluster")]
-        chunk: Option<u64>,
-        /// The replication factor of a new cluster [default: 3, or the number of chunk servers if that is lower]
-        #[arg(long, value_name = "R", help_heading = "New cluster")]
-        replicas: Option<u64>,
-        /// The address on which the servers of a new cluster listen. Set this option to let clients on other machines
-        /// connect [default: a loopback address]
-        #[arg(long, value_name = "IP", help_heading = "New cluster")]
-        address: Option<IpAddr>,
+        #[command(flatten)]
+        requested: RequestedSettings,
     },
     /// Mount a running local cluster at an additional mount point.
     #[command(after_help = examples(&[
@@ -118,16 +104,13 @@ pub(crate) struct DataDirectory {
 }
 
 /// Runs a `dev` command.
-pub(crate) async fn run(command: DevCommand) -> Result<(), ControlError> {
+pub(crate) async fn run(command: &DevCommand) -> Result<(), ControlError> {
     match command {
-        DevCommand::Up { data, mount, s3, meta, chunk, replicas, address } => {
-            let sizes = Sizes { meta, chunk, replicas };
-            up::up(&data.data, mount.as_deref(), s3, RequestedSettings { sizes, address }).await
-        }
-        DevCommand::Mount { data, mount } => up::mount(&data.data, &mount).await,
-        DevCommand::Status { data, json } => status::status(&data.data, json).await,
+        DevCommand::Up { data, mount, s3, requested } => up::up(&data.data, mount.as_deref(), *s3, *requested).await,
+        DevCommand::Mount { data, mount } => up::mount(&data.data, mount).await,
+        DevCommand::Status { data, json } => status::status(&data.data, *json).await,
         DevCommand::Down { data } => down::down(&data.data),
-        DevCommand::Replace { data, name } => replace::replace(&data.data, &name).await,
+        DevCommand::Replace { data, name } => replace::replace(&data.data, name).await,
     }
 }
 
@@ -135,21 +118,15 @@ pub(crate) async fn run(command: DevCommand) -> Result<(), ControlError> {
 pub(crate) fn administrator(data: &std::path::Path) -> Result<AdminClient, ControlError> {
     let layout = Layout::open(data)?;
     let settings = Settings::load(&layout)?;
-    admin_client(&layout, &settings)
+    servers::admin_client(&layout, &settings)
 }
 
 /// Stops a server that was removed from the local cluster in `data`, and ensures that the server is not started again.
 /// The server's data directory is kept.
 pub(crate) fn forget_server(data: &std::path::Path, name: &str) -> Result<(), ControlError> {
-    let layout = Layout::open(data)?;
-    let _lock = layout.lock()?;
-    let mut settings = Settings::load(&layout)?;
+    let (layout, _lock, mut settings) = Settings::lock(data)?;
     settings.chunk.retain(|server| server.name != name);
     settings.metadata.retain(|server| server.name != name);
     settings.save(&layout)?;
     process::stop(&layout, &[name.to_owned()], process::STOP_TIMEOUT).map(drop)
-}
-
-fn admin_client(layout: &Layout, settings: &Settings) -> Result<AdminClient, ControlError> {
-    connect(&servers::identity(layout, servers::ADMIN), settings.metadata_addresses())
 }

@@ -1,15 +1,14 @@
 //! Manages mount points: detects FUSE mounts, cleans up after a killed client, and unmounts within a time limit. Every
 //! probe of a mount has a timeout, because a client whose servers are down is slow to respond.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use cairn_runtime::mount_table::{self, Mount};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
@@ -74,38 +73,11 @@ pub(crate) fn prepare(path: &Path) -> Result<(), ControlError> {
 
 /// Returns whether a FUSE file system is mounted on exactly this path, without accessing the mount.
 pub(crate) fn is_mounted(path: &Path) -> bool {
-    fs::read("/proc/self/mountinfo").is_ok_and(|table| table_has(&table, path))
+    mount_table::all().is_ok_and(|table| table_has(&table, path))
 }
 
-/// Looks for a FUSE mount in the text of `/proc/self/mountinfo` (format: proc(5)).
-fn table_has(table: &[u8], path: &Path) -> bool {
-    table.split(|byte| *byte == b'\n').any(|line| {
-        let mut fields = line.split(|byte| *byte == b' ');
-        let point = fields.nth(4).map(unescape);
-        let kind = fields.skip_while(|field| *field != b"-").nth(1);
-        point.as_deref() == Some(path) && kind.is_some_and(|kind| kind.starts_with(b"fuse"))
-    })
-}
-
-/// Decodes a field of mountinfo, which escapes space, tab, newline and backslash as three octal digits.
-fn unescape(field: &[u8]) -> PathBuf {
-    let mut bytes = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((first, tail)) = rest.split_first() {
-        let octal = (*first == b'\\').then(|| tail.get(..3)).flatten();
-        let value = octal.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        match value {
-            Some(value) => {
-                bytes.push(value);
-                rest = &tail[3..];
-            }
-            None => {
-                bytes.push(*first);
-                rest = tail;
-            }
-        }
-    }
-    PathBuf::from(OsString::from_vec(bytes))
+fn table_has(table: &[Mount], path: &Path) -> bool {
+    table.iter().any(|mount| mount.path == path && mount.kind.starts_with("fuse"))
 }
 
 /// The result of calling stat on a mount.
@@ -120,16 +92,12 @@ pub(crate) enum Probe {
 }
 
 /// Requests the attributes of a mount's root directory from the client, and waits at most [`PROBE_TIMEOUT`]. A plain
-/// stat would not be enough, because the kernel can serve cached attributes after the client has died. If the call
-/// hangs, the thread that made the call is abandoned.
+/// stat would not be enough, because the kernel can serve cached attributes after the client has died.
 pub(crate) fn probe(path: &Path) -> Probe {
-    let (sender, receiver) = mpsc::channel();
-    let path = path.to_owned();
-    let probe = move || statx(CWD, &path, AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS).map(|_| ());
-    std::thread::spawn(move || sender.send(probe()));
-    match receiver.recv_timeout(PROBE_TIMEOUT) {
-        Ok(Ok(())) => Probe::Alive,
-        Ok(Err(Errno::NOTCONN)) => Probe::Dead,
+    let stat = |path: &Path| statx(CWD, path, AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS).map(drop);
+    match within(PROBE_TIMEOUT, path, stat) {
+        Some(Ok(())) => Probe::Alive,
+        Some(Err(Errno::NOTCONN)) => Probe::Dead,
         _ => Probe::Unresponsive,
     }
 }
@@ -141,7 +109,7 @@ pub(crate) fn unmount_bounded(path: &Path) -> Result<Unmounted, ControlError> {
     }
     let start = Instant::now();
     let why = loop {
-        match try_unmount(path, UNMOUNT_TIMEOUT) {
+        match within(UNMOUNT_TIMEOUT, path, |path| unmount_once(path, UnmountFlags::NOFOLLOW)) {
             Some(Ok(())) => return Ok(Unmounted::Cleanly),
             Some(Err(_)) if !is_mounted(path) => return Ok(Unmounted::Cleanly),
             Some(Err(reason)) if start.elapsed() > BUSY_TIMEOUT => break format!("{reason}{}", users(path)),
@@ -153,14 +121,11 @@ pub(crate) fn unmount_bounded(path: &Path) -> Result<Unmounted, ControlError> {
     Ok(Unmounted::Lazily(why))
 }
 
-/// Makes one unmount attempt on a separate thread. Returns `None` if the attempt times out.
-fn try_unmount(path: &Path, wait: Duration) -> Option<Result<(), String>> {
-    let (sender, receiver) = mpsc::channel();
-    let path = path.to_owned();
-    std::thread::spawn(move || {
-        sender.send(unmount_once(&path, UnmountFlags::NOFOLLOW).map_err(|error| error.to_string()))
-    });
-    receiver.recv_timeout(wait).ok()
+/// Makes a call that may hang on a separate thread. If it times out, abandons the thread and returns `None`.
+fn within<T: Send + 'static>(timeout: Duration, path: &Path, call: fn(&Path) -> T) -> Option<T> {
+    let ((sender, receiver), path) = (mpsc::channel(), path.to_owned());
+    std::thread::spawn(move || sender.send(call(&path)).is_ok());
+    receiver.recv_timeout(timeout).ok()
 }
 
 /// Detaches a mount immediately, even if it is in use.
@@ -211,6 +176,7 @@ mod tests {
         let table = b"36 35 98:0 / /mnt/a\\040b rw,noatime master:1 - fuse.cairn cairn rw\n\
                       37 35 98:0 / /mnt/c rw - ext4 /dev/root rw\n\
                       38 35 98:0 / /mnt/d rw shared:7 - fuse x rw\n";
+        let table = &mount_table::parse(table);
         assert!(table_has(table, Path::new("/mnt/a b")));
         assert!(table_has(table, Path::new("/mnt/d")));
         assert!(!table_has(table, Path::new("/mnt/c")), "not FUSE");

@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -26,13 +26,6 @@ const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 const LAST_LINES: usize = 12;
 /// The number of bytes that are read from the end of a log file to find its last lines.
 const LAST_BYTES: u64 = 16 << 10;
-
-/// Returns the path of a Cairn binary in the same directory as the running executable.
-pub(crate) fn program(name: &str) -> Result<PathBuf, ControlError> {
-    let own = std::env::current_exe().doing("find", "/proc/self/exe")?;
-    let path = own.with_file_name(name);
-    if path.is_file() { Ok(path) } else { Err(ControlError::NoProgram { path }) }
-}
 
 /// Raises the soft limit on open files to the hard limit. Child processes inherit the raised limit.
 pub(crate) fn raise_file_limit() {

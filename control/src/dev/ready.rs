@@ -9,7 +9,7 @@ use super::layout::Layout;
 use super::mount_point::{Probe, is_mounted, probe};
 use super::process::{failure, running};
 use super::settings::{MountEntry, Settings};
-use crate::admin_client::AdminClient;
+use crate::admin::AdminClient;
 use crate::error::{ControlError, Failure};
 
 /// The time that a cluster has to elect a leader, register its chunk servers and create its partition table.
@@ -48,7 +48,7 @@ pub(crate) async fn cluster(
         }
         if start.elapsed() > CLUSTER_TIMEOUT {
             let late = waiting_for.into_iter().map(|(name, reason)| match name.as_str() {
-                "the cluster" => Failure { name, reason, log: None, last_lines: Vec::new() },
+                "the cluster" => Failure::new(&name, reason),
                 server => failure(layout, server, format!("{reason} within {}s", CLUSTER_TIMEOUT.as_secs())),
             });
             return Err(ControlError::NotReady(failures.into_iter().chain(late).collect()));
@@ -59,17 +59,11 @@ pub(crate) async fn cluster(
 
 /// Returns the servers that are not running, each with the end of its log.
 fn exited_servers(layout: &Layout, settings: &Settings, lost: &[Failure]) -> Vec<Failure> {
-    let metadata = settings.metadata.iter().map(|server| &server.name);
-    metadata
-        .chain(settings.chunk.iter().map(|server| &server.name))
-        .filter_map(|name| match lost.iter().find(|failure| failure.name == *name) {
-            Some(known) => {
-                Some(Failure { name: name.clone(), reason: known.reason.clone(), log: None, last_lines: Vec::new() })
-            }
-            None if running(layout, name).is_none() => Some(failure(layout, name, "exited during startup".to_owned())),
-            None => None,
-        })
-        .collect()
+    let exited = |name: &String| match lost.iter().find(|failure| failure.name == *name) {
+        Some(known) => Some(Failure::new(name, &known.reason)),
+        None => running(layout, name).is_none().then(|| failure(layout, name, "exited during startup".to_owned())),
+    };
+    settings.server_names().iter().filter_map(exited).collect()
 }
 
 /// Returns what the cluster is still waiting for: servers that the leader does not see yet, or the partition table.

@@ -2,29 +2,25 @@
 //! nothing, so the directory must already be empty.
 
 use std::path::Path;
-use std::time::Duration;
 
-use cairn_proto::ids::{Incarnation, MetadataNodeId};
-use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::ids::Incarnation;
 
-use super::layout::{Layout, is_empty};
-use super::process::{program, raise_file_limit, running};
+use super::layout::is_empty;
+use super::process::{raise_file_limit, running};
+use super::ready;
+use super::servers::{self, admin_client};
 use super::settings::Settings;
 use super::up::start_server;
-use super::{admin_client, ready, servers};
+use crate::admin::{STATUS_TIMEOUT, membership};
 use crate::error::ControlError;
-use crate::members::Members;
-use crate::metadata_group;
+use crate::files::members;
 use crate::output;
-use crate::progress::Progress;
-
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::output::progress::Progress;
+use crate::system::programs::program;
 
 /// Replaces the lost metadata server that has this name with a new, empty server.
 pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError> {
-    let layout = Layout::open(data)?;
-    let _lock = layout.lock()?;
-    let mut settings = Settings::load(&layout)?;
+    let (layout, _lock, mut settings) = Settings::lock(data)?;
     let Some(index) = settings.metadata.iter().position(|server| server.name == name) else {
         let known = settings.metadata.iter().map(|server| server.name.as_str()).collect::<Vec<_>>().join(", ");
         return Err(ControlError::NoSuchServer { name: name.to_owned(), known });
@@ -36,11 +32,7 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
     progress.step(format!("looking for {name} in the group"));
     let client = admin_client(&layout, &settings)?;
     let (leader, status) = client.status(STATUS_TIMEOUT).await?;
-    let Some(lost) = status.metadata.iter().map(|seen| &seen.member).find(|member| member.name == name) else {
-        let known = status.metadata.iter().map(|seen| seen.member.name.as_str()).collect::<Vec<_>>().join(", ");
-        return Err(ControlError::NoSuchServer { name: name.to_owned(), known });
-    };
-    let lost = lost.node;
+    let lost = membership::member_of(&status, name)?;
     let directory = layout.data(name);
     if is_empty(&directory)? {
         let node = client.allocate(leader).await?;
@@ -49,20 +41,18 @@ pub(crate) async fn replace(data: &Path, name: &str) -> Result<(), ControlError>
         (entry.node, entry.incarnation) = (node.0, Incarnation::random());
         // Save the node ID first, so that an interrupted command resumes with the same ID.
         settings.save(&layout)?;
-        Members { member: Vec::new() }.write(&layout.no_members())?;
-        let cluster = settings.cluster.to_string();
-        servers::format(&layout, &settings.metadata[index], &cluster, &layout.no_members())?;
+        members::write(&layout.no_members(), [])?;
+        servers::format(&layout, &settings.metadata[index], settings.cluster, &layout.no_members())?;
     } else if settings.metadata[index].node == lost.0 {
         return Err(ControlError::DirectoryInUse { name: name.to_owned(), path: directory });
     }
-    let entry = settings.metadata[index].clone();
-    let node = MetadataNodeId(entry.node);
+    let new = settings.metadata[index].member();
+    let node = new.node;
     raise_file_limit();
-    start_server(&layout, name, entry.address, &program("cairn-meta")?)?;
+    start_server(&layout, name, new.address, &program("cairn-meta")?)?;
 
     progress.step(format!("replacing node {lost} with node {node} as a voting member"));
-    let new = MetadataMember { node, incarnation: entry.incarnation, name: name.to_owned(), address: entry.address };
-    metadata_group::replace(&client, lost, new).await?;
+    membership::replace(&client, lost, new).await?;
     let failures = ready::cluster(&layout, &settings, &client, Vec::new()).await?;
     progress.finish();
     if !failures.is_empty() {

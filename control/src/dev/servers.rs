@@ -2,21 +2,21 @@
 //! cluster need before they start. Every step is idempotent.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 
 use cairn_net::identity::ClusterAuthority;
+use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config::{IdentityFiles, NodeConfig};
 use cairn_runtime::durable_file;
 
 use super::layout::{Layout, is_empty};
-use super::process::program;
 use super::settings::{MetadataEntry, Settings};
+use crate::admin::AdminClient;
+use crate::admin::connect::connect;
 use crate::error::ControlError;
-use crate::identity_files::identity_config;
-use crate::members::{Member, Members};
+use crate::files::identity_files::identity_config;
+use crate::files::members;
 
 /// Name of the administrator's identity in a local cluster.
 pub(crate) const ADMIN: &str = "admin";
@@ -36,24 +36,26 @@ pub(crate) enum DirectoryState {
 /// Creates the identities and configuration files of all processes.
 pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), ControlError> {
     let authority = authority(layout, settings)?;
-    let issue = |role, name: &str| issue_once(layout, &authority, role, name);
-    let mut written = vec![base(layout, settings, ADMIN, None)];
-    issue(Role::Admin, ADMIN)?;
-    for server in &settings.metadata {
-        issue(Role::Metadata, &server.name)?;
-        written.push(server_config(layout, settings, &server.name, server.address, server.metrics));
-    }
-    for server in &settings.chunk {
-        issue(Role::Chunk, &server.name)?;
-        written.push(server_config(layout, settings, &server.name, server.address, server.metrics));
+    let configure = |role, name: &str, metrics| -> Result<NodeConfig, ControlError> {
+        let identity = identity(layout, name);
+        if !(identity.certificate.exists() && identity.key.exists()) {
+            authority.issue(role, name)?.write(&identity.certificate, &identity.key)?;
+        }
+        Ok(NodeConfig { metrics, identity, ..identity_config(name, &settings.metadata_addresses()) })
+    };
+    let mut written = vec![configure(Role::Admin, ADMIN, None)?];
+    let metadata =
+        settings.metadata.iter().map(|server| (Role::Metadata, &server.name, server.address, server.metrics));
+    let chunk = settings.chunk.iter().map(|server| (Role::Chunk, &server.name, server.address, server.metrics));
+    for (role, name, address, metrics) in metadata.chain(chunk) {
+        let (data, listen, replicas) = (Some(layout.data(name)), Some(address), settings.replicas);
+        written.push(NodeConfig { data, listen, replicas, ..configure(role, name, Some(metrics))? });
     }
     for mount in &settings.mount {
-        issue(Role::Mount, &mount.name)?;
-        written.push(base(layout, settings, &mount.name, Some(mount.metrics)));
+        written.push(configure(Role::Mount, &mount.name, Some(mount.metrics))?);
     }
     if let Some(gateway) = &settings.gateway {
-        issue(Role::Mount, &gateway.name)?;
-        let config = base(layout, settings, &gateway.name, Some(gateway.metrics));
+        let config = configure(Role::Mount, &gateway.name, Some(gateway.metrics))?;
         written.push(NodeConfig { listen: Some(gateway.address), ..config });
     }
     for config in written {
@@ -67,8 +69,13 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
     Ok(())
 }
 
+/// Returns an admin client for the cluster.
+pub(crate) fn admin_client(layout: &Layout, settings: &Settings) -> Result<AdminClient, ControlError> {
+    connect(&identity(layout, ADMIN), settings.metadata_addresses())
+}
+
 /// Returns the paths of a process's identity files.
-pub(crate) fn identity(layout: &Layout, name: &str) -> IdentityFiles {
+fn identity(layout: &Layout, name: &str) -> IdentityFiles {
     let pki = layout.pki();
     IdentityFiles {
         ca: pki.join("ca.pem"),
@@ -90,46 +97,16 @@ fn authority(layout: &Layout, settings: &Settings) -> Result<ClusterAuthority, C
     Ok(authority)
 }
 
-fn issue_once(layout: &Layout, authority: &ClusterAuthority, role: Role, name: &str) -> Result<(), ControlError> {
-    let files = identity(layout, name);
-    if !(files.certificate.exists() && files.key.exists()) {
-        authority.issue(role, name)?.write(&files.certificate, &files.key)?;
-    }
-    Ok(())
-}
-
-fn base(layout: &Layout, settings: &Settings, name: &str, metrics: Option<SocketAddr>) -> NodeConfig {
-    let config = identity_config(name, &settings.metadata_addresses());
-    NodeConfig { metrics, identity: identity(layout, name), ..config }
-}
-
-fn server_config(
-    layout: &Layout,
-    settings: &Settings,
-    name: &str,
-    address: SocketAddr,
-    metrics: SocketAddr,
-) -> NodeConfig {
-    NodeConfig {
-        data: Some(layout.data(name)),
-        listen: Some(address),
-        replicas: settings.replicas,
-        ..base(layout, settings, name, Some(metrics))
-    }
-}
-
 /// Formats the metadata directories that have never been formatted. Returns for each server whether it can start.
 pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec<DirectoryState>, ControlError> {
     if settings.metadata.iter().any(|server| !server.formatted) {
-        let member = settings.metadata.iter().map(|m| Member::new(m.node, m.incarnation, &m.name, m.address));
-        Members { member: member.collect() }.write(&layout.members())?;
+        members::write(&layout.members(), settings.metadata.iter().map(MetadataEntry::member))?;
     }
-    let cluster = settings.cluster.to_string();
     let mut directories = Vec::with_capacity(settings.metadata.len());
     for server in &mut settings.metadata {
         let data = layout.data(&server.name);
         if !server.formatted && !data.join(FORMATTED_FILE).exists() {
-            format(layout, server, &cluster, &layout.members())?;
+            format(layout, server, settings.cluster, &layout.members())?;
         }
         directories.push(if is_empty(&data)? { DirectoryState::Wiped } else { DirectoryState::Ready });
         server.formatted = true;
@@ -142,21 +119,12 @@ pub(crate) fn format_new(layout: &Layout, settings: &mut Settings) -> Result<Vec
 pub(crate) fn format(
     layout: &Layout,
     server: &MetadataEntry,
-    cluster: &str,
-    members: &Path,
+    cluster: ClusterId,
+    list: &Path,
 ) -> Result<(), ControlError> {
-    let program = program("cairn-meta")?;
-    let output = Command::new(&program)
-        .arg("format")
-        .arg("--config")
-        .arg(layout.config(&server.name))
-        .args(["--node-id", &server.node.to_string()])
-        .args(["--incarnation", &server.incarnation.to_string()])
-        .args(["--cluster", cluster])
-        .arg("--members")
-        .arg(members)
-        .output()
-        .map_err(|source| ControlError::Spawn { name: server.name.clone(), program, source })?;
+    let mut command = members::format_command(&layout.config(&server.name), list, &server.member(), cluster)?;
+    let (name, program) = (server.name.clone(), command.get_program().into());
+    let output = command.output().map_err(|source| ControlError::Spawn { name, program, source })?;
     let formatted = layout.data(&server.name).join(FORMATTED_FILE);
     if output.status.success() && formatted.exists() {
         return Ok(());

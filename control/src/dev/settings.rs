@@ -5,34 +5,35 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use cairn_proto::ids::{ClusterId, Incarnation};
+use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId};
+use cairn_proto::protocol::admin::MetadataMember;
+use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::layout::Layout;
+use super::layout::{Layout, LayoutLock};
 use super::ports::{free_addresses, random_host};
 use crate::error::{ControlError, FileContext};
 
 /// The maximum number of chunk servers in a local cluster.
 const MAX_CHUNK_SERVERS: u64 = 64;
 
-/// The sizes given on the command line. `None` selects the existing value or, for a new cluster, the default.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sizes {
-    /// The number of metadata servers.
-    pub(crate) meta: Option<u64>,
-    /// The number of chunk servers.
-    pub(crate) chunk: Option<u64>,
-    /// The replication factor.
-    pub(crate) replicas: Option<u64>,
-}
-
-/// The settings requested for a new cluster.
-#[derive(Clone, Copy, Debug, Default)]
+/// The settings given on the command line. `None` selects the existing value or, for a new cluster, the default.
+#[derive(Args, Clone, Copy, Debug, Default)]
+#[group(skip)]
 pub(crate) struct RequestedSettings {
-    /// The numbers of servers and replicas.
-    pub(crate) sizes: Sizes,
-    /// The address on which the servers listen. `None` selects a loopback address.
-    pub(crate) address: Option<IpAddr>,
+    /// The number of metadata servers in a new cluster: 1, 3 or 5 [default: 3]
+    #[arg(long, value_name = "N", help_heading = "New cluster")]
+    meta: Option<u64>,
+    /// The number of chunk servers in a new cluster [default: 3]
+    #[arg(long, value_name = "N", help_heading = "New cluster")]
+    chunk: Option<u64>,
+    /// The replication factor of a new cluster [default: 3, or the number of chunk servers if that is lower]
+    #[arg(long, value_name = "R", help_heading = "New cluster")]
+    replicas: Option<u64>,
+    /// The address on which the servers of a new cluster listen. Set this option to let clients on other machines
+    /// connect [default: a loopback address]
+    #[arg(long, value_name = "IP", help_heading = "New cluster")]
+    address: Option<IpAddr>,
 }
 
 /// The settings of a local cluster.
@@ -75,6 +76,14 @@ pub(crate) struct MetadataEntry {
     pub(crate) formatted: bool,
 }
 
+impl MetadataEntry {
+    /// Returns the server as a member of the metadata group.
+    pub(crate) fn member(&self) -> MetadataMember {
+        let (node, name) = (MetadataNodeId(self.node), self.name.clone());
+        MetadataMember { node, incarnation: self.incarnation, name, address: self.address }
+    }
+}
+
 /// A chunk server or an S3 gateway.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServerEntry {
@@ -100,10 +109,9 @@ pub(crate) struct MountEntry {
 impl Settings {
     /// Returns the settings for a new cluster, with addresses that are currently free. It writes nothing.
     pub(crate) fn new(requested: RequestedSettings) -> Result<Self, ControlError> {
-        let sizes = requested.sizes;
-        let meta = sizes.meta.unwrap_or(3);
-        let chunk = sizes.chunk.unwrap_or(3);
-        let replicas = sizes.replicas.unwrap_or_else(|| chunk.min(3));
+        let meta = requested.meta.unwrap_or(3);
+        let chunk = requested.chunk.unwrap_or(3);
+        let replicas = requested.replicas.unwrap_or_else(|| chunk.min(3));
         let bad = |flag, wanted, rule| Err(ControlError::BadSize { flag, wanted, rule });
         if !matches!(meta, 1 | 3 | 5) {
             return bad("meta", meta, "a metadata group must have 1, 3 or 5 servers");
@@ -115,8 +123,7 @@ impl Settings {
             return bad(
                 "replicas",
                 replicas,
-                "the replication factor must be between 1 and 8, and each replica needs \
-                its own chunk server",
+                "the replication factor must be between 1 and 8, and each replica needs its own chunk server",
             );
         }
         let host = requested.address.unwrap_or_else(random_host);
@@ -154,6 +161,13 @@ impl Settings {
         toml::from_str(&text).map_err(|e| ControlError::BadFile { path, reason: e.to_string() })
     }
 
+    /// Locks the existing cluster in `data` for a change, and reads its settings.
+    pub(crate) fn lock(data: &Path) -> Result<(Layout, LayoutLock, Self), ControlError> {
+        let layout = Layout::open(data)?;
+        let lock = layout.lock()?;
+        Self::load(&layout).map(|settings| (layout, lock, settings))
+    }
+
     /// Writes the settings.
     pub(crate) fn save(&self, layout: &Layout) -> Result<(), ControlError> {
         let path = layout.cluster_file();
@@ -166,17 +180,16 @@ impl Settings {
 
     /// Fails if the requested settings contradict those of the existing cluster.
     pub(crate) fn check(&self, requested: RequestedSettings, layout: &Layout) -> Result<(), ControlError> {
-        let RequestedSettings { sizes, address } = requested;
         let kept = self.metadata.first().map(|server| server.address.ip());
-        if let (Some(kept), Some(wanted)) = (kept, address)
+        if let (Some(kept), Some(wanted)) = (kept, requested.address)
             && kept != wanted
         {
             return Err(ControlError::OtherAddress { kept, wanted, path: layout.dir().to_owned() });
         }
         for (flag, kept, wanted) in [
-            ("meta", self.metadata.len() as u64, sizes.meta),
-            ("chunk", self.chunk.len() as u64, sizes.chunk),
-            ("replicas", u64::from(self.replicas), sizes.replicas),
+            ("meta", self.metadata.len() as u64, requested.meta),
+            ("chunk", self.chunk.len() as u64, requested.chunk),
+            ("replicas", u64::from(self.replicas), requested.replicas),
         ] {
             if let Some(wanted) = wanted.filter(|wanted| *wanted != kept) {
                 return Err(ControlError::Contradiction { flag, kept, wanted, path: layout.dir().to_owned() });
@@ -215,6 +228,12 @@ impl Settings {
         metadata.chain(others).chain(self.mount.iter().map(|mount| mount.metrics)).collect()
     }
 
+    /// Returns the names of the metadata servers and the chunk servers.
+    pub(crate) fn server_names(&self) -> Vec<String> {
+        let metadata = self.metadata.iter().map(|server| &server.name);
+        metadata.chain(self.chunk.iter().map(|server| &server.name)).cloned().collect()
+    }
+
     /// Returns the addresses of the metadata servers.
     pub(crate) fn metadata_addresses(&self) -> Vec<SocketAddr> {
         self.metadata.iter().map(|server| server.address).collect()
@@ -246,8 +265,8 @@ mod text {
 mod tests {
     use super::*;
 
-    fn of(sizes: Sizes) -> RequestedSettings {
-        RequestedSettings { sizes, address: None }
+    fn sizes(meta: u64, chunk: u64, replicas: u64) -> RequestedSettings {
+        RequestedSettings { meta: Some(meta), chunk: Some(chunk), replicas: Some(replicas), address: None }
     }
 
     #[test]
@@ -265,7 +284,7 @@ mod tests {
 
     #[test]
     fn addresses_are_all_different() {
-        let mut settings = Settings::new(of(Sizes { meta: Some(5), chunk: Some(9), replicas: Some(3) })).unwrap();
+        let mut settings = Settings::new(sizes(5, 9, 3)).unwrap();
         settings.remember_mount(Path::new("/mnt/a")).unwrap();
         settings.remember_gateway().unwrap();
         let mut all = settings.addresses();
@@ -278,14 +297,14 @@ mod tests {
     #[test]
     fn impossible_sizes_are_refused() {
         for sizes in [
-            Sizes { meta: Some(2), ..Sizes::default() },
-            Sizes { chunk: Some(0), ..Sizes::default() },
-            Sizes { chunk: Some(2), replicas: Some(3), ..Sizes::default() },
-            Sizes { replicas: Some(0), ..Sizes::default() },
+            RequestedSettings { meta: Some(2), ..RequestedSettings::default() },
+            RequestedSettings { chunk: Some(0), ..RequestedSettings::default() },
+            RequestedSettings { chunk: Some(2), replicas: Some(3), ..RequestedSettings::default() },
+            RequestedSettings { replicas: Some(0), ..RequestedSettings::default() },
         ] {
-            assert!(matches!(Settings::new(of(sizes)), Err(ControlError::BadSize { .. })), "{sizes:?}");
+            assert!(matches!(Settings::new(sizes), Err(ControlError::BadSize { .. })), "{sizes:?}");
         }
-        let smallest = Settings::new(of(Sizes { meta: Some(1), chunk: Some(1), replicas: Some(1) })).unwrap();
+        let smallest = Settings::new(sizes(1, 1, 1)).unwrap();
         assert_eq!((smallest.metadata.len(), smallest.chunk.len(), smallest.replicas), (1, 1, 1));
     }
 
@@ -294,8 +313,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::create(dir.path()).unwrap();
         let settings = Settings::new(RequestedSettings::default()).unwrap();
-        assert!(settings.check(of(Sizes { meta: Some(3), chunk: Some(3), replicas: Some(3) }), &layout).is_ok());
-        let refused = settings.check(of(Sizes { replicas: Some(2), ..Sizes::default() }), &layout);
+        assert!(settings.check(sizes(3, 3, 3), &layout).is_ok());
+        let refused = settings.check(RequestedSettings { replicas: Some(2), ..RequestedSettings::default() }, &layout);
         assert!(matches!(refused, Err(ControlError::Contradiction { flag: "replicas", kept: 3, wanted: 2, .. })));
         let elsewhere = RequestedSettings { address: Some([192, 0, 2, 1].into()), ..RequestedSettings::default() };
         assert!(matches!(settings.check(elsewhere, &layout), Err(ControlError::OtherAddress { .. })));

@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use super::gateway;
 use super::layout::Layout;
 use super::mount_point::is_mounted;
 use super::process::running;
+use super::servers::admin_client;
 use super::settings::{MountEntry, Settings};
-use super::{admin_client, gateway};
 use crate::error::ControlError;
 use crate::output;
 use cairn_admin::cluster_report::{Assessed, MountReport, NodeReport, Report};
@@ -73,14 +74,12 @@ async fn request_report(layout: &Layout, settings: &Settings) -> Result<(Report,
         return Ok((Report { problem, ..empty }, HashSet::new()));
     }
     let client = admin_client(layout, settings)?;
-    let (status, local_statuses) = tokio::join!(client.status(REQUEST_TIMEOUT), client.local_statuses(REQUEST_TIMEOUT));
+    let (status, local_statuses) =
+        tokio::join!(client.status_with_details(REQUEST_TIMEOUT), client.local_statuses(REQUEST_TIMEOUT));
     let responding =
-        local_statuses.into_iter().filter(|(_, local)| local.is_ok()).map(|(address, _)| address).collect();
+        local_statuses.into_iter().filter(|(_, local)| local.is_some()).map(|(address, _)| address).collect();
     Ok(match status {
-        Ok((leader, status)) => {
-            let details = client.details(leader, REQUEST_TIMEOUT).await;
-            (Report::of(&status, &details), responding)
-        }
+        Ok((status, details)) => (Report::of(&status, &details), responding),
         Err(error) => (Report { problem: Some(error.to_string()), ..empty }, responding),
     })
 }

@@ -2,7 +2,7 @@
 //! leave running processes alone and start the missing ones.
 
 use std::io::ErrorKind;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,15 @@ use cairn_proto::printable::ShellPath;
 
 use super::layout::{Layout, is_empty};
 use super::mount_point::{self, is_mounted};
-use super::process::{self, program, raise_file_limit, running};
-use super::servers::{self, DirectoryState};
+use super::process::{self, raise_file_limit, running};
+use super::servers::{self, DirectoryState, admin_client};
 use super::settings::{MountEntry, RequestedSettings, Settings};
-use super::{admin_client, gateway, ready};
+use super::{gateway, ready};
+use crate::admin::STATUS_TIMEOUT;
 use crate::error::{ControlError, Failure};
 use crate::output;
-use crate::progress::Progress;
+use crate::output::progress::Progress;
+use crate::system::programs::program;
 
 /// How long to wait for a killed server to release its address.
 const PORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,13 +38,9 @@ pub(crate) async fn up(
     let fresh = if existing { None } else { Some(Settings::new(requested)?) };
     let layout = Layout::create(data)?;
     let _lock = layout.lock()?;
-    let mut settings = match fresh {
-        // Another command may have created the cluster while this one waited for the lock.
-        Some(_) if layout.cluster_file().exists() => Settings::load(&layout)?,
-        Some(fresh) => {
-            reject_unrelated_files(&layout)?;
-            fresh
-        }
+    // Another command may have created the cluster while this one waited for the lock.
+    let mut settings = match fresh.filter(|_| !layout.cluster_file().exists()) {
+        Some(fresh) => reject_unrelated_files(&layout).map(|()| fresh)?,
         None => Settings::load(&layout)?,
     };
     settings.check(requested, &layout)?;
@@ -79,10 +77,7 @@ pub(crate) async fn up(
         match gateway::start(&layout, entry, &client).await {
             Ok(usage) => s3_usage = Some(usage),
             Err(ControlError::NotReady(failed)) => failures.extend(failed),
-            Err(error) => {
-                let (name, reason) = (entry.name.clone(), error.to_string());
-                failures.push(Failure { name, reason, log: None, last_lines: Vec::new() });
-            }
+            Err(error) => failures.push(Failure::new(&entry.name, error)),
         }
     }
     progress.finish();
@@ -93,11 +88,9 @@ pub(crate) async fn up(
 
 /// Mounts a running cluster at an additional mount point.
 pub(crate) async fn mount(data: &Path, path: &Path) -> Result<(), ControlError> {
-    let layout = Layout::open(data)?;
-    let _lock = layout.lock()?;
-    let mut settings = Settings::load(&layout)?;
+    let (layout, _lock, mut settings) = Settings::lock(data)?;
     let client = admin_client(&layout, &settings)?;
-    client.status(std::time::Duration::from_secs(5)).await?;
+    client.status(STATUS_TIMEOUT).await?;
     let path = mount_point::absolute(path)?;
     let name = settings.remember_mount(&path)?;
     settings.save(&layout)?;
@@ -145,7 +138,7 @@ fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure
                 ShellPath(layout.dir()),
                 server.name
             );
-            lost.push(Failure { name: server.name.clone(), reason, log: None, last_lines: Vec::new() });
+            lost.push(Failure::new(&server.name, reason));
             continue;
         }
         start_server(layout, &server.name, server.address, &meta)?;
@@ -160,7 +153,7 @@ fn start_servers(layout: &Layout, settings: &mut Settings) -> Result<Vec<Failure
 pub(crate) fn start_server(
     layout: &Layout,
     name: &str,
-    address: std::net::SocketAddr,
+    address: SocketAddr,
     program: &Path,
 ) -> Result<(), ControlError> {
     wait_until_free(address).map_err(|source| ControlError::PortTaken { name: name.to_owned(), address, source })?;
@@ -170,7 +163,7 @@ pub(crate) fn start_server(
 
 /// Waits until an address is free. A killed server may still hold its address after the process appears to have exited.
 /// This happens while any of the server's threads is blocked on disk I/O.
-fn wait_until_free(address: std::net::SocketAddr) -> std::io::Result<()> {
+fn wait_until_free(address: SocketAddr) -> std::io::Result<()> {
     let started = Instant::now();
     loop {
         match UdpSocket::bind(address) {
@@ -184,12 +177,7 @@ fn wait_until_free(address: std::net::SocketAddr) -> std::io::Result<()> {
 
 /// Starts the client for one mount point, unless the file system is already mounted there.
 async fn mount_one(layout: &Layout, entry: &MountEntry) -> Result<(), Failure> {
-    let failed = |error: ControlError| Failure {
-        name: entry.name.clone(),
-        reason: error.to_string(),
-        log: None,
-        last_lines: Vec::new(),
-    };
+    let failed = |error: ControlError| Failure::new(&entry.name, error);
     if running(layout, &entry.name).is_some() {
         if is_mounted(&entry.path) {
             return ready::mount(layout, entry).await;

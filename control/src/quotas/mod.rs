@@ -9,15 +9,17 @@ use std::path::PathBuf;
 
 use cairn_admin::cluster_report::UsageView;
 use cairn_proto::protocol::quotas::{DirectoryUsage, Quota, QuotaRequest};
+use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use self::limit::Limit;
 pub(crate) use self::requests::usage;
+use crate::admin::path_bytes;
 use crate::error::ControlError;
 use crate::output;
-use crate::target::Target;
+use crate::target::{Listing, Target};
 
 /// `cairnctl quota …`
 #[derive(Subcommand)]
@@ -33,13 +35,7 @@ pub(crate) enum QuotaCommand {
     Set(SetArguments),
     /// List the directories that have a quota, with their usage.
     #[command(after_help = examples(&[("Show how full each quota is", "cairnctl quota list")]))]
-    List {
-        #[command(flatten)]
-        target: Target,
-        /// Print the output as JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    List(Listing),
     /// Remove both limits of a directory.
     ///
     /// The quotas of the directories above and below it remain.
@@ -113,9 +109,10 @@ pub(crate) async fn run(command: &QuotaCommand) -> Result<(), ControlError> {
             change("set the quota", common, *bytes, *inodes).await
         }
         QuotaCommand::Remove(common) => change("remove the quota", common, Some(Limit(None)), Some(Limit(None))).await,
-        QuotaCommand::List { target, json } => {
+        QuotaCommand::List(Listing { target, json }) => {
             let all =
-                requests::all_pages(&target.client()?, "list quotas", |after| QuotaRequest::List { after }).await?;
+                requests::all_pages(&target.client()?, "list quotas", |after| typed!(QuotaRequest::List { after }))
+                    .await?;
             if all.is_empty() && !json {
                 output::line("there are no quotas");
             }
@@ -136,7 +133,7 @@ async fn change(
     let (before, counting) = usage(&client, what, directory).await?;
     let changed = |given: Option<Limit>, old| given.map_or(old, |Limit(new)| new);
     let quota = Quota { bytes: changed(bytes, before.quota.bytes), inodes: changed(inodes, before.quota.inodes) };
-    requests::set(&client, what, directory, quota).await?;
+    client.request(what, &typed!(QuotaRequest::Set { path: path_bytes(directory), quota })).await?;
     let usage = UsageView::of(&DirectoryUsage { quota, ..before });
     output::show(&DirectoryView { usage, counting, subdirectories: None }, *json);
     if !quota.is_set() && !json {
@@ -151,7 +148,7 @@ pub(crate) async fn du(DuArguments { common, subdirectories }: &DuArguments) -> 
     let (found, counting) = usage(&client, what, &common.directory).await?;
     let mut view = DirectoryView { usage: UsageView::of(&found), counting, subdirectories: None };
     if *subdirectories {
-        let page_after = |after| QuotaRequest::Subdirectories { directory: found.directory, after };
+        let page_after = |after| typed!(QuotaRequest::Subdirectories { directory: found.directory, after });
         let all = requests::all_pages(&client, what, page_after).await?;
         view.subdirectories = Some(all.iter().map(UsageView::of).collect());
     }

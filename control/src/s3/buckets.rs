@@ -4,16 +4,16 @@
 use std::path::PathBuf;
 
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest};
+use cairn_proto::protocol::catalog::CatalogRequest;
+use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::requests;
-use crate::admin_client::AdminClient;
+use crate::admin::{AdminClient, catalog, path_bytes};
 use crate::error::ControlError;
 use crate::output;
-use crate::target::Target;
+use crate::target::{Listing, Target};
 
 /// `cairnctl s3 bucket …`
 #[derive(Subcommand)]
@@ -32,13 +32,7 @@ pub(crate) enum BucketCommand {
     },
     /// List the buckets, including those that S3 clients have created.
     #[command(after_help = examples(&[("Show the buckets with their directories", "cairnctl s3 bucket list")]))]
-    List {
-        #[command(flatten)]
-        target: Target,
-        /// Print the output as JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    List(Listing),
     /// Stop serving a directory as a bucket.
     ///
     /// The directory and its files remain.
@@ -64,18 +58,17 @@ struct BucketView {
 pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
     match command {
         BucketCommand::Add { target, name, path } => {
-            let request =
-                CatalogRequest::AddBucket { name: name.clone(), path: path.as_os_str().as_encoded_bytes().to_vec() };
-            requests::execute(&target.client()?, "add the bucket", request).await?;
+            let request = typed!(CatalogRequest::AddBucket { name: name.clone(), path: path_bytes(path) });
+            target.client()?.request("add the bucket", &request).await?;
             output::line(format!("the gateways serve {} as s3://{name}", Printable(&path.to_string_lossy())));
         }
-        BucketCommand::List { target, json } => {
+        BucketCommand::List(Listing { target, json }) => {
             let text = |view: &BucketView| format!("{}  {}", view.name, Printable(view.path.as_deref().unwrap_or("?")));
             output::write_list(&list(&target.client()?).await?, *json, text);
         }
         BucketCommand::Remove { target, name } => {
-            let request = CatalogRequest::RemoveBucket(name.clone());
-            requests::execute(&target.client()?, "remove the bucket", request).await?;
+            let request = typed!(CatalogRequest::RemoveBucket(name.clone()));
+            target.client()?.request("remove the bucket", &request).await?;
             output::line(format!("removed the bucket {name}; its directory and its files remain"));
         }
     }
@@ -83,17 +76,12 @@ pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
 }
 
 async fn list(client: &AdminClient) -> Result<Vec<BucketView>, ControlError> {
-    let (mut all, what) = (Vec::<BucketView>::new(), "list the buckets");
-    loop {
-        let after = all.last().map(|bucket| bucket.name.clone()).unwrap_or_default();
-        match requests::ask(client, what, CatalogRequest::Buckets { after }).await? {
-            CatalogReply::Buckets(page) if page.is_empty() => return Ok(all),
-            CatalogReply::Buckets(page) => all.extend(page.into_iter().map(|(bucket, path)| BucketView {
-                name: bucket.name,
-                path: path.as_deref().map(output::directory_text),
-                created_s: bucket.created.seconds,
-            })),
-            _ => return Err(ControlError::UnexpectedResponse { what }),
-        }
-    }
+    let page_after = |after| typed!(CatalogRequest::Buckets { after });
+    let all = catalog::all_pages(client, "list the buckets", page_after, |(bucket, _)| bucket.name.clone()).await?;
+    let views = all.into_iter().map(|(bucket, path)| BucketView {
+        name: bucket.name,
+        path: path.as_deref().map(output::directory_text),
+        created_s: bucket.created.seconds,
+    });
+    Ok(views.collect())
 }

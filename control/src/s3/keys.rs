@@ -3,17 +3,17 @@
 
 use std::path::PathBuf;
 
-use cairn_admin::cluster_report::json_text;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::catalog::{CatalogRequest, Credentials, KeyStatus, KeyUser};
+use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::requests;
+use crate::admin::{catalog, path_bytes};
 use crate::error::ControlError;
 use crate::output;
-use crate::target::Target;
+use crate::target::{Listing, Target};
 
 /// `cairnctl s3 key …`
 #[derive(Subcommand)]
@@ -28,13 +28,7 @@ pub(crate) enum KeyCommand {
     Create(CreateArguments),
     /// List the access keys, without their secrets.
     #[command(after_help = examples(&[("Show the keys with their users and directories", "cairnctl s3 key list")]))]
-    List {
-        #[command(flatten)]
-        target: Target,
-        /// Print the output as JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    List(Listing),
     /// Remove an access key.
     ///
     /// Within 2 seconds, all gateways refuse new requests that are signed with the key, including presigned URLs.
@@ -113,13 +107,13 @@ impl KeyView {
 pub(super) async fn run(command: &KeyCommand) -> Result<(), ControlError> {
     match command {
         KeyCommand::Create(arguments) => create(arguments).await?,
-        KeyCommand::List { target, json } => {
-            let keys = requests::keys(&target.client()?, "list the access keys").await?;
+        KeyCommand::List(Listing { target, json }) => {
+            let keys = catalog::keys(&target.client()?, "list the access keys").await?;
             output::write_list(&keys.into_iter().map(KeyView::of).collect::<Vec<_>>(), *json, KeyView::text);
         }
         KeyCommand::Remove { target, name } => {
-            let request = CatalogRequest::RemoveKey(name.clone());
-            requests::execute(&target.client()?, "remove the access key", request).await?;
+            let request = typed!(CatalogRequest::RemoveKey(name.clone()));
+            target.client()?.request("remove the access key", &request).await?;
             output::line(format!("removed the access key {name}; the gateways refuse it within 2 seconds"));
         }
     }
@@ -129,21 +123,19 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), ControlError> {
 async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
     let CreateArguments { target, name, user: (uid, gid), groups, folder, read_only, json } = arguments;
     let credentials = Credentials::random();
-    let request = CatalogRequest::CreateKey {
+    let request = typed!(CatalogRequest::CreateKey {
         name: name.clone(),
         credentials: credentials.clone(),
         user: KeyUser { uid: *uid, gid: *gid, groups: groups.clone(), read_only: *read_only },
-        folder: folder.as_os_str().as_encoded_bytes().to_vec(),
-    };
-    requests::execute(&target.client()?, "create the access key", request).await?;
-    let Credentials { id, secret } = &credentials;
-    output::line(match json {
-        true => json_text(&CreatedView { name, id, secret }),
-        false => format!(
-            "# The access key {name}. Keep the secret, because it is not shown again.\n\
-             export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}"
-        ),
+        folder: path_bytes(folder),
     });
+    target.client()?.request("create the access key", &request).await?;
+    let Credentials { id, secret } = &credentials;
+    let text = format!(
+        "# The access key {name}. Keep the secret, because it is not shown again.\n\
+         export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}"
+    );
+    output::show_as(&CreatedView { name, id, secret }, *json, text);
     Ok(())
 }
 

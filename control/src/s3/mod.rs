@@ -2,7 +2,6 @@
 
 mod buckets;
 mod keys;
-pub(crate) mod requests;
 
 use clap::Subcommand;
 

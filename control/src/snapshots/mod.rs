@@ -7,19 +7,20 @@ mod view;
 
 use std::path::{Path, PathBuf};
 
-use cairn_admin::cluster_report::json_text;
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::ids::{SnapshotId, SnapshotUuid};
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::snapshots::{
-    Schedule, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotsOf, check_name, name_for_time,
+    Schedule, SnapshotRequest, SnapshotStatus, SnapshotsOf, check_name, name_for_time,
 };
+use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
 use self::requests::Leader;
 pub(crate) use self::requests::count;
 use self::view::{DirectoryView, SnapshotView, schedule_text};
+use crate::admin::path_bytes;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -153,23 +154,16 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), ControlError> {
         SnapshotCommand::List(arguments) => list(arguments).await,
         SnapshotCommand::Delete(arguments) => delete(arguments).await,
         SnapshotCommand::Schedule(arguments) => schedule(arguments).await,
-        SnapshotCommand::Copy(command) => Box::pin(copies::run(command)).await,
+        SnapshotCommand::Copy(command) => copies::run(command).await,
     }
 }
 
 async fn create(CreateArguments { target, directory, name, json }: &CreateArguments) -> Result<(), ControlError> {
     let (client, what) = (target.client()?, "create a snapshot");
     let name = name.clone().unwrap_or_else(|| name_for_time(SystemClock.wall()));
-    let request = SnapshotRequest::Create { path: path_bytes(directory), name, uuid: SnapshotUuid::random() };
-    let SnapshotReply::Created(created) = Leader::find(&client).await?.request(what, request).await? else {
-        return Err(ControlError::UnexpectedResponse { what });
-    };
-    let view = SnapshotView::of(created);
-    output::line(if *json {
-        json_text(&view)
-    } else {
-        format!("created {} of {}", view.title(), path_text(directory))
-    });
+    let request = typed!(SnapshotRequest::Create { path: path_bytes(directory), name, uuid: SnapshotUuid::random() });
+    let view = SnapshotView::of(Leader::find(&client).await?.request(what, &request).await?);
+    output::show_as(&view, *json, format!("created {} of {}", view.title(), path_text(directory)));
     Ok(())
 }
 
@@ -193,12 +187,10 @@ async fn delete(arguments: &DeleteArguments) -> Result<(), ControlError> {
     let client = arguments.target.client()?;
     let mut leader = Leader::find(&client).await?;
     let snapshot = select(&mut leader, arguments).await?;
-    leader.execute("delete the snapshot", SnapshotRequest::Delete(snapshot.id)).await?;
+    leader.request("delete the snapshot", &typed!(SnapshotRequest::Delete(snapshot.id))).await?;
     let view = SnapshotView::of(snapshot);
-    output::line(match arguments.json {
-        true => json_text(&view),
-        false => format!("deleted {}; the cluster reclaims its space in the background", view.title()),
-    });
+    let text = format!("deleted {}; the cluster reclaims its space in the background", view.title());
+    output::show_as(&view, arguments.json, text);
     Ok(())
 }
 
@@ -221,8 +213,9 @@ async fn schedule(arguments: &ScheduleArguments) -> Result<(), ControlError> {
         *arguments;
     let schedule = every.map(|every_s| Schedule { every_s, keep_last, hourly, daily, weekly, monthly });
     schedule.iter().try_for_each(Schedule::check).map_err(|reason| ControlError::BadSchedule { reason })?;
-    let (client, request) = (target.client()?, SnapshotRequest::SetSchedule { path: path_bytes(directory), schedule });
-    Leader::find(&client).await?.execute("change the snapshot schedule", request).await?;
+    let (client, request) =
+        (target.client()?, typed!(SnapshotRequest::SetSchedule { path: path_bytes(directory), schedule }));
+    Leader::find(&client).await?.request("change the snapshot schedule", &request).await?;
     output::line(match schedule {
         Some(schedule) => format!("scheduled snapshots of {} {}", path_text(directory), schedule_text(&schedule)),
         None => format!("{} has no schedule now; its snapshots remain until you delete them", path_text(directory)),
@@ -232,10 +225,6 @@ async fn schedule(arguments: &ScheduleArguments) -> Result<(), ControlError> {
 
 fn parse_name(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.to_owned())
-}
-
-fn path_bytes(path: &Path) -> Vec<u8> {
-    path.as_os_str().as_encoded_bytes().to_vec()
 }
 
 fn path_text(path: &Path) -> String {

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use cairn_proto::protocol::snapshots::{
-    SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotsOf,
-};
+use cairn_proto::protocol::snapshots::{SnapshotDirectory, SnapshotRequest, SnapshotStatus, SnapshotsOf};
+use cairn_proto::typed;
 use tokio::time::Instant;
 
-use crate::admin_client::{AdminClient, POLL_INTERVAL};
+use crate::admin::{AdminClient, POLL_INTERVAL, Request};
+use crate::compat;
 use crate::error::ControlError;
 
 /// How long a request is repeated after its first failure.
@@ -32,16 +31,11 @@ impl<'a> Leader<'a> {
     }
 
     /// Sends a request, and follows a change of the leader.
-    pub(super) async fn request(
-        &mut self,
-        what: &'static str,
-        request: SnapshotRequest,
-    ) -> Result<SnapshotReply, ControlError> {
-        let (message, mut first_failure) = (AdminRequest::Snapshot(request), None);
+    pub(super) async fn request<T>(&mut self, what: &'static str, request: &Request<T>) -> Result<T, ControlError> {
+        let mut first_failure = None;
         loop {
-            let error = match self.client.request_if_supported(self.address, what, &message).await {
-                Ok(AdminReply::Snapshot(reply)) => return Ok(reply),
-                Ok(_) => return Err(ControlError::WrongResponse { address: self.address, what }),
+            let error = match self.client.request_at(self.address, what, request).await {
+                Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
             if !is_temporary(&error) || first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIMEOUT {
@@ -54,33 +48,19 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// Sends a request whose only response is an acknowledgment.
-    pub(super) async fn execute(&mut self, what: &'static str, request: SnapshotRequest) -> Result<(), ControlError> {
-        match self.request(what, request).await? {
-            SnapshotReply::Done => Ok(()),
-            _ => Err(ControlError::UnexpectedResponse { what }),
-        }
-    }
-
     /// Returns a directory and its snapshots, oldest first.
     pub(super) async fn snapshots(
         &mut self,
         of: SnapshotsOf,
     ) -> Result<(SnapshotDirectory, Vec<SnapshotStatus>), ControlError> {
-        match self.request(LIST, SnapshotRequest::List(of)).await? {
-            SnapshotReply::Snapshots(directory, snapshots) => Ok((directory, snapshots)),
-            _ => Err(ControlError::UnexpectedResponse { what: LIST }),
-        }
+        self.request(LIST, &typed!(SnapshotRequest::List(of))).await
     }
 
     /// Returns all directories that have snapshots, a schedule or old versions, each with its snapshots.
     pub(super) async fn all(&mut self) -> Result<Vec<(SnapshotDirectory, Vec<SnapshotStatus>)>, ControlError> {
         let (mut all, mut after) = (Vec::new(), InodeId(0));
         loop {
-            let SnapshotReply::Directories(page) = self.request(LIST, SnapshotRequest::Directories(after)).await?
-            else {
-                return Err(ControlError::UnexpectedResponse { what: LIST });
-            };
+            let page = self.request(LIST, &typed!(SnapshotRequest::Directories(after))).await?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -102,42 +82,29 @@ fn is_temporary(error: &ControlError) -> bool {
 
 /// Returns the number of snapshots in the cluster. A cluster whose leader predates snapshots has none.
 pub(crate) async fn count(client: &AdminClient) -> Result<u64, ControlError> {
-    let what = "count the snapshots";
-    match Leader::find(client).await?.request(what, SnapshotRequest::Summary).await {
-        Ok(SnapshotReply::Summary(summary)) => Ok(summary.snapshots),
-        Ok(_) => Err(ControlError::UnexpectedResponse { what }),
-        Err(ControlError::OldLeader { .. }) => Ok(0),
-        Err(error) => Err(error),
-    }
+    let summary = Leader::find(client).await?.request("count the snapshots", &typed!(SnapshotRequest::Summary)).await;
+    compat::or_empty(summary.map(|summary| summary.snapshots))
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use cairn_net::transport::{Answer, Call, Transport, TransportError};
-    use cairn_proto::codec;
-    use cairn_proto::ids::SnapshotUuid;
-    use cairn_proto::protocol::snapshots::HistorySize;
+    use cairn_net::transport::fake::FakeTransport;
+    use cairn_proto::ids::{SnapshotId, SnapshotUuid};
+    use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+    use cairn_proto::protocol::snapshots::{HistorySize, SnapshotReply};
 
     use super::*;
-    use crate::admin_client::{client_of_old_leader, empty_status};
+    use crate::admin::tests::{client_of, client_of_old_leader, status_reply};
 
-    /// A leader that fails with the given errors first. It has three directories, and a page holds two of them.
-    struct Mock {
-        errors: Mutex<Vec<ServiceError>>,
-        received: Mutex<Vec<SnapshotRequest>>,
-    }
-
-    #[async_trait::async_trait]
-    impl Transport for Mock {
-        async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-            let AdminRequest::Snapshot(request) = codec::decode(&call.header).unwrap() else {
-                return Ok(Answer::message(&AdminReply::Status(Box::new(empty_status()))).unwrap());
-            };
-            self.received.lock().unwrap().push(request.clone());
-            if let Some(error) = self.errors.lock().unwrap().pop() {
-                return Err(TransportError::Refused { address, error });
+    /// Returns a leader that fails with the given errors first. It has three directories, and a page holds two of them.
+    fn leader(errors: Vec<ServiceError>) -> Arc<FakeTransport> {
+        let errors = Mutex::new(errors);
+        FakeTransport::answering(move |_, request: AdminRequest| {
+            let AdminRequest::Snapshot(request) = request else { return Ok(status_reply()) };
+            if let Some(error) = errors.lock().unwrap().pop() {
+                return Err(error);
             }
             let history = HistorySize::default();
             let describe =
@@ -147,36 +114,37 @@ mod tests {
                     SnapshotReply::Directories((after.0 + 1..=3).take(2).map(InodeId).map(describe).collect())
                 }
                 SnapshotRequest::List(SnapshotsOf::Number(of)) => SnapshotReply::Snapshots(describe(of), Vec::new()),
+                SnapshotRequest::Create { name, uuid, .. } => {
+                    let (id, created) = (SnapshotId(1), Default::default());
+                    SnapshotReply::Created(SnapshotStatus { id, uuid, name, created, is_scheduled: false })
+                }
                 _ => SnapshotReply::Done,
             };
-            Ok(Answer::message(&AdminReply::Snapshot(reply)).unwrap())
-        }
-    }
-
-    fn client(errors: Vec<ServiceError>) -> (AdminClient, Arc<Mock>) {
-        let mock = Arc::new(Mock { errors: Mutex::new(errors), received: Mutex::default() });
-        (AdminClient::new(mock.clone(), vec![SocketAddr::from(([127, 0, 0, 1], 1))].into()), mock)
+            Ok(AdminReply::Snapshot(reply))
+        })
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_temporary_failures_are_retried_and_the_request_stays_the_same() {
         let busy = ServiceError::Unavailable { reason: "busy".into() };
-        let request = SnapshotRequest::Create { path: b"/a".to_vec(), name: "b".into(), uuid: SnapshotUuid(7) };
+        let request = typed!(SnapshotRequest::Create { path: b"/a".to_vec(), name: "b".into(), uuid: SnapshotUuid(7) });
         for (errors, attempts, succeeds) in [
             (vec![busy.clone(), ServiceError::NotLeader { leader: None }], 3, true),
             (vec![ServiceError::Invalid { reason: "it exists".into() }], 1, false),
             (vec![busy; 100], 31, false),
         ] {
-            let (client, mock) = client(errors);
-            let outcome = Leader::find(&client).await.unwrap().execute("test", request.clone()).await;
+            let leader = leader(errors);
+            let outcome = Leader::find(&client_of(1, leader.clone())).await.unwrap().request("test", &request).await;
             assert_eq!(outcome.is_ok(), succeeds);
-            assert_eq!(*mock.received.lock().unwrap(), vec![request.clone(); attempts]);
+            let mut received = leader.requests::<AdminRequest>();
+            received.retain(|message| matches!(message, AdminRequest::Snapshot(_)));
+            assert_eq!(received, vec![request.message.clone(); attempts]);
         }
     }
 
     #[tokio::test]
     async fn all_pages_of_directories_are_listed() {
-        let (client, _) = client(Vec::new());
+        let client = client_of(1, leader(Vec::new()));
         let all = Leader::find(&client).await.unwrap().all().await.unwrap();
         assert_eq!(Vec::from_iter(all.iter().map(|(found, _)| found.directory.0)), [1, 2, 3]);
     }

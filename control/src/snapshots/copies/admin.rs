@@ -2,10 +2,11 @@
 
 use async_trait::async_trait;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
-use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
+use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotsOf};
+use cairn_proto::typed;
 use cairn_transfer::{Error, SnapshotAdmin};
 
-use crate::admin_client::AdminClient;
+use crate::admin::AdminClient;
 use crate::error::ControlError;
 use crate::snapshots::requests::Leader;
 
@@ -33,10 +34,7 @@ impl Administrator {
         let Some(path) = leader.snapshots(SnapshotsOf::Number(directory)).await?.0.path else {
             return Err(ControlError::unusable("the destination", "it has been removed: run the command again"));
         };
-        match leader.request(what, SnapshotRequest::Create { path, name: name.to_owned(), uuid }).await? {
-            SnapshotReply::Created(created) => Ok(created.id),
-            _ => Err(ControlError::UnexpectedResponse { what }),
-        }
+        Ok(leader.request(what, &typed!(SnapshotRequest::Create { path, name: name.to_owned(), uuid })).await?.id)
     }
 }
 
@@ -48,13 +46,13 @@ impl SnapshotAdmin for Administrator {
 
     async fn rename(&self, snapshot: SnapshotId, name: &str, uuid: SnapshotUuid) -> Result<(), Error> {
         let mut leader = Leader::find(&self.client).await.map_err(failed)?;
-        let request = SnapshotRequest::Rename { snapshot, name: name.to_owned(), uuid };
-        leader.execute("name the received snapshot", request).await.map_err(failed)
+        let request = typed!(SnapshotRequest::Rename { snapshot, name: name.to_owned(), uuid });
+        leader.request("name the received snapshot", &request).await.map_err(failed)
     }
 
     async fn delete(&self, snapshot: SnapshotId) -> Result<(), Error> {
         let mut leader = Leader::find(&self.client).await.map_err(failed)?;
-        leader.execute("delete a temporary snapshot", SnapshotRequest::Delete(snapshot)).await.map_err(failed)
+        leader.request("delete a temporary snapshot", &typed!(SnapshotRequest::Delete(snapshot))).await.map_err(failed)
     }
 }
 

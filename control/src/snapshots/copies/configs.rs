@@ -9,12 +9,15 @@ use cairn_runtime::config::{self, NodeConfig};
 use clap::Args;
 
 use crate::error::ControlError;
-use crate::machine::only_config;
-use crate::units::CONFIG_DIRECTORY;
+use crate::files::locations::only_config;
+use crate::system::units::CONFIG_DIRECTORY;
 
-/// The options that select a cluster and a client certificate.
+/// The options of all commands that connect as a client. They select the output format, a cluster and a certificate.
 #[derive(Args)]
-pub(super) struct Selection {
+pub(super) struct ClientOptions {
+    /// Print the output as JSON.
+    #[arg(long)]
+    pub(super) json: bool,
     /// The configuration file of the client that reads and writes the files [default: the only NAME-mount.toml in
     /// /etc/cairn, or beside the file that --config names]
     #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
@@ -35,7 +38,7 @@ pub(super) struct Configs {
     pub(super) admin: Option<NodeConfig>,
 }
 
-impl Selection {
+impl ClientOptions {
     pub(super) fn load(&self) -> Result<Configs, ControlError> {
         let (admin, directory) = match (&self.config, &self.data) {
             (Some(file), _) => (Some(file.clone()), directory_of(file)),

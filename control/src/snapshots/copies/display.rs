@@ -10,7 +10,7 @@ use cairn_transfer::{Amount, Stage, Status};
 use serde::Serialize;
 
 use crate::output;
-use crate::progress::Progress;
+use crate::output::progress::Progress;
 
 /// The interval at which the progress is redrawn.
 const REDRAW: Duration = Duration::from_millis(250);

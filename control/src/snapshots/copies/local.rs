@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use cairn_proto::ids::SnapshotId;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::metadata::NodeKind;
+use cairn_runtime::boxed;
 use cairn_transfer::{Difference, Directory};
 use clap::Args;
 use serde::Serialize;
 
-use super::configs::Selection;
+use super::configs::ClientOptions;
 use super::display::{CopyView, path_text, with_progress};
 use super::site::Site;
 use crate::error::ControlError;
@@ -25,11 +26,8 @@ pub(crate) struct DiffArguments {
     old: String,
     /// The name of the snapshot to compare to.
     new: String,
-    /// Print the output as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    selection: Selection,
+    options: ClientOptions,
 }
 
 /// `cairnctl snapshot clone`
@@ -53,11 +51,8 @@ pub(crate) struct CloneArguments {
     /// The directory to copy, given as a path within the snapshot.
     #[arg(long, value_name = "DIR", default_value = ".")]
     path: PathBuf,
-    /// Print the output as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    selection: Selection,
+    options: ClientOptions,
 }
 
 /// `cairnctl snapshot rollback`
@@ -68,11 +63,8 @@ pub(crate) struct RollbackArguments {
     directory: PathBuf,
     /// The name of the snapshot.
     name: String,
-    /// Print the output as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    selection: Selection,
+    options: ClientOptions,
 }
 
 /// A difference as it is printed.
@@ -107,46 +99,49 @@ impl DifferenceView {
     }
 }
 
+#[boxed(?Send)]
 pub(super) async fn diff(arguments: &DiffArguments) -> Result<(), ControlError> {
-    let differences = Site::with(arguments.selection.load()?, None, async |site| {
-        let directory = Directory::open(&site.core, &arguments.directory).await?;
+    let differences = Site::with(arguments.options.load()?, None, async |site| {
+        let directory = Directory::open(&site.client, &arguments.directory).await?;
         let (old, new) = (directory.snapshot(&arguments.old).await?, directory.snapshot(&arguments.new).await?);
         Ok(cairn_transfer::diff(&directory.at(old.id), &directory.at(new.id)).await?)
     })
     .await?;
     let views = Vec::from_iter(differences.into_iter().map(DifferenceView::of));
-    output::write_list(&views, arguments.json, DifferenceView::text);
+    output::write_list(&views, arguments.options.json, DifferenceView::text);
     Ok(())
 }
 
+#[boxed(?Send)]
 pub(super) async fn clone(arguments: &CloneArguments) -> Result<(), ControlError> {
-    let CloneArguments { directory, name, destination, id, to, path, json, selection } = arguments;
+    let CloneArguments { directory, name, destination, id, to, path, options } = arguments;
     let destination = destination.as_ref().or(to.as_ref()).expect("the parser requires a destination");
-    let amount = Site::with(selection.load()?, None, async |site| {
+    let amount = Site::with(options.load()?, None, async |site| {
         let whole = if let (Some(directory), Some(name)) = (directory, name) {
-            let directory = Directory::open(&site.core, directory).await?;
+            let directory = Directory::open(&site.client, directory).await?;
             directory.at(directory.snapshot(name).await?.id)
         } else {
             site.tree_by_id(SnapshotId(id.expect("the parser requires an ID if there is no name"))).await?
         };
         let source = whole.subtree(path).await?;
-        let destination = Directory::open_or_create(&site.core, destination).await?;
+        let destination = Directory::open_or_create(&site.client, destination).await?;
         Ok(with_progress(async |progress| cairn_transfer::clone(&source, &destination, progress).await).await?)
     })
     .await?;
-    CopyView::new(name.clone(), amount).show("cloned", *json);
+    CopyView::new(name.clone(), amount).show("cloned", options.json);
     Ok(())
 }
 
+#[boxed(?Send)]
 pub(super) async fn roll_back(arguments: &RollbackArguments) -> Result<(), ControlError> {
-    let (preserved, amount) = Site::with(arguments.selection.load()?, None, async |site| {
-        let directory = Directory::open(&site.core, &arguments.directory).await?;
+    let (preserved, amount) = Site::with(arguments.options.load()?, None, async |site| {
+        let directory = Directory::open(&site.client, &arguments.directory).await?;
         let (id, admin) = (directory.snapshot(&arguments.name).await?.id, site.admin());
         Ok(with_progress(async |progress| cairn_transfer::roll_back(&directory, id, admin, progress).await).await?)
     })
     .await?;
     let mut view = CopyView::new(Some(arguments.name.clone()), amount);
     view.preserved = Some(preserved);
-    view.show("rolled back to", arguments.json);
+    view.show("rolled back to", arguments.options.json);
     Ok(())
 }

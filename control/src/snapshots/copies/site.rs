@@ -1,23 +1,23 @@
 //! A client's session with one cluster, and the connection through which snapshots are created there.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use cairn_client::filesystem::Filesystem;
+use cairn_client::api::Client;
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_client::startup::Connector;
 use cairn_proto::ids::SnapshotId;
+use cairn_runtime::boxed;
 use cairn_transfer::{Manager, SnapshotAdmin, Tree};
 use uuid::Uuid;
 
 use super::admin::Administrator;
 use super::configs::Configs;
-use crate::connect::connect;
+use crate::admin::connect::connect;
 use crate::error::ControlError;
 
 /// An open session.
 pub(super) struct Site {
-    pub(super) core: Arc<Filesystem>,
+    pub(super) client: Client,
     administrator: Option<Administrator>,
     manager: Manager,
 }
@@ -32,6 +32,15 @@ impl Site {
         receives_into: Option<&Path>,
         work: impl AsyncFnOnce(&Self) -> Result<T, ControlError>,
     ) -> Result<T, ControlError> {
+        let site = Self::open(configs, receives_into).await?;
+        let outcome = work(&site).await;
+        // An operation that has succeeded has already made its changes durable.
+        let _ = site.client.close().await;
+        outcome
+    }
+
+    #[boxed(?Send)]
+    async fn open(configs: Configs, receives_into: Option<&Path>) -> Result<Self, ControlError> {
         let label = match receives_into {
             Some(path) => {
                 let hash = cairn_proto::block::BlockHash::of(path.as_os_str().as_encoded_bytes());
@@ -42,14 +51,10 @@ impl Site {
         let admin = configs.admin.map(|admin| connect(&admin.identity, admin.metadata)).transpose()?;
         let settings = MountSettings { relatime: Relatime::NEVER, delays_names: true, ..MountSettings::default() };
         let connector = Connector::new(&configs.client, Path::new("/"), Path::new(&label), settings)?;
-        let core = connector.connect().await?;
-        let is_client_confined = core.settings().grant.is_subdirectory;
+        let client = Client::connect(&connector).await?;
+        let is_client_confined = client.is_in_subdirectory();
         let administrator = admin.map(|client| Administrator { client, is_client_confined });
-        let site = Self { manager: Manager(core.clone()), administrator, core };
-        let outcome = work(&site).await;
-        // An operation that has succeeded has already made its changes durable.
-        let _ = site.core.shut_down().await;
-        outcome
+        Ok(Self { manager: Manager(client.clone()), administrator, client })
     }
 
     pub(super) fn admin(&self) -> &dyn SnapshotAdmin {
@@ -66,6 +71,6 @@ impl Site {
             None => self.manager.directory_of(id).await?.map(|(directory, _)| directory),
         };
         let directory = directory.ok_or_else(|| ControlError::NoSnapshot { wanted: format!("with the ID {id}") })?;
-        Ok(Tree::new(&self.core, id, directory)?)
+        Ok(Tree::new(&self.client, id, directory)?)
     }
 }

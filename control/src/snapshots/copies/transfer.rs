@@ -6,14 +6,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_runtime::boxed;
 use cairn_transfer::{Directory, Received};
 use clap::Args;
 
-use super::configs::{Configs, Selection};
+use super::configs::{ClientOptions, Configs};
 use super::display::{CopyView, step_with, with_progress};
 use super::site::Site;
-use crate::backup_output::BackupOutput;
 use crate::error::{ControlError, FileContext};
+use crate::system::backup_output::BackupOutput;
 
 /// `cairnctl snapshot send`
 #[derive(Args)]
@@ -35,11 +36,8 @@ pub(crate) struct SendArguments {
     /// Write only the changes since this snapshot to the file [default: write everything]
     #[arg(long, value_name = "NAME", conflicts_with = "to")]
     base: Option<String>,
-    /// Print the output as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    selection: Selection,
+    options: ClientOptions,
 }
 
 /// `cairnctl snapshot receive`
@@ -50,25 +48,23 @@ pub(crate) struct ReceiveArguments {
     /// The directory that receives the snapshot, given as a path from the client's root.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Print the output as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
-    selection: Selection,
+    options: ClientOptions,
 }
 
 /// Splits [CLUSTER:]DIR, and loads the configurations of its cluster.
-fn locate<'a>(argument: &'a Path, selection: &Selection) -> Result<(Configs, &'a Path), ControlError> {
+fn locate<'a>(argument: &'a Path, options: &ClientOptions) -> Result<(Configs, &'a Path), ControlError> {
     let bytes = argument.as_os_str().as_bytes();
-    let Some(colon) = bytes.windows(2).position(|pair| pair == b":/") else { return Ok((selection.load()?, argument)) };
+    let Some(colon) = bytes.windows(2).position(|pair| pair == b":/") else { return Ok((options.load()?, argument)) };
     let [cluster, directory] = [&bytes[..colon], &bytes[colon + 1..]].map(|part| Path::new(OsStr::from_bytes(part)));
     Ok((Configs::named(cluster)?, directory))
 }
 
+#[boxed(?Send)]
 pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> {
-    let (configs, path) = locate(&arguments.directory, &arguments.selection)?;
+    let (configs, path) = locate(&arguments.directory, &arguments.options)?;
     Site::with(configs, None, async |site| {
-        let source = Directory::open(&site.core, path).await?;
+        let source = Directory::open(&site.client, path).await?;
         let snapshot = match &arguments.name {
             Some(name) => source.snapshot(name).await?,
             None => source.snapshots().await?.pop().ok_or_else(|| {
@@ -85,15 +81,16 @@ pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> 
     .await
 }
 
+#[boxed(?Send)]
 async fn send_to_cluster(
     source: &Directory,
     snapshot: &VisibleSnapshot,
     to: &Path,
     arguments: &SendArguments,
 ) -> Result<(), ControlError> {
-    let (configs, path) = locate(to, &arguments.selection)?;
+    let (configs, path) = locate(to, &arguments.options)?;
     let received = Site::with(configs, Some(path), async |site| {
-        let destination = Directory::open_or_create(&site.core, path).await?;
+        let destination = Directory::open_or_create(&site.client, path).await?;
         with_progress(async |progress| {
             let received = cairn_transfer::send(source, snapshot, &destination, site.admin(), progress).await?;
             if arguments.verify {
@@ -104,10 +101,11 @@ async fn send_to_cluster(
         .await
     })
     .await?;
-    view(received).show("sent", arguments.json);
+    view(received).show("sent", arguments.options.json);
     Ok(())
 }
 
+#[boxed(?Send)]
 async fn send_to_file(
     source: &Directory,
     snapshot: &VisibleSnapshot,
@@ -131,15 +129,16 @@ async fn send_to_file(
     let mut view = CopyView::new(Some(String::from_utf8_lossy(snapshot.name.as_bytes()).into_owned()), amount);
     view.base.clone_from(&arguments.base);
     match output.is_standard_output() {
-        true => eprintln!("{}", view.format("wrote", arguments.json)),
-        false => view.show("wrote", arguments.json),
+        true => eprintln!("{}", view.format("wrote", arguments.options.json)),
+        false => view.show("wrote", arguments.options.json),
     }
     Ok(())
 }
 
+#[boxed(?Send)]
 pub(super) async fn receive(arguments: &ReceiveArguments) -> Result<(), ControlError> {
-    let ReceiveArguments { file: path, directory, json, selection } = arguments;
-    let (configs, file) = (selection.load()?, File::open(path).doing("open", path)?);
+    let ReceiveArguments { file: path, directory, options } = arguments;
+    let (configs, file) = (options.load()?, File::open(path).doing("open", path)?);
     if !file.metadata().doing("read", path)?.is_file() {
         return Err(ControlError::unusable(path, "it is not a regular file: store the data in a file first"));
     }
@@ -147,14 +146,14 @@ pub(super) async fn receive(arguments: &ReceiveArguments) -> Result<(), ControlE
     let amount = cairn_transfer::check_file(&file)?;
     checking.finish();
     let received = Site::with(configs, Some(directory), async |site| {
-        let (destination, admin) = (Directory::open_or_create(&site.core, directory).await?, site.admin());
+        let (destination, admin) = (Directory::open_or_create(&site.client, directory).await?, site.admin());
         let receive = async |progress: &cairn_transfer::Progress| {
             cairn_transfer::receive_file(&file, amount, &destination, admin, progress).await
         };
         Ok(with_progress(receive).await?)
     })
     .await?;
-    view(received).show("received", *json);
+    view(received).show("received", options.json);
     Ok(())
 }
 

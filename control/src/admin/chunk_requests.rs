@@ -1,0 +1,52 @@
+//! Sends requests to the leader with a chunk server's identity, so that the server's machine needs no administrator
+//! key.
+
+use std::time::Duration;
+
+use cairn_net::identity::Identity;
+use cairn_net::membership::{KnownServers, RENEWED};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_net::transport::{TransportError, request};
+use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::chunk_control::ChunkControlRequest;
+use cairn_proto::protocol::{Service, ServiceError, Typed};
+use cairn_runtime::config::NodeConfig;
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use super::requests::{reason, unpack};
+use crate::compat;
+use crate::error::ControlError;
+
+/// The timeout of a request. It is long because the leader may have to count replicas first.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Sends a request to all metadata servers, and returns the leader's response. If no leader responds and one of the
+/// servers is too old to support the request, the error is [`ControlError::OldLeader`].
+pub(crate) async fn request_from_leader<T>(
+    config: &NodeConfig,
+    what: &'static str,
+    typed: &Typed<ChunkControlRequest, T>,
+) -> Result<T, ControlError> {
+    let renewed = config.data()?.join(RENEWED);
+    let transport = &QuicTransport::new(&Identity::load_renewed(&config.identity, &renewed)?)?;
+    let send = |address| async move {
+        let id = RequestId::random();
+        (address, request(transport, address, Service::ChunkControl, id, TIMEOUT, &typed.message, Vec::new()).await)
+    };
+    let servers = KnownServers::kept_beside(&renewed, config.metadata.clone()).list();
+    let mut waiting = servers.into_iter().map(send).collect::<FuturesUnordered<_>>();
+    let (mut tried, mut too_old) = (Vec::new(), None);
+    while let Some((address, response)) = waiting.next().await {
+        match response {
+            Ok((reply, _)) => return unpack(what, typed, reply),
+            Err(TransportError::Refused { error: error @ ServiceError::Invalid { .. }, .. }) => {
+                return Err(ControlError::Refused { address, what, error });
+            }
+            Err(error) => {
+                too_old = compat::old_leader(what, &error).or(too_old);
+                tried.push((address, reason(&error)));
+            }
+        }
+    }
+    Err(too_old.unwrap_or(ControlError::NoResponse { what, tried }))
+}

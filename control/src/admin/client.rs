@@ -1,0 +1,263 @@
+//! Sends an administrator's requests to the metadata servers. Queries go to all servers in parallel, so that
+//! unresponsive servers cause no delay. Changes go only to the leader.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin::cluster_report::Details;
+use cairn_net::membership::{KnownServers, Round};
+use cairn_net::transport::{Transport, TransportError, request};
+use cairn_proto::ids::{MetadataNodeId, RequestId};
+use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ClusterStatus, LocalStatus};
+use cairn_proto::protocol::{Service, ServiceError, Typed};
+use cairn_proto::typed;
+use cairn_runtime::boxed;
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::time::Instant;
+
+use super::requests::{failure, no_response, repeat, unpack};
+use crate::compat;
+use crate::error::ControlError;
+
+/// If no leader responds within this time, the cluster is assumed to have no leader.
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which the progress of a long operation is polled.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum time for which any command waits for a leader election to finish.
+pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before a request is sent again to a server that is not the leader.
+const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long the cluster may be without a leader while a command waits for a long operation.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a request that changes the cluster. It is long because adding a metadata server involves transferring
+/// a snapshot.
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// An administrator's request whose response contains a `T`.
+pub(crate) type Request<T> = Typed<AdminRequest, T>;
+
+/// A connection to the metadata servers with the administrator's identity.
+pub(crate) struct AdminClient {
+    transport: Arc<dyn Transport>,
+    metadata: KnownServers,
+    certificate_directory: Option<PathBuf>,
+}
+
+impl AdminClient {
+    /// Creates a client that reaches these servers over the given transport.
+    pub(crate) fn new(transport: Arc<dyn Transport>, metadata: KnownServers) -> Self {
+        Self { transport, metadata, certificate_directory: None }
+    }
+
+    /// Records the location of the administrator's certificate.
+    pub(crate) fn with_certificate(self, file: &Path) -> Self {
+        Self { certificate_directory: file.parent().map(Path::to_owned), ..self }
+    }
+
+    /// Returns the directory of the administrator's certificate.
+    pub(crate) fn certificate_directory(&self) -> Option<&Path> {
+        self.certificate_directory.as_deref()
+    }
+
+    /// Returns the leader's address and the cluster status that it reports. Waits at most `timeout`.
+    #[boxed]
+    pub(crate) async fn status(&self, timeout: Duration) -> Result<(SocketAddr, ClusterStatus), ControlError> {
+        let (what, request) = ("report the cluster status", typed!(AdminRequest::Status));
+        let (address, reply) = self.send_to_all(what, &request.message, timeout).await?;
+        let status = unpack(what, &request, reply)?;
+        self.metadata.learn(&status.metadata.iter().map(|seen| seen.member.address).collect::<Vec<_>>());
+        Ok((address, status))
+    }
+
+    /// Returns the leader's address. Unlike [`Self::status`], this neither waits for heartbeats nor counts open files.
+    /// It asks for the slow disks, because that is the only quick request that a leader also refuses while a second
+    /// metadata group may be running. A server's own status would name such a leader.
+    pub(crate) async fn leader(&self) -> Result<SocketAddr, ControlError> {
+        Ok(self.send_to_all("find the leader", &AdminRequest::SlowDisks, STATUS_TIMEOUT).await?.0)
+    }
+
+    /// Returns a server's own status, or `None` if the server does not respond.
+    pub(crate) async fn local(&self, address: SocketAddr, timeout: Duration) -> Option<LocalStatus> {
+        self.query_at(address, "report its status", &typed!(AdminRequest::Local), timeout).await.ok()
+    }
+
+    /// Returns each server's own status, in the order of the addresses. Waits at most `timeout`.
+    pub(crate) async fn local_statuses(&self, timeout: Duration) -> Vec<(SocketAddr, Option<LocalStatus>)> {
+        let ask = |address| async move { (address, self.local(address, timeout).await) };
+        join_all(self.metadata.list().into_iter().map(ask)).await
+    }
+
+    /// Fetches additional details about the cluster from the leader. Waits at most `timeout`.
+    #[boxed(?Send)]
+    pub(crate) async fn details(&self, leader: SocketAddr, timeout: Duration) -> Details {
+        Details::ask(|message| async move { self.send(leader, &message, timeout).await.ok() }).await
+    }
+
+    /// Returns the status and its details. The leader answers each of these two requests only after it has waited for
+    /// the chunk servers' heartbeats. To wait only once, this function requests the details from all servers without
+    /// first finding out which one is the leader.
+    pub(crate) async fn status_with_details(
+        &self,
+        timeout: Duration,
+    ) -> Result<(ClusterStatus, Details), ControlError> {
+        let ask = |address| async move { (address, self.details(address, timeout).await) };
+        let asked = self.metadata.list();
+        let mut waiting: FuturesUnordered<_> = asked.iter().copied().map(ask).collect();
+        let (mut status, mut arrived) = (std::pin::pin!(self.status(timeout)), BTreeMap::new());
+        let (leader, status) = loop {
+            tokio::select! {
+                status = &mut status => break status?,
+                Some(details) = waiting.next() => arrived.extend([details]),
+            }
+        };
+        while asked.contains(&leader)
+            && !arrived.contains_key(&leader)
+            && let Some(details) = waiting.next().await
+        {
+            arrived.extend([details]);
+        }
+        // The leader's details may be missing, because the leader was not among the servers asked or was elected only
+        // afterwards. In that case, ask the leader again.
+        match arrived.remove(&leader).filter(|details| details.redundancy.is_some()) {
+            Some(details) => Ok((status, details)),
+            None => Ok((status, self.details(leader, timeout).await)),
+        }
+    }
+
+    /// Allocates a node ID for a new metadata server.
+    pub(crate) async fn allocate(&self, leader: SocketAddr) -> Result<MetadataNodeId, ControlError> {
+        let what = "allocate a node ID for a new metadata server";
+        self.request_at(leader, what, &typed!(AdminRequest::AllocateMetadataNode)).await
+    }
+
+    /// Sends a request to the leader. If that server has just lost its leadership, the request goes to the new leader.
+    /// Returns [`ControlError::OldLeader`] if the leader is too old for the request.
+    pub(crate) async fn request<T>(&self, what: &'static str, request: &Request<T>) -> Result<T, ControlError> {
+        unpack(what, request, self.send_to_leader(what, &request.message).await?)
+    }
+
+    /// Works like [`Self::request`] with a leader that the caller has found.
+    pub(crate) async fn request_at<T>(
+        &self,
+        leader: SocketAddr,
+        what: &'static str,
+        request: &Request<T>,
+    ) -> Result<T, ControlError> {
+        unpack(what, request, self.send_if_supported(leader, what, &request.message).await?)
+    }
+
+    /// Sends a request to all servers in parallel, and returns the leader's response. Use this method for requests that
+    /// finish quickly.
+    pub(crate) async fn query<T>(
+        &self,
+        what: &'static str,
+        request: &Request<T>,
+        timeout: Duration,
+    ) -> Result<T, ControlError> {
+        unpack(what, request, self.send_to_all(what, &request.message, timeout).await?.1)
+    }
+
+    /// Works like [`Self::query`], but asks only one server.
+    pub(crate) async fn query_at<T>(
+        &self,
+        address: SocketAddr,
+        what: &'static str,
+        request: &Request<T>,
+        timeout: Duration,
+    ) -> Result<T, ControlError> {
+        let reply = self.send(address, &request.message, timeout).await;
+        unpack(what, request, reply.map_err(|error| failure(address, what, error))?)
+    }
+
+    /// Works like [`Self::query`], but also waits for a leader election to finish. Use this method to poll an
+    /// operation that continues under a new leader.
+    pub(crate) async fn follow<T>(&self, what: &'static str, request: &Request<T>) -> Result<T, ControlError> {
+        let attempt = || self.send_to_all(what, &request.message, STATUS_TIMEOUT);
+        unpack(what, request, repeat(LEADERLESS_TIMEOUT, POLL_INTERVAL, attempt, Result::is_err).await?.1)
+    }
+
+    #[boxed(?Send)]
+    async fn send_to_leader(&self, what: &'static str, message: &AdminRequest) -> Result<AdminReply, ControlError> {
+        let attempt = || async { self.send_if_supported(self.status(STATUS_TIMEOUT).await?.0, what, message).await };
+        repeat(ELECTION_TIMEOUT, ELECTION_RETRY_DELAY, attempt, |response| {
+            matches!(response, Err(ControlError::Refused { error: ServiceError::NotLeader { .. }, .. }))
+        })
+        .await
+    }
+
+    /// Sends a request to all servers in parallel, and returns the leader's response. A follower may redirect the
+    /// request to a leader that joined after the configuration was written.
+    #[boxed]
+    async fn send_to_all(
+        &self,
+        what: &'static str,
+        message: &AdminRequest,
+        timeout: Duration,
+    ) -> Result<(SocketAddr, AdminReply), ControlError> {
+        let send = |address: SocketAddr, delay: Duration| async move {
+            tokio::time::sleep(delay).await;
+            (address, self.send(address, message, timeout).await)
+        };
+        let (started, mut round) = (Instant::now(), Round::new(self.metadata.list()));
+        let (mut waiting, mut refused) = (FuturesUnordered::new(), None);
+        loop {
+            while let Some(address) = round.next_server() {
+                waiting.push(send(address, Duration::ZERO));
+            }
+            let (address, error) = match waiting.next().await {
+                Some((address, Ok(reply))) => return Ok((address, reply)),
+                Some((address, Err(error))) => (address, error),
+                // If the leader rejected the request, return its error. The other servers only report that they are
+                // not the leader.
+                None => return Err(refused.unwrap_or_else(|| no_response(what, &round))),
+            };
+            let has_time = started.elapsed() + ELECTION_RETRY_DELAY < ELECTION_TIMEOUT.min(timeout);
+            match &error {
+                TransportError::Refused {
+                    error: ServiceError::Invalid { .. } | ServiceError::Forbidden { .. },
+                    ..
+                } => {
+                    refused = Some(failure(address, what, error.clone()));
+                }
+                _ if error.is_not_leader() && refused.is_none() && has_time => {
+                    waiting.push(send(address, ELECTION_RETRY_DELAY));
+                }
+                _ => {}
+            }
+            round.failed(address, error);
+        }
+    }
+
+    async fn send_if_supported(
+        &self,
+        leader: SocketAddr,
+        what: &'static str,
+        message: &AdminRequest,
+    ) -> Result<AdminReply, ControlError> {
+        let reply = self.send(leader, message, CHANGE_TIMEOUT).await;
+        reply.map_err(|error| compat::old_leader(what, &error).unwrap_or_else(|| failure(leader, what, error)))
+    }
+
+    /// Sends one request to one server. The timeout includes the time to connect.
+    #[boxed]
+    async fn send(
+        &self,
+        address: SocketAddr,
+        message: &AdminRequest,
+        timeout: Duration,
+    ) -> Result<AdminReply, TransportError> {
+        let id = RequestId::random();
+        let call = request(&*self.transport, address, Service::Admin, id, timeout, message, Vec::new());
+        match tokio::time::timeout(timeout, call).await {
+            Ok(response) => response.map(|(reply, _)| reply),
+            Err(_) => {
+                let reason = format!("timed out after {:.1}s", timeout.as_secs_f64());
+                Err(TransportError::NoAnswer { address, reason })
+            }
+        }
+    }
+}

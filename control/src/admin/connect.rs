@@ -1,0 +1,25 @@
+//! Creates an admin client from the administrator's identity files. Once half of the certificate's lifetime has passed,
+//! each command also renews the certificate in the background.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use cairn_net::identity::Identity;
+use cairn_net::membership::{KnownServers, keep_renewed};
+use cairn_net::transport::quic::QuicTransport;
+use cairn_proto::clock::SystemClock;
+use cairn_runtime::config::IdentityFiles;
+
+use super::client::AdminClient;
+use crate::error::ControlError;
+
+/// Returns a client for these metadata servers that uses the given identity. The client does not connect until its
+/// first request.
+pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Result<AdminClient, ControlError> {
+    let identity = Identity::load(files)?;
+    let transport = Arc::new(QuicTransport::new(&identity)?);
+    let metadata = KnownServers::kept_beside(&files.certificate, metadata);
+    let known = metadata.clone();
+    keep_renewed(&identity, transport.clone(), move || known.list(), files.certificate.clone(), Arc::new(SystemClock));
+    Ok(AdminClient::new(transport, metadata).with_certificate(&files.certificate))
+}

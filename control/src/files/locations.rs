@@ -1,0 +1,53 @@
+//! The names under which `cluster create` and `join` store files in the configuration directory.
+
+use std::path::{Path, PathBuf};
+
+use cairn_proto::protocol::Role;
+
+use crate::error::ControlError;
+
+/// The subdirectory of the configuration directory that contains the private key of the cluster's CA.
+pub(crate) const AUTHORITY: &str = "authority";
+
+/// Returns the suffix that is appended to the machine's name to form the name of a program.
+pub(crate) fn name_ending(role: Role) -> String {
+    format!("-{}", if role == Role::Metadata { "meta" } else { role.as_str() })
+}
+
+/// Returns the configuration file that `cluster create` or `join` wrote into a directory for a role. If there is no
+/// such file, or more than one, the error asks the user to select a file with `flag`.
+pub(crate) fn only_config(directory: &Path, role: Role, flag: &str) -> Result<PathBuf, ControlError> {
+    let ending = format!("{}.toml", name_ending(role));
+    let files = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut found = files.filter(|path| path.to_string_lossy().ends_with(&ending));
+    match (found.next(), found.next()) {
+        (Some(only), None) => Ok(only),
+        (one, _) => {
+            let count = if one.is_none() { "no file" } else { "several files" };
+            let mut reason = format!("it contains {count} named NAME{ending}: specify the configuration with {flag}");
+            if one.is_none() && role == Role::Admin {
+                reason += ", or run the command on the administrator's machine, which by default is the first server";
+            }
+            Err(ControlError::failed(directory.display(), reason))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_configuration_is_found_only_if_there_is_no_choice() {
+        let directory = tempfile::tempdir().unwrap();
+        let found = || only_config(directory.path(), Role::Admin, "--config").map_err(|error| error.to_string());
+        std::fs::write(directory.path().join("a-chunk.toml"), "").unwrap();
+        assert!(
+            found().unwrap_err().contains("no file named NAME-admin.toml: specify the configuration with --config")
+        );
+        std::fs::write(directory.path().join("a-admin.toml"), "").unwrap();
+        assert_eq!(found().unwrap(), directory.path().join("a-admin.toml"));
+        std::fs::write(directory.path().join("b-admin.toml"), "").unwrap();
+        assert!(found().unwrap_err().contains("several"));
+    }
+}

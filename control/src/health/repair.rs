@@ -1,0 +1,63 @@
+//! `cairnctl repair`: starts re-creating the replicas of chunk servers that are down, without waiting for the servers
+//! to return.
+
+use cairn_admin::cluster_report::{counted, some_of};
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::typed;
+use clap::Args;
+
+use crate::admin::{AdminClient, STATUS_TIMEOUT};
+use crate::error::ControlError;
+use crate::output;
+use crate::target::Target;
+
+/// `cairnctl repair`
+#[derive(Args)]
+pub(crate) struct RepairArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The chunk servers to stop waiting for, as shown by `cairnctl status` [default: all chunk servers that are down]
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+}
+
+/// Starts the repair, and prints what will happen next.
+pub(crate) async fn run(arguments: &RepairArguments) -> Result<(), ControlError> {
+    output::line(start(&arguments.target.client()?, arguments.names.clone()).await?);
+    Ok(())
+}
+
+async fn start(client: &AdminClient, servers: Vec<String>) -> Result<String, ControlError> {
+    let what = "start repair early";
+    let (leader, _) = client.status(STATUS_TIMEOUT).await?;
+    let servers = client.request_at(leader, what, &typed!(AdminRequest::StartRepair { servers })).await?;
+    if servers.is_empty() {
+        return Ok("There is nothing to start. `cairnctl status` shows whether any replicas are missing.".to_owned());
+    }
+    let servers = some_of(&servers);
+    let started = format!(
+        "Repair has started: the data of {servers} is being re-replicated to other servers. `cairnctl status` shows \
+         the progress.\nA server that comes back online receives its share of the data again."
+    );
+    let redundancy = client.details(leader, STATUS_TIMEOUT).await.redundancy;
+    Ok(match redundancy.and_then(|copies| copies.blocks_by_copies.first().copied()) {
+        None | Some(0) => started,
+        Some(lost) => format!(
+            "{started}\nNo running server has a replica of {}. Keep the disks of {servers}: those blocks will be \
+             repaired when the disks are back online.",
+            counted(lost, "block")
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::tests::client_of_old_leader;
+
+    #[tokio::test]
+    async fn an_older_leader_is_named_with_the_remedy() {
+        let error = start(&client_of_old_leader(), Vec::new()).await.unwrap_err().to_string();
+        assert!(error.contains("cannot start repair early: update the metadata servers"), "{error}");
+    }
+}

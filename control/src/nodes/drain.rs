@@ -1,0 +1,260 @@
+//! `cairnctl node drain`, `undrain` and `weight` for chunk servers, and `cairnctl disk`. The cluster moves
+//! the data automatically. A waiting command only polls the progress, so it can be interrupted and run again.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use cairn_proto::ids::DiskId;
+use cairn_proto::protocol::admin::{AdminRequest, ChunkStatus, ClusterStatus};
+use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
+use cairn_proto::typed;
+use cairn_runtime::help_text::examples;
+use clap::{Args, Subcommand};
+
+use super::local_disks::{AddArguments, RemoveArguments, run_add, run_remove};
+use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
+use crate::error::ControlError;
+use crate::output;
+use crate::output::progress::Progress;
+use crate::target::Target;
+
+/// `cairnctl node drain`
+#[derive(Args)]
+pub(crate) struct DrainArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The names of the chunk servers, as shown by `cairnctl status`.
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    /// Wait until all data has moved to other servers. If you press Ctrl-C, the command exits but the drain continues.
+    /// Run the command again to resume waiting.
+    #[arg(long)]
+    wait: bool,
+}
+
+/// `cairnctl node undrain`
+#[derive(Args)]
+pub(crate) struct UndrainArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The names of the chunk servers.
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+}
+
+/// `cairnctl node weight`
+#[derive(Args)]
+pub(crate) struct WeightArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The name of the chunk server.
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// The percentage of the server's capacity that counts when the cluster distributes data.
+    #[arg(value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=i64::from(FULL_WEIGHT)))]
+    percent: u32,
+}
+
+/// `cairnctl disk …`
+#[derive(Subcommand)]
+pub(crate) enum DiskCommand {
+    /// Add disks to this machine's chunk server.
+    #[command(after_help = examples(&[("Add a disk that is mounted at /mnt/new", "cairnctl disk add /mnt/new/cairn")]))]
+    Add(AddArguments),
+    /// Remove a drained disk from this machine's chunk server.
+    ///
+    /// The command fails while any block still depends on the disk.
+    #[command(after_help = examples(&[("Remove a disk that has been drained", "cairnctl disk remove /mnt/old/cairn")]))]
+    Remove(RemoveArguments),
+    /// Move all data off the given disks, so that these disks can be removed.
+    ///
+    /// The disks keep serving data while they are being drained.
+    #[command(after_help = examples(&[("Drain disk 7, and wait until it is empty", "cairnctl disk drain --wait 7")]))]
+    Drain {
+        #[command(flatten)]
+        target: Target,
+        /// The disk IDs, as shown by `cairnctl status --json`.
+        #[arg(required = true, value_name = "DISK")]
+        disks: Vec<u32>,
+        /// Wait until all data has moved to other disks. If you press Ctrl-C, the command exits but the drain
+        /// continues.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Allow drained disks to store data again.
+    #[command(after_help = examples(&[("Cancel the drain of disk 7", "cairnctl disk undrain 7")]))]
+    Undrain {
+        #[command(flatten)]
+        target: Target,
+        /// The disk IDs.
+        #[arg(required = true, value_name = "DISK")]
+        disks: Vec<u32>,
+    },
+}
+
+/// Starts moving the data of chunk servers to other servers.
+pub(crate) async fn drain(arguments: &DrainArguments) -> Result<(), ControlError> {
+    let client = arguments.target.client()?;
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    if let Some(note) = shared_domains(&status, &arguments.names) {
+        output::line(note);
+    }
+    if start_drain(&client, servers(&arguments.names), arguments.wait).await? {
+        output::line("you can now remove each drained server with `cairnctl node remove NAME`");
+    }
+    Ok(())
+}
+
+/// Allows drained chunk servers to store data again.
+pub(crate) async fn undrain(arguments: &UndrainArguments) -> Result<(), ControlError> {
+    cancel_drain(&arguments.target.client()?, servers(&arguments.names)).await
+}
+
+/// Sets the percentage of a chunk server's capacity that counts for data placement.
+pub(crate) async fn set_weight(arguments: &WeightArguments) -> Result<(), ControlError> {
+    let (client, percent) = (arguments.target.client()?, arguments.percent);
+    let of = vec![Weighed::Server(arguments.name.clone())];
+    client.request("change the weight", &typed!(AdminRequest::SetWeight { of, percent })).await?;
+    output::line(format!("{} now receives data as if it had {percent}% of its capacity", arguments.name));
+    Ok(())
+}
+
+/// Runs a `disk` command.
+pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
+    let of = |disks: &[u32]| disks.iter().map(|disk| Weighed::Disk(DiskId(*disk))).collect();
+    match command {
+        DiskCommand::Drain { target, disks, wait } => {
+            if start_drain(&target.client()?, of(disks), *wait).await? {
+                output::line(
+                    "you can now remove each drained disk by running `cairnctl disk remove DIR` on its machine",
+                );
+            }
+            Ok(())
+        }
+        DiskCommand::Add(arguments) => run_add(arguments).await,
+        DiskCommand::Remove(arguments) => run_remove(arguments).await,
+        DiskCommand::Undrain { target, disks } => cancel_drain(&target.client()?, of(disks)).await,
+    }
+}
+
+/// Returns a warning if the drain leaves too few failure domains to keep each replica of a block in a separate domain.
+fn shared_domains(status: &ClusterStatus, names: &[String]) -> Option<String> {
+    let domains = |servers: &mut dyn Iterator<Item = &ChunkStatus>| {
+        servers.map(|server| server.failure_domain.clone()).collect::<BTreeSet<_>>().len()
+    };
+    let now = domains(&mut status.chunk.iter()).min(status.replicas.into());
+    let then = domains(&mut status.chunk.iter().filter(|server| !names.contains(&server.name)));
+    (then < now).then(|| {
+        format!("note: only {then} failure domains remain, so some replicas of a block will share a failure domain")
+    })
+}
+
+fn servers(names: &[String]) -> Vec<Weighed> {
+    names.iter().cloned().map(Weighed::Server).collect()
+}
+
+fn named(of: &[Weighed]) -> String {
+    let name = |of: &Weighed| match of {
+        Weighed::Server(name) => name.clone(),
+        Weighed::Disk(disk) => format!("disk {disk}"),
+    };
+    of.iter().map(name).collect::<Vec<_>>().join(", ")
+}
+
+/// Starts draining servers or disks. Returns true if the function waited for the drain to finish.
+async fn start_drain(client: &AdminClient, of: Vec<Weighed>, waits: bool) -> Result<bool, ControlError> {
+    client.request("start the drain", &typed!(AdminRequest::SetWeight { of: of.clone(), percent: 0 })).await?;
+    if waits {
+        wait(client, &of).await?;
+        output::line(format!("drained: {}", named(&of)));
+    } else {
+        output::line(
+            "the data is moving to other disks; `cairnctl status` shows the progress, and `--wait` waits \
+            until it has moved",
+        );
+    }
+    Ok(waits)
+}
+
+/// Restores the full weight of servers or disks, so that they receive data again.
+async fn cancel_drain(client: &AdminClient, of: Vec<Weighed>) -> Result<(), ControlError> {
+    client.request("cancel the drain", &typed!(AdminRequest::SetWeight { of, percent: FULL_WEIGHT })).await?;
+    output::line("the specified servers or disks will receive their full share of the data again");
+    Ok(())
+}
+
+/// Shows the progress of a drain until all data has moved.
+async fn wait(client: &AdminClient, of: &[Weighed]) -> Result<(), ControlError> {
+    let mut progress = Progress::new();
+    progress.step(format!("moving data off {}", named(of)));
+    let (mut started, mut reported) = (None, None);
+    loop {
+        let known = client.follow("report the progress", &typed!(AdminRequest::Weights)).await?;
+        let drained: Vec<&WeightStatus> =
+            known.iter().filter(|status| status.percent == 0 && of.contains(&status.of)).collect();
+        if let Some(gone) = of.iter().find(|of| !drained.iter().any(|status| status.of == **of)) {
+            return Err(ControlError::NotDrained { name: named(std::slice::from_ref(gone)) });
+        }
+        let sum = |of: fn(&WeightStatus) -> u32| drained.iter().map(|status| u64::from(of(status))).sum::<u64>();
+        let (left, before) = (sum(|status| status.partitions), sum(|status| status.partitions_before));
+        if left == 0 {
+            progress.finish();
+            return Ok(());
+        }
+        let waits_for = drained.iter().find_map(|status| status.waits_for.clone());
+        if reported != waits_for {
+            if let Some(reason) = &waits_for {
+                progress.note(&format!("waiting: {reason}"));
+            }
+            reported = waits_for;
+        }
+        let (since, first) = *started.get_or_insert((Instant::now(), left));
+        progress.part(before.saturating_sub(left), before, time_left(first, left, since.elapsed()));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Estimates the remaining time from the average rate since the wait began. Returns `None` if nothing has moved yet.
+fn time_left(first: u64, left: u64, elapsed: Duration) -> Option<Duration> {
+    let moved = first.checked_sub(left).filter(|moved| *moved > 0)?;
+    Some(Duration::from_secs_f64(elapsed.as_secs_f64() * left as f64 / moved as f64))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::ids::ChunkNodeId;
+    use cairn_proto::protocol::admin::NodeState;
+
+    use super::*;
+    use crate::admin::tests::empty_status;
+
+    #[test]
+    fn copies_that_come_closer_together_are_said() {
+        let server = |(number, domain): (u32, &str)| ChunkStatus {
+            node: ChunkNodeId(number),
+            name: format!("chunk{number}"),
+            address: ([127, 0, 0, 1], 1).into(),
+            failure_domain: domain.to_owned(),
+            state: NodeState::Up,
+            silent_ms: None,
+            disks: Vec::new(),
+        };
+        let chunk = (1..).zip(["a", "b", "c", "c", "d"]).map(server).collect();
+        let status = ClusterStatus { chunk, ..empty_status() };
+        let note = |names: &[&str]| {
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            shared_domains(&status, &names)
+        };
+        assert_eq!((note(&["chunk1"]), note(&["chunk1", "chunk3"])), (None, None));
+        assert!(note(&["chunk1", "chunk2"]).is_some_and(|note| note.contains("2 failure domains")));
+    }
+
+    #[test]
+    fn the_rest_takes_as_long_as_the_part_before() {
+        let minute = Duration::from_secs(60);
+        assert_eq!(time_left(1000, 1000, minute), None, "nothing has moved yet");
+        assert_eq!(time_left(1000, 1200, minute), None, "more has come");
+        assert_eq!(time_left(1000, 750, minute), Some(minute * 3));
+        assert_eq!(time_left(1000, 0, minute), Some(Duration::ZERO));
+    }
+}

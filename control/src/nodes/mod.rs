@@ -1,0 +1,188 @@
+//! `cairnctl node …`: lists and changes the servers of a cluster through its leader.
+
+mod chunk_restart;
+mod disk_removal;
+pub(crate) mod drain;
+mod local_disks;
+mod may_stop;
+mod metadata_group;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use cairn_admin::cluster_report::Report;
+use cairn_proto::ids::{Incarnation, MetadataNodeId};
+use cairn_proto::printable::ShellPath;
+use cairn_proto::protocol::admin::{AdminRequest, MetadataMember};
+use cairn_proto::typed;
+use cairn_runtime::help_text::examples;
+use clap::{Args, Subcommand};
+
+use self::drain::{DrainArguments, UndrainArguments, WeightArguments};
+use self::may_stop::MayStopArguments;
+use self::metadata_group::{AddArguments, LeadArguments, print_start_commands};
+use crate::admin::STATUS_TIMEOUT;
+use crate::admin::membership::{self, member_of, until_done};
+use crate::error::ControlError;
+use crate::output;
+use crate::system::server_address::parse_server;
+use crate::target::{Listing, Target, configured, own_administrator};
+
+/// `cairnctl node …`
+#[derive(Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List the servers.
+    #[command(after_help = examples(&[("List the servers as JSON", "cairnctl node list --json")]))]
+    List(Listing),
+    /// Check whether servers can be stopped safely, for example for an upgrade.
+    ///
+    /// The exit code is 0 if the servers can be stopped safely. Otherwise the command prints the reasons and exits with
+    /// code 3.
+    #[command(after_help = examples(&[
+        ("Check whether the machine node2 can be rebooted", "cairnctl node may-stop node2-meta node2-chunk"),
+    ]))]
+    MayStop(MayStopArguments),
+    /// Move all data off the given chunk servers, so that these servers can be removed.
+    ///
+    /// The servers keep serving data while they are being drained.
+    #[command(after_help = examples(&[
+        ("Drain a server, and wait until it is empty", "cairnctl node drain --wait node4-chunk"),
+    ]))]
+    Drain(DrainArguments),
+    /// Allow drained chunk servers to store data again.
+    #[command(after_help = examples(&[("Cancel a drain", "cairnctl node undrain node4-chunk")]))]
+    Undrain(UndrainArguments),
+    /// Set the weight of a chunk server, so that the server receives less data than its full share by capacity.
+    #[command(after_help = examples(&[
+        ("Count only half of a server's capacity", "cairnctl node weight node2-chunk 50"),
+    ]))]
+    Weight(WeightArguments),
+    /// Permanently remove a metadata server or a drained chunk server from the cluster.
+    #[command(after_help = examples(&[
+        ("Remove a chunk server that has been drained", "cairnctl node remove node4-chunk"),
+    ]))]
+    Remove(RemoveArguments),
+    /// Add a metadata server to the group.
+    ///
+    /// The command prints the commands to run on the new server, and then waits for the new server to join.
+    #[command(after_help = examples(&[
+        ("Add a server that was set up manually", "cairnctl node add --metadata meta4=192.0.2.4:7001"),
+    ]))]
+    Add(AddArguments),
+    /// Transfer the leadership to another metadata server.
+    #[command(after_help = examples(&[("Make node2-meta the leader", "cairnctl node lead node2-meta")]))]
+    Lead(LeadArguments),
+    /// Replace a lost metadata server with a new one.
+    ///
+    /// First run this command without --node-id. The command then allocates a node ID, and prints the commands that
+    /// start the new server and finish the replacement.
+    #[command(after_help = examples(&[
+        (
+            "Replace a server that has lost its data directory, at the same address",
+            "cairnctl node replace --lost node2-meta --new node2-meta=192.0.2.2:7001",
+        ),
+    ]))]
+    Replace(ReplaceArguments),
+}
+
+/// `cairnctl node remove`
+#[derive(Args)]
+pub(crate) struct RemoveArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The name of the server, as shown by `cairnctl status`.
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+/// `cairnctl node replace`
+#[derive(Args)]
+pub(crate) struct ReplaceArguments {
+    /// The administrator's configuration file. For a local cluster, use `cairnctl dev replace` instead [default: the
+    /// only NAME-admin.toml in /etc/cairn]
+    #[arg(long, value_name = "FILE", help_heading = "Cluster selection")]
+    config: Option<PathBuf>,
+    /// The name of the lost server.
+    #[arg(long, value_name = "NAME")]
+    lost: String,
+    /// The name and address of the new server.
+    #[arg(long, value_name = "NAME=ADDRESS:PORT", value_parser = parse_server)]
+    new: (String, SocketAddr),
+    /// The node ID that the first run of this command printed [default: allocate a new ID]
+    #[arg(long, requires = "incarnation", value_name = "N", help_heading = "Finishing the replacement")]
+    node_id: Option<u64>,
+    /// The incarnation (the unique ID of the server's data directory) that the first run of this command printed
+    /// [default: allocate a new one]
+    #[arg(long, requires = "node_id", value_name = "UUID", help_heading = "Finishing the replacement")]
+    incarnation: Option<Incarnation>,
+}
+
+/// Runs a `node` command.
+pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, ControlError> {
+    match command {
+        NodeCommand::List(arguments) => {
+            let (status, details) = arguments.target.client()?.status_with_details(STATUS_TIMEOUT).await?;
+            let report = Report::of(&status, &details);
+            output::show_as(&report.nodes, arguments.json, report.node_list().trim_end());
+        }
+        NodeCommand::MayStop(arguments) => return may_stop::run(arguments).await,
+        NodeCommand::Drain(arguments) => drain::drain(arguments).await?,
+        NodeCommand::Undrain(arguments) => drain::undrain(arguments).await?,
+        NodeCommand::Weight(arguments) => drain::set_weight(arguments).await?,
+        NodeCommand::Remove(arguments) => remove(arguments).await?,
+        NodeCommand::Add(arguments) => metadata_group::add(arguments).await?,
+        NodeCommand::Lead(arguments) => metadata_group::lead(arguments).await?,
+        NodeCommand::Replace(arguments) => replace(arguments).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(arguments: &RemoveArguments) -> Result<(), ControlError> {
+    let (client, name) = (arguments.target.client()?, &arguments.name);
+    let (_, status) = client.status(STATUS_TIMEOUT).await?;
+    let is_chunk_server = status.chunk.iter().any(|server| server.name == *name);
+    match status.metadata.iter().find(|server| server.member.name == *name) {
+        Some(_) if is_chunk_server => return Err(ControlError::Ambiguous { name: name.clone() }),
+        Some(server) => {
+            let request = typed!(AdminRequest::RemoveMetadata { node: server.member.node });
+            until_done(&client, "remove the metadata server", &request).await?;
+        }
+        None => {
+            let request = typed!(AdminRequest::RemoveChunkServer { name: name.clone() });
+            client.request("remove the chunk server", &request).await?;
+        }
+    }
+    arguments.target.forget_server(name)?;
+    output::line(format!(
+        "{name} was removed from the cluster: stop the server if it is running, and do not start it again"
+    ));
+    Ok(())
+}
+
+async fn replace(arguments: &ReplaceArguments) -> Result<(), ControlError> {
+    let config = arguments.config.clone().map_or_else(own_administrator, Ok)?;
+    let client = configured(&config)?;
+    let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+    let lost = member_of(&status, &arguments.lost)?;
+    let (name, address) = arguments.new.clone();
+    let member = |node, incarnation| MetadataMember { node, incarnation, name: name.clone(), address };
+    if let (Some(node), Some(incarnation)) = (arguments.node_id, arguments.incarnation) {
+        membership::replace(&client, lost, member(MetadataNodeId(node), incarnation)).await?;
+        output::line(format!(
+            "{name} (node {node}) has replaced {} (node {lost}) as a voting member; the old node ID will not be reused",
+            arguments.lost
+        ));
+        return Ok(());
+    }
+    let new = member(client.allocate(leader).await?, Incarnation::random());
+    print_start_commands(&new, status.cluster);
+    let MetadataMember { node, incarnation, .. } = new;
+    output::line("Then run on this machine:");
+    output::line(format!(
+        "  cairnctl node replace --config {} --lost {} --new {name}={address} --node-id {node} --incarnation {incarnation}",
+        ShellPath(&config),
+        arguments.lost
+    ));
+    Ok(())
+}

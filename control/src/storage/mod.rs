@@ -1,0 +1,6 @@
+//! The commands that control how a cluster stores data and metadata.
+
+pub(crate) mod defrag;
+pub(crate) mod feature_level;
+pub(crate) mod meta;
+pub(crate) mod replicas;

@@ -102,8 +102,8 @@ numeric_id!(
     PoolId(u16)
 );
 
-/// An inode number, which is below 2^63. Bits 48..63 are currently zero and are reserved for a shard number. See
-/// [`crate::rooted_ids`] for how inode numbers are translated in messages.
+/// An inode number, which is below 2^48 in the cluster. A client uses the upper 16 bits to tag the inodes of snapshots.
+/// See [`crate::rooted_ids`] for how inode numbers are translated in messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct InodeId(pub u64);
 

@@ -18,7 +18,7 @@ use crate::protocol::access_list::{AccessStatus, Identities, NamedKey};
 use crate::protocol::availability::Availability;
 use crate::protocol::backups::{BackupHead, BackupPage, BackupStatus};
 use crate::protocol::block_report::{CheckedPage, SpaceReport};
-use crate::protocol::catalog::{CatalogReply, CatalogRequest};
+use crate::protocol::catalog::{Bucket, CatalogReply, CatalogRequest, CatalogSummary, KeyStatus};
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
 use crate::protocol::defrag::DefragStatus;
@@ -27,35 +27,35 @@ use crate::protocol::joining::TokenStatus;
 use crate::protocol::locks::{HeldLock, LockRequest};
 use crate::protocol::losses::RecordedLoss;
 use crate::protocol::programs::{DataRoom, Member, Program};
-use crate::protocol::quotas::{QuotaReply, QuotaRequest};
+use crate::protocol::quotas::{DirectoryUsage, QuotaReply, QuotaRequest, QuotaSummary};
 use crate::protocol::redundancy::Redundancy;
 use crate::protocol::repair::RepairOutlook;
 use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
-use crate::protocol::snapshots::{SnapshotReply, SnapshotRequest};
+use crate::protocol::snapshots::{SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotSummary};
 use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::workers::WorkerStatus;
 use crate::protocol::write_reserve::ReserveStatus;
-use crate::protocol::{Role, Versioned, WireVersion};
+use crate::protocol::{Role, Service};
 
 /// A request from an administrator. The response is an [`AdminReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// Returns the state of the whole cluster (leader only). Response: `Status`.
+    /// Returns the state of the whole cluster (leader only).
     Status,
-    /// Returns the state of the receiving server, which need not be the leader. Response: `Local`.
+    /// Returns the state of the receiving server, which need not be the leader.
     Local,
     /// Replaces a lost metadata server with a formatted, empty one (leader only). The new server becomes a learner,
-    /// receives a snapshot, and then takes over the lost server's vote. Response: `Done`.
+    /// receives a snapshot, and then takes over the lost server's vote.
     ReplaceMetadata {
         /// The lost member.
         lost: MetadataNodeId,
         /// The new member. Its ID must never have been used.
         new: MetadataMember,
     },
-    /// Allocates an unused node ID for a new metadata server (leader only). Response: `NodeId`.
+    /// Allocates an unused node ID for a new metadata server (leader only).
     AllocateMetadataNode,
-    /// Returns the leases that the leader has recorded (leader only). Response: `Leases`.
+    /// Returns the leases that the leader has recorded (leader only).
     Leases(LeasesOf),
     /// Forcibly ends a session (leader only). The leader stops renewing the session's leases and waits until they
     /// expire. The wait lasts at most as long as an exclusive lease. The leader then releases the session's open files
@@ -70,21 +70,21 @@ pub enum AdminRequest {
         path: Option<Vec<u8>>,
     },
     // The following variants were added in cairn/2.
-    /// Returns the capabilities of the receiving server, which need not be the leader. Response: `Abilities`.
+    /// Returns the capabilities of the receiving server, which need not be the leader.
     Abilities,
-    /// Returns the cluster's feature level, and optionally raises it (leader only). Response: `FeatureLevel`.
+    /// Returns the cluster's feature level, and optionally raises it (leader only).
     FeatureLevel {
         /// Whether to raise the feature level to the newest level that all metadata servers support. If some members do
         /// not respond, the request fails with `Unavailable`, and the error lists those members.
         raise: bool,
     },
-    /// Returns how many replicas blocks have (leader only). Response: `Redundancy`.
+    /// Returns how many replicas blocks have (leader only).
     Redundancy,
-    /// Returns the expiry times of certificates (leader only). Response: `Certificates`.
+    /// Returns the expiry times of certificates (leader only).
     Certificates,
-    /// Returns the space that blocks occupy (leader only). Response: `Space`.
+    /// Returns the space that blocks occupy (leader only).
     Space,
-    /// Compares a range of a disk's blocks with the blocks that files reference (leader only). Response: `Checked`.
+    /// Compares a range of a disk's blocks with the blocks that files reference (leader only).
     Check {
         /// The disk.
         disk: DiskId,
@@ -94,22 +94,22 @@ pub enum AdminRequest {
         repair: bool,
     },
     /// Finds the paths of files, from the root of the file system (leader only). Each request searches only a part of
-    /// all directory entries. Response: `Paths`.
+    /// all directory entries.
     Paths {
         /// The files, at most `MAX_FINDINGS`.
         inodes: Vec<InodeId>,
         /// The position at which the previous response ended.
         after: Option<NamePosition>,
     },
-    /// Lists the disks that are much slower than the others (leader only). Response: `SlowDisks`.
+    /// Lists the disks that are much slower than the others (leader only).
     SlowDisks,
-    /// Lists the certificate and the address of each session (leader only). Response: `Sessions`.
+    /// Lists the certificate and the address of each session (leader only).
     Sessions,
-    /// Revokes certificates, which also affects existing connections (leader only). Response: `Done`.
+    /// Revokes certificates, which also affects existing connections (leader only).
     Revoke(Revocation),
-    /// Lists the revoked certificates (leader only). Response: `Revocations`.
+    /// Lists the revoked certificates (leader only).
     Revocations,
-    /// Sets the grant of a client's certificate and ends that certificate's sessions (leader only). Response: `Done`.
+    /// Sets the grant of a client's certificate and ends that certificate's sessions (leader only).
     Grant {
         /// The name in the certificate.
         certificate: String,
@@ -120,17 +120,16 @@ pub enum AdminRequest {
         /// The first and the last user ID that the client may act as.
         users: (u32, u32),
     },
-    /// Lists the grants of certificates (leader only). Response: `Grants`.
+    /// Lists the grants of certificates (leader only).
     Grants,
-    /// Returns whether files can be written and read (leader only). Response: `Availability`.
+    /// Returns whether files can be written and read (leader only).
     Availability {
         /// The chunk servers that the leader should assume to be down.
         without: Vec<ChunkNodeId>,
     },
-    /// Returns the program version and the disk space of the receiving server, which need not be the leader. Response:
-    /// `Described`.
+    /// Returns the program version and the disk space of the receiving server, which need not be the leader.
     Describe,
-    /// Returns the information of `Describe` for all servers and clients (leader only). Response: `Members`.
+    /// Returns the information of `Describe` for all servers and clients (leader only).
     Members,
     /// Sets how much of the capacity of chunk servers or disks is used for placement (leader only). Response: `Done`,
     /// or `Invalid` with the reason why the servers or disks cannot be drained.
@@ -140,7 +139,7 @@ pub enum AdminRequest {
         /// The weight in percent. A weight of 0 moves all data from these servers or disks to other disks.
         percent: u32,
     },
-    /// Lists the chunk servers and disks whose weight is reduced (leader only). Response: `Weights`.
+    /// Lists the chunk servers and disks whose weight is reduced (leader only).
     Weights,
     /// Permanently removes a drained chunk server from the cluster (leader only). Response: `Done`, or `Invalid` with
     /// the reason why the server is still needed.
@@ -162,12 +161,12 @@ pub enum AdminRequest {
         /// The server's node ID.
         node: MetadataNodeId,
     },
-    /// Transfers the leadership (leader only). Response: `Done`.
+    /// Transfers the leadership (leader only).
     LeadMetadata {
         /// The member that becomes the leader.
         node: MetadataNodeId,
     },
-    /// Creates a token with which machines can join the cluster (leader only). Response: `Token`.
+    /// Creates a token with which machines can join the cluster (leader only).
     CreateToken {
         /// The roles for which a joining machine gets certificates.
         roles: Vec<Role>,
@@ -182,54 +181,54 @@ pub enum AdminRequest {
         /// As in `Grant`.
         users: (u32, u32),
     },
-    /// Lists the tokens that can still be used (leader only). Response: `Tokens`.
+    /// Lists the tokens that can still be used (leader only).
     Tokens,
-    /// Removes a token, so that no more machines can join with it (leader only). Response: `Done`.
+    /// Removes a token, so that no more machines can join with it (leader only).
     RemoveToken {
         /// The token.
         token: TokenId,
     },
-    /// Starts a backup of the metadata (leader only). Response: `BackupBegun`.
+    /// Starts a backup of the metadata (leader only).
     BeginBackup {
         /// How long the cluster retains the blocks that the backup references, in seconds.
         keep_s: u64,
     },
-    /// Reads a page of a backup that this leader has started. Response: `BackupPage`.
+    /// Reads a page of a backup that this leader has started.
     ReadBackup {
         /// The ID of the backup.
         backup: BackupId,
         /// The position at which the page begins. It is empty for the first page.
         from: Bytes,
     },
-    /// Records that the backup file is complete (leader only). Response: `Done`.
+    /// Records that the backup file is complete (leader only).
     EndBackup {
         /// The ID of the backup.
         backup: BackupId,
     },
-    /// Lists the backups whose blocks the cluster retains (leader only). Response: `Backups`.
+    /// Lists the backups whose blocks the cluster retains (leader only).
     Backups,
-    /// Stops retaining blocks for a backup (leader only). Response: `Done`.
+    /// Stops retaining blocks for a backup (leader only).
     ForgetBackup {
         /// The ID of the backup.
         backup: BackupId,
     },
     /// Sets the replication factor of the files in a directory's subtree (leader only). Existing data is converted in
-    /// the background. Response: `Done`.
+    /// the background.
     SetReplicas {
         /// The path of the directory.
         folder: Vec<u8>,
         /// The replication factor. `None` means that the directory inherits the replication factor of its parent.
         replicas: Option<u8>,
     },
-    /// Lists the directories that have their own replication factor (leader only). Response: `Replicas`.
+    /// Lists the directories that have their own replication factor (leader only).
     Replicas,
     // The following variants were added in cairn/3.
-    /// Fetches a page of the access list (leader only). Response: `Identities`.
+    /// Fetches a page of the access list (leader only).
     Identities {
         /// The index of the first entry.
         from: u64,
     },
-    /// Records a key, so that its certificate is admitted (leader only). Response: `Done`.
+    /// Records a key, so that its certificate is admitted (leader only).
     AdmitKey {
         /// The key.
         key: NamedKey,
@@ -237,41 +236,41 @@ pub enum AdminRequest {
         has_joined: bool,
     },
     /// Stops admitting unknown keys on first use (leader only). Afterwards, the cluster admits a certificate from the
-    /// joining CA only if the certificate's key has been recorded. Response: `Done`.
+    /// joining CA only if the certificate's key has been recorded.
     RequireKeyRecords,
-    /// Returns the revoked servers and the policy of the access list (leader only). Response: `AccessStatus`.
+    /// Returns the revoked servers and the policy of the access list (leader only).
     AccessStatus,
-    /// Returns what the repair of missing replicas is waiting for (leader only). Response: `RepairOutlook`.
+    /// Returns what the repair of missing replicas is waiting for (leader only).
     RepairOutlook,
     /// Tells the leader to stop waiting for chunk servers that are down, and to assign their partitions to other
-    /// servers (leader only). Response: `RepairStarted`. The request fails with `Invalid` if a listed server is unknown
-    /// or up, or if too few other servers are up.
+    /// servers (leader only). The request fails with `Invalid` if a listed server is unknown or up, or if too few other
+    /// servers are up.
     StartRepair {
         /// The names of the servers. An empty list means all servers that are down.
         servers: Vec<String>,
     },
-    /// Lists the background workers (leader only). Response: `Workers`.
+    /// Lists the background workers (leader only).
     Workers,
-    /// Returns the state of defragmentation (leader only). Response: `Defrag`.
+    /// Returns the state of defragmentation (leader only).
     Defrag {
         /// If given, defragmentation is first switched on or off.
         enable: Option<bool>,
     },
-    /// Creates, deletes, schedules or lists snapshots of directories (leader only). Response: `Snapshot`.
+    /// Creates, deletes, schedules or lists snapshots of directories (leader only).
     Snapshot(SnapshotRequest),
-    /// Reports the usage of directories, or sets or lists their quotas (leader only). Response: `Quota`.
+    /// Reports the usage of directories, or sets or lists their quotas (leader only).
     Quota(QuotaRequest),
     /// Lets a certificate set quotas and create snapshots below its granted directory (leader only). Every later change
-    /// of the certificate's grant withdraws this right. Response: `Done`.
+    /// of the certificate's grant withdraws this right.
     AppointManager {
         /// The name in the certificate. It needs a writable grant that includes the user root.
         certificate: String,
     },
-    /// Lists the certificates that are managers (leader only). Response: `Managers`.
+    /// Lists the certificates that are managers (leader only).
     Managers,
-    /// Manages the access keys, buckets and certificates of S3 gateways (leader only). Response: `Catalog`.
+    /// Manages the access keys, buckets and certificates of S3 gateways (leader only).
     Catalog(CatalogRequest),
-    /// Creates a token with which clients join as managers of a directory (leader only). Response: `Token`.
+    /// Creates a token with which clients join as managers of a directory (leader only).
     CreateManagerToken {
         /// As in `CreateToken`.
         uses: u32,
@@ -280,67 +279,86 @@ pub enum AdminRequest {
         /// As in `CreateToken`.
         folder: Vec<u8>,
     },
-    /// Lists the tokens with which clients join as managers (leader only). Response: `ManagerTokens`.
+    /// Lists the tokens with which clients join as managers (leader only).
     ManagerTokens,
     // The following variants were added in cairn/4.
-    /// Lists the losses that clients have recently reported to this leader (leader only). Response: `Losses`.
+    /// Lists the losses that clients have recently reported to this leader (leader only).
     Losses,
 }
 
-impl Versioned for AdminRequest {
-    fn wire_version(&self) -> WireVersion {
-        match self {
-            Self::Abilities
-            | Self::FeatureLevel { .. }
-            | Self::Redundancy
-            | Self::Certificates
-            | Self::Space
-            | Self::Check { .. }
-            | Self::Paths { .. }
-            | Self::SlowDisks
-            | Self::Sessions
-            | Self::Revoke(_)
-            | Self::Revocations
-            | Self::Grant { .. }
-            | Self::Grants
-            | Self::Availability { .. }
-            | Self::Describe
-            | Self::Members
-            | Self::SetWeight { .. }
-            | Self::Weights
-            | Self::RemoveChunkServer { .. }
-            | Self::AddMetadata { .. }
-            | Self::RemoveMetadata { .. }
-            | Self::LeadMetadata { .. }
-            | Self::CreateToken { .. }
-            | Self::Tokens
-            | Self::RemoveToken { .. }
-            | Self::BeginBackup { .. }
-            | Self::ReadBackup { .. }
-            | Self::EndBackup { .. }
-            | Self::Backups
-            | Self::SetReplicas { .. }
-            | Self::Replicas
-            | Self::ForgetBackup { .. } => WireVersion::V2,
-            Self::Identities { .. }
-            | Self::AdmitKey { .. }
-            | Self::RequireKeyRecords
-            | Self::RepairOutlook
-            | Self::StartRepair { .. }
-            | Self::Workers
-            | Self::Defrag { .. }
-            | Self::Snapshot(_)
-            | Self::Quota(_)
-            | Self::AppointManager { .. }
-            | Self::Managers
-            | Self::Catalog(_)
-            | Self::CreateManagerToken { .. }
-            | Self::ManagerTokens
-            | Self::AccessStatus => WireVersion::V3,
-            Self::Losses => WireVersion::V4,
-            _ => WireVersion::V1,
-        }
+crate::requests! {
+    AdminRequest => AdminReply in Service::Admin;
+    V1 Status -> ClusterStatus: { Status(status) => *status }
+    V1 Local -> LocalStatus: { Local(status) => status }
+    V1 ReplaceMetadata | EvictSession -> (): { Done => () }
+    V1 AllocateMetadataNode -> MetadataNodeId: { NodeId(node) => node }
+    V1 Leases -> LeaseReport: { Leases(report) => *report }
+    V1 Locks -> LockReport: { Locks(report) => *report }
+    V2 Revoke | Grant | SetWeight | RemoveChunkServer | AddMetadata | RemoveMetadata -> (): { Done => () }
+    V2 LeadMetadata | RemoveToken | EndBackup | ForgetBackup | SetReplicas -> (): { Done => () }
+    V2 Abilities -> Abilities: { Abilities(abilities) => abilities }
+    V2 FeatureLevel -> FeatureLevelStatus: { FeatureLevel(status) => status }
+    V2 Redundancy -> Redundancy: { Redundancy(redundancy) => *redundancy }
+    V2 Certificates -> Vec<CertificateStatus>: { Certificates(certificates) => certificates }
+    V2 Space -> SpaceReport: { Space(report) => report }
+    V2 Check -> CheckedPage: { Checked(page) => *page }
+    V2 Paths -> (Vec<(InodeId, Vec<u8>)>, Option<NamePosition>): { Paths { paths, next } => (paths, next) }
+    V2 SlowDisks -> Vec<SlowDisk>: { SlowDisks(disks) => disks }
+    V2 Sessions -> Vec<SessionOrigin>: { Sessions(sessions) => sessions }
+    V2 Revocations -> Vec<(Revocation, Timestamp)>: { Revocations(revocations) => revocations }
+    V2 Grants -> Vec<GrantStatus>: { Grants(grants) => grants }
+    V2 Availability -> Availability: { Availability(availability) => availability }
+    V2 Describe -> (Program, Option<DataRoom>): { Described { program, room } => (program, room) }
+    V2 Members -> Vec<Member>: { Members(members) => members }
+    V2 Weights -> Vec<WeightStatus>: { Weights(weights) => weights }
+    V2 CreateToken -> JoinToken: { Token(token) => *token }
+    V2 Tokens -> Vec<TokenStatus>: { Tokens(tokens) => tokens }
+    V2 BeginBackup -> BackupHead: { BackupBegun(head) => *head }
+    V2 ReadBackup -> BackupPage: { BackupPage(page) => *page }
+    V2 Backups -> (Vec<BackupStatus>, u64): { Backups(backups, retained) => (backups, retained) }
+    V2 Replicas -> ReplicasReport: { Replicas(report) => report }
+    V3 AdmitKey | RequireKeyRecords | AppointManager -> (): { Done => () }
+    V3 Identities -> Identities: { Identities(page) => page }
+    V3 AccessStatus -> AccessStatus: { AccessStatus(status) => status }
+    V3 RepairOutlook -> RepairOutlook: { RepairOutlook(outlook) => outlook }
+    V3 StartRepair -> Vec<String>: { RepairStarted(servers) => servers }
+    V3 Workers -> Vec<WorkerStatus>: { Workers(workers) => workers }
+    V3 Defrag -> DefragStatus: { Defrag(status) => status }
+    V3 Snapshot[0: SnapshotRequest] -> SnapshotReply: { Snapshot(reply) => reply }
+    V3 Quota[0: QuotaRequest] -> QuotaReply: { Quota(reply) => reply }
+    V3 Catalog[0: CatalogRequest] -> CatalogReply: { Catalog(reply) => reply }
+    V3 Managers -> Vec<String>: { Managers(names) => names }
+    V3 CreateManagerToken -> JoinToken: { Token(token) => *token }
+    V3 ManagerTokens -> Vec<TokenId>: { ManagerTokens(tokens) => tokens }
+    V4 Losses -> Vec<RecordedLoss>: { Losses(losses) => losses }
+}
+
+crate::requests! {
+    SnapshotRequest => SnapshotReply within AdminRequest::Snapshot => AdminReply;
+    V3 Delete | Rename | SetSchedule -> (): { Done => () }
+    V3 Create -> SnapshotStatus: { Created(snapshot) => snapshot }
+    V3 List -> (SnapshotDirectory, Vec<SnapshotStatus>): { Snapshots(directory, snapshots) => (directory, snapshots) }
+    V3 Directories -> Vec<SnapshotDirectory>: { Directories(page) => page }
+    V3 Summary -> SnapshotSummary: { Summary(summary) => summary }
+}
+
+crate::requests! {
+    QuotaRequest => QuotaReply within AdminRequest::Quota => AdminReply;
+    V3 Set -> (): { Done => () }
+    V3 Usage -> (DirectoryUsage, bool): { Usage { usage, is_counting } => (usage, is_counting) }
+    V3 Subdirectories | List -> (Vec<DirectoryUsage>, Option<u64>): {
+        Page { directories, next } => (directories, next)
     }
+    V3 Summary -> QuotaSummary: { Summary(summary) => summary }
+}
+
+crate::requests! {
+    CatalogRequest => CatalogReply within AdminRequest::Catalog => AdminReply;
+    V3 CreateKey | RemoveKey | AddBucket | RemoveBucket | AppointGateway -> (): { Done => () }
+    V3 Keys -> Vec<KeyStatus>: { Keys(page) => page }
+    V3 Buckets -> Vec<(Bucket, Option<Vec<u8>>)>: { Buckets(page) => page }
+    V3 CreateToken -> JoinToken: { Token(token) => *token }
+    V3 Summary -> CatalogSummary: { Summary(summary) => summary }
 }
 
 /// A position in the sequence of all directory entries of the file system.

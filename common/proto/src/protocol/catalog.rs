@@ -114,23 +114,30 @@ pub fn check_bucket_name(name: &str) -> Result<(), String> {
 /// A request from a gateway. A directory outside the gateway's grant is treated as if it did not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GatewayRequest {
-    /// Fetches the parts of the catalog that differ from the sender's copy. The read is linearizable. Response:
-    /// `Catalog`.
+    /// Fetches the parts of the catalog that differ from the sender's copy. The read is linearizable.
     Fetch {
         /// The version of the sender's keys, if it has any.
         keys: Option<u64>,
         /// The version of the sender's buckets, if it has any.
         buckets: Option<u64>,
     },
-    /// Adds a bucket, unless the name already refers to this directory. Response: `Done`. The error is `Exists` if the
-    /// name or the directory belongs to another bucket, `NotFound` if there is no such directory, and `NoSpace` if the
-    /// cluster has [`MAX_BUCKETS`].
+    /// Adds a bucket, unless the name already refers to this directory. The error is `Exists` if the name or the
+    /// directory belongs to another bucket, `NotFound` if there is no such directory, and `NoSpace` if the cluster has
+    /// [`MAX_BUCKETS`].
     AddBucket {
         /// The name.
         name: String,
         /// The directory.
         directory: InodeId,
     },
+}
+
+crate::requests! {
+    GatewayRequest => GatewayReply;
+    V3 Fetch -> (Option<(u64, Vec<AccessKey>)>, Option<(u64, Vec<Bucket>)>): {
+        Catalog { keys, buckets } => (keys, buckets)
+    }
+    V3 AddBucket -> (): { Done => () }
 }
 
 /// The response to a [`GatewayRequest`].
@@ -151,7 +158,7 @@ pub enum GatewayReply {
 /// A request from an administrator. Paths are slash-separated, and start at the root of the file system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogRequest {
-    /// Creates an access key. The sender chooses the credentials, so that a retry is recognized. Response: `Done`.
+    /// Creates an access key. The sender chooses the credentials, so that a retry is recognized.
     CreateKey {
         /// The name by which administrators refer to the key.
         name: String,
@@ -162,21 +169,21 @@ pub enum CatalogRequest {
         /// The path of the key's directory.
         folder: Vec<u8>,
     },
-    /// Removes the access key with this name. Response: `Done`.
+    /// Removes the access key with this name.
     RemoveKey(String),
     /// Lists a page of the access keys, sorted by name. Response: `Keys`, which is empty after the last page.
     Keys {
         /// The last name of the previous page, or the empty string.
         after: String,
     },
-    /// Makes an existing directory a bucket. Response: `Done`.
+    /// Makes an existing directory a bucket.
     AddBucket {
         /// The name of the bucket.
         name: String,
         /// The path of the directory.
         path: Vec<u8>,
     },
-    /// Removes the bucket with this name. Its directory remains. Response: `Done`.
+    /// Removes the bucket with this name. Its directory remains.
     RemoveBucket(String),
     /// Lists a page of the buckets, sorted by name. Response: `Buckets`, which is empty after the last page.
     Buckets {
@@ -184,9 +191,8 @@ pub enum CatalogRequest {
         after: String,
     },
     /// Makes the client certificate with this name a gateway. Every later change of its grant withdraws the right.
-    /// Response: `Done`.
     AppointGateway(String),
-    /// Creates a token for clients that become gateways when they join. Response: `Token`.
+    /// Creates a token for clients that become gateways when they join.
     CreateToken {
         /// As in `AdminRequest::CreateToken`.
         uses: u32,
@@ -199,7 +205,7 @@ pub enum CatalogRequest {
         /// As in `AdminRequest::CreateToken`.
         users: (u32, u32),
     },
-    /// Returns the gateways and the size of the catalog. Response: `Summary`.
+    /// Returns the gateways and the size of the catalog.
     Summary,
 }
 

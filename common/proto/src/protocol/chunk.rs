@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::block::BlockId;
 use crate::extent::Extent;
 use crate::ids::{DiskId, Generation, Incarnation, PartitionId, PoolId, TableEpoch};
+use crate::protocol::Service;
 use crate::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
 use crate::protocol::programs::Program;
-use crate::protocol::{Versioned, WireVersion};
 
 /// How a block's bytes are encoded on the wire and on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,27 +21,27 @@ pub enum Encoding {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkRequest {
     /// Stores blocks. The server responds when all of the blocks are on stable storage. It uses one fdatasync for all
-    /// waiting requests. The payload is the concatenated data of the blocks. Response: `Put`.
+    /// waiting requests. The payload is the concatenated data of the blocks.
     Put {
         /// The epoch of the partition table that the sender used to place the blocks.
         table: TableEpoch,
         /// The blocks.
         blocks: Vec<PutBlock>,
     },
-    /// Reads ranges of blocks. Response: `Got`. For each range that was found, the payload of the response contains the
-    /// verification groups (see `GotRange`) followed by the proof.
+    /// Reads ranges of blocks. For each range that was found, the payload of the response contains the verification
+    /// groups (see `GotRange`) followed by the proof.
     Get {
         /// The ranges.
         ranges: Vec<GetRange>,
     },
-    /// Asks whether blocks are stored durably on a disk and are not known to be damaged. Response: `Has`.
+    /// Asks whether blocks are stored durably on a disk and are not known to be damaged.
     Has {
         /// The disk to query.
         disk: DiskId,
         /// The blocks.
         blocks: Vec<BlockId>,
     },
-    /// Lists the block IDs of a partition in ascending order. Response: `Listed`.
+    /// Lists the block IDs of a partition in ascending order.
     List {
         /// The disk to query.
         disk: DiskId,
@@ -55,9 +55,9 @@ pub enum ChunkRequest {
         limit: u32,
     },
     // The following variants were added in cairn/2.
-    /// Asks which chunk server is at this address. Only the metadata leader sends this. Response: `Identified`.
+    /// Asks which chunk server is at this address. Only the metadata leader sends this.
     Identify,
-    /// Like `Put`, but the response includes the generations of the replicas. Response: `PutNewer`.
+    /// Like `Put`, but the response includes the generations of the replicas.
     PutNewer {
         /// As in `Put`.
         table: TableEpoch,
@@ -70,7 +70,7 @@ pub enum ChunkRequest {
     },
     /// Asks which blocks are intact and durable on a disk, and which generations their replicas have. The server
     /// reports a block only if the disk owns the block's partition. For this check, the server uses a partition table
-    /// that is at least as new as the sender's table. Response: `Held`.
+    /// that is at least as new as the sender's table.
     Held {
         /// The epoch of the sender's partition table.
         table: TableEpoch,
@@ -81,7 +81,6 @@ pub enum ChunkRequest {
         blocks: Vec<(BlockId, Generation)>,
     },
     /// Reports the progress of garbage collection and lists replicas to delete. Only the metadata leader sends this.
-    /// Response: `Collected`.
     Collect {
         /// The run ID from an earlier response of the chunk server. A run ID changes each time the chunk server starts.
         /// The sender must have confirmed its own leadership after it received the ID. If the ID is out of date, the
@@ -97,7 +96,7 @@ pub enum ChunkRequest {
         deletes: Vec<DeleteReplicas>,
     },
     /// Lists all blocks on a disk in the order of their IDs, including blocks that the disk does not own. Only the
-    /// metadata leader sends this. Response: `Inventory`.
+    /// metadata leader sends this.
     Inventory {
         /// The disk.
         disk: DiskId,
@@ -118,10 +117,10 @@ pub enum ChunkRequest {
         /// The disk to fetch the block from.
         from: DiskId,
     },
-    /// Returns the server's program version. Only the metadata leader sends this. Response: `Described`.
+    /// Returns the server's program version. Only the metadata leader sends this.
     Describe,
     /// Like `Fetch`, but copies a block from one pool to another. The server fetches the data from the disks that own
-    /// the block in the source pool. Only the metadata leader sends this. Response: `PutNewer`.
+    /// the block in the source pool. Only the metadata leader sends this.
     Convert {
         /// The epoch of the partition table in which the disk owns the block.
         table: TableEpoch,
@@ -136,10 +135,10 @@ pub enum ChunkRequest {
     },
     // The following variants were added in cairn/3.
     /// Authenticates a connection to one of the server's local sockets. The server treats the local connection as
-    /// belonging to the certificate with which this request was sent. Response: `Attached`.
+    /// belonging to the certificate with which this request was sent.
     AttachLocal(LocalConnection),
     /// Builds a block from inline data and ranges of other blocks. The server stores the block if one of its disks owns
-    /// it. Only the metadata leader sends this. Response: `Composed`.
+    /// it. Only the metadata leader sends this.
     Compose {
         /// As in `Put`.
         table: TableEpoch,
@@ -150,6 +149,22 @@ pub enum ChunkRequest {
         /// The minimum generation of the replica.
         at_least: Generation,
     },
+}
+
+crate::requests! {
+    ChunkRequest => ChunkReply in Service::Chunk;
+    V1 Put -> Vec<PutOutcome>: { Put(outcomes) => outcomes }
+    V1 Get -> Vec<GotRange>: { Got(ranges) => ranges }
+    V1 Has -> Vec<bool>: { Has(found) => found }
+    V1 List -> (Vec<BlockId>, bool): { Listed { blocks, end } => (blocks, end) }
+    V2 Identify -> Incarnation: { Identified { incarnation } => incarnation }
+    V2 PutNewer | Fetch | Convert -> Vec<(PutOutcome, Generation)>: { PutNewer(outcomes) => outcomes }
+    V2 Held -> Vec<Option<Generation>>: { Held(generations) => generations }
+    V2 Collect -> (u64, Vec<bool>, Vec<DiskSpace>): { Collected { run, done, space } => (run, done, space) }
+    V2 Inventory -> (Vec<HeldBlock>, bool): { Inventory { blocks, end } => (blocks, end) }
+    V2 Describe -> Program: { Described(program) => program }
+    V3 AttachLocal -> bool: { Attached(is_attached) => is_attached }
+    V3 Compose -> (BlockId, Option<(DiskId, PutOutcome, Generation)>): { Composed { block, stored } => (block, stored) }
 }
 
 /// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
@@ -291,21 +306,4 @@ pub enum ChunkReply {
         /// The disk, the outcome and the generation of the replica, or `None` if no disk of the server owns the block.
         stored: Option<(DiskId, PutOutcome, Generation)>,
     },
-}
-
-impl Versioned for ChunkRequest {
-    fn wire_version(&self) -> WireVersion {
-        match self {
-            Self::Put { .. } | Self::Get { .. } | Self::Has { .. } | Self::List { .. } => WireVersion::V1,
-            Self::Identify
-            | Self::PutNewer { .. }
-            | Self::Held { .. }
-            | Self::Collect { .. }
-            | Self::Inventory { .. }
-            | Self::Fetch { .. }
-            | Self::Convert { .. }
-            | Self::Describe => WireVersion::V2,
-            Self::AttachLocal(_) | Self::Compose { .. } => WireVersion::V3,
-        }
-    }
 }

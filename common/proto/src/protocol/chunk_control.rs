@@ -7,25 +7,25 @@ use serde::{Deserialize, Serialize};
 use crate::block::BlockId;
 use crate::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, TableEpoch};
 use crate::partition_table::{PartitionTable, WholeTable};
+use crate::protocol::Service;
 use crate::protocol::availability::Availability;
 use crate::protocol::revocation::Revocation;
-use crate::protocol::{Versioned, WireVersion};
 
 /// A request from a chunk server. The response is a [`ChunkControlReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChunkControlRequest {
-    /// Registers the server and its disks. A server sends this after every start. Response: `Registered`.
+    /// Registers the server and its disks. A server sends this after every start.
     Register(Registration),
-    /// Reports the server's state periodically. Response: `Heard`.
+    /// Reports the server's state periodically.
     Heartbeat(Heartbeat),
-    /// Fetches the partition table, unless the server already has the newest one. Response: `Table`.
+    /// Fetches the partition table, unless the server already has the newest one.
     PartitionTable {
         /// The epoch that the server has.
         known: TableEpoch,
     },
     // The following variants were added in cairn/2.
     /// A `Heartbeat` that includes the sender's address. The leader needs the address to distinguish a server from its
-    /// clone, because a clone has the same IDs. Response: `HeardFrom`.
+    /// clone, because a clone has the same IDs.
     HeartbeatFrom {
         /// The address that the server listens on.
         address: SocketAddr,
@@ -34,7 +34,7 @@ pub enum ChunkControlRequest {
         /// The report.
         heartbeat: Heartbeat,
     },
-    /// Fetches the revoked certificates. Response: `Revocations`.
+    /// Fetches the revoked certificates.
     Revocations,
     /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable` or `Table(None)`.
     WholeTable {
@@ -45,8 +45,24 @@ pub enum ChunkControlRequest {
     /// the cluster still needs the disk.
     MayRemoveDisk(DiskUuid),
     // The following variants were added in cairn/3.
-    /// Asks what would happen if the sender were stopped. Response: `WithoutSender`.
+    /// Asks what would happen if the sender were stopped.
     MayStop,
+}
+
+crate::requests! {
+    ChunkControlRequest => ChunkControlReply in Service::ChunkControl;
+    V1 Register -> (ChunkNodeId, Vec<DiskId>): { Registered { node, disks } => (node, disks) }
+    V1 Heartbeat -> (TableEpoch, Vec<RepairTask>, bool): {
+        Heard { table, tasks, register } => (table, tasks, register)
+    }
+    V1 PartitionTable -> Option<PartitionTable>: { Table(table) => table }
+    V2 HeartbeatFrom -> (TableEpoch, Vec<RepairTask>, bool, Vec<SocketAddr>): {
+        HeardFrom { table, tasks, register, servers, .. } => (table, tasks, register, servers)
+    }
+    V2 Revocations -> (u64, Vec<Revocation>): { Revocations { count, revoked } => (count, revoked) }
+    V2 WholeTable -> Option<PartitionTable>: { WholeTable(table) => Some((*table).into()), Table(None) => None }
+    V2 MayRemoveDisk -> (): { Removable => () }
+    V3 MayStop -> (u8, Option<Availability>): { WithoutSender { replicas, availability } => (replicas, availability) }
 }
 
 /// The information with which a chunk server registers.
@@ -185,16 +201,4 @@ pub enum ChunkControlReply {
         /// other chunk server.
         availability: Option<Availability>,
     },
-}
-
-impl Versioned for ChunkControlRequest {
-    fn wire_version(&self) -> WireVersion {
-        match self {
-            Self::Register(_) | Self::Heartbeat(_) | Self::PartitionTable { .. } => WireVersion::V1,
-            Self::HeartbeatFrom { .. } | Self::Revocations | Self::WholeTable { .. } | Self::MayRemoveDisk(_) => {
-                WireVersion::V2
-            }
-            Self::MayStop => WireVersion::V3,
-        }
-    }
 }

@@ -12,32 +12,31 @@ use crate::ids::{MetadataNodeId, TokenId};
 use crate::protocol::access::Grant;
 use crate::protocol::access_list::{AccessPage, AccessVersion};
 use crate::protocol::join_token::TokenSecret;
-use crate::protocol::{Role, Versioned, WireVersion};
+use crate::protocol::{Role, Service};
 
 /// A request to the `Joining` service. The response is a [`JoiningReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoiningRequest {
-    /// Asks which programs a token is valid for. Response: `Terms`.
+    /// Asks which programs a token is valid for.
     Look {
         /// The token's secret.
         secret: TokenSecret,
     },
     /// Requests a certificate for each program that the token is valid for. This consumes one use of the token.
-    /// Response: `Joined`.
     Join {
         /// The token's secret.
         secret: TokenSecret,
         /// The role of each program, its name in the cluster, and its public key.
         programs: Vec<(Role, String, Vec<u8>)>,
     },
-    /// Renews the certificate of this connection. Response: `Renewed`.
+    /// Renews the certificate of this connection.
     Renew {
         /// The public key of the certificate that is being renewed.
         public_key: Vec<u8>,
     },
     // The following variants were added in cairn/3.
     /// Fetches a page of the access list if the list differs from the caller's. A server that is not the leader returns
-    /// a page only if the server's list is newer than the caller's. Response: `AccessList`.
+    /// a page only if the server's list is newer than the caller's.
     AccessList {
         /// The version that the caller has.
         known: AccessVersion,
@@ -46,20 +45,20 @@ pub enum JoiningRequest {
         /// How long the leader waits for the list to change, in milliseconds.
         wait_ms: u32,
     },
-    /// Asks whether the clients that join with a token become S3 gateways. Response: `IsForGateways`.
+    /// Asks whether the clients that join with a token become S3 gateways.
     IsForGateways {
         /// The token's secret.
         secret: TokenSecret,
     },
 }
 
-impl Versioned for JoiningRequest {
-    fn wire_version(&self) -> WireVersion {
-        match self {
-            Self::Look { .. } | Self::Join { .. } | Self::Renew { .. } => WireVersion::V2,
-            Self::AccessList { .. } | Self::IsForGateways { .. } => WireVersion::V3,
-        }
-    }
+crate::requests! {
+    JoiningRequest => JoiningReply in Service::Joining;
+    V2 Look -> TokenTerms: { Terms(terms) => terms }
+    V2 Join -> Joined: { Joined(joined) => *joined }
+    V2 Renew -> String: { Renewed { certificate } => certificate }
+    V3 AccessList -> Option<AccessPage>: { AccessList(page) => page }
+    V3 IsForGateways -> bool: { IsForGateways(is_for_gateways) => is_for_gateways }
 }
 
 /// The response to a [`JoiningRequest`].

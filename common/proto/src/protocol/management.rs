@@ -12,8 +12,8 @@ use crate::protocol::snapshots::SnapshotStatus;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ManageRequest {
     /// Makes clients store their buffered changes in a directory, and then creates a snapshot of it. If the directory
-    /// has an own snapshot with this name, returns that snapshot. Response: `Snapshot`. The error is `Exists` if another
-    /// snapshot has the name, and `NoSpace` if the directory has too many snapshots.
+    /// has an own snapshot with this name, returns that snapshot. The error is `Exists` if another snapshot has the
+    /// name, and `NoSpace` if the directory has too many snapshots.
     CreateSnapshot {
         /// The directory.
         directory: InodeId,
@@ -22,10 +22,10 @@ pub enum ManageRequest {
         /// A random ID.
         uuid: SnapshotUuid,
     },
-    /// Deletes an own snapshot. Any other snapshot is treated as if it did not exist. Response: `Done`.
+    /// Deletes an own snapshot. Any other snapshot is treated as if it did not exist.
     DeleteSnapshot(SnapshotId),
-    /// Gives an own snapshot a new name and UUID. Response: `Done`. The error is `Exists` if another snapshot has the
-    /// name, and `Stale` if there is no such own snapshot.
+    /// Gives an own snapshot a new name and UUID. The error is `Exists` if another snapshot has the name, and `Stale`
+    /// if there is no such own snapshot.
     RenameSnapshot {
         /// The snapshot.
         snapshot: SnapshotId,
@@ -40,13 +40,20 @@ pub enum ManageRequest {
         /// 0, or the last snapshot of the previous page.
         after: SnapshotId,
     },
-    /// Replaces the quota of a directory. Response: `Done`.
+    /// Replaces the quota of a directory.
     SetQuota {
         /// The directory.
         directory: InodeId,
         /// The quota.
         quota: Quota,
     },
+}
+
+crate::requests! {
+    ManageRequest => ManageReply;
+    V3 CreateSnapshot -> SnapshotStatus: { Snapshot(snapshot) => snapshot }
+    V3 DeleteSnapshot | RenameSnapshot | SetQuota -> (): { Done => () }
+    V3 Snapshots -> Vec<(InodeId, SnapshotStatus)>: { Snapshots(page) => page }
 }
 
 /// The response to a [`ManageRequest`].

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::attributes::{AccessRule, Attributes, DirectoryEntry, NodeKind};
@@ -14,40 +13,38 @@ pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,
     TimeChange, XattrMode,
 };
+pub use super::query::{Query, QueryResult};
 pub use super::statfs::Statfs;
 pub use super::xattr_presence::XattrPresence;
 use crate::block::BlockId;
 use crate::clock::Timestamp;
-use crate::extent::Extent;
 use crate::ids::{
-    CommitSequence, DataVersion, DiskId, InodeId, LeaseGeneration, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId,
-    TableEpoch,
+    CommitSequence, DiskId, InodeId, LeaseGeneration, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId, TableEpoch,
 };
 use crate::name::Name;
 use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::catalog::{GatewayReply, GatewayRequest};
-use crate::protocol::locks::{HeldLock, LockRequest, LockWait};
+use crate::protocol::locks::{LockRequest, LockWait};
 use crate::protocol::losses::{LossReceipt, LossReport};
 use crate::protocol::management::{ManageReply, ManageRequest};
 use crate::protocol::programs::Program;
-use crate::protocol::publication::ScannedName;
 use crate::protocol::quotas::InodeUsage;
 use crate::protocol::resumption::{Holding, Resumed};
 use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use crate::protocol::snapshots::VisibleSnapshot;
 use crate::protocol::write_reserve::{ReserveReport, ReserveShare};
-use crate::protocol::{FsError, Versioned, WireVersion};
+use crate::protocol::{FsError, Service};
 
 /// A request from a client. The response is a [`MetadataReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MetadataRequest {
-    /// Opens a session. Response: `Session`.
+    /// Opens a session.
     OpenSession {
         /// The client's host and mount point, for display.
         client: String,
     },
-    /// Renews a session and its leases. Response: `KeptAlive`.
+    /// Renews a session and its leases.
     KeepAlive {
         /// The session.
         session: SessionId,
@@ -60,7 +57,7 @@ pub enum MetadataRequest {
         /// The client's use of the write reserve.
         reserve: ReserveReport,
     },
-    /// Closes a session and releases its open files. Response: `Done`.
+    /// Closes a session and releases its open files.
     CloseSession {
         /// The session.
         session: SessionId,
@@ -82,7 +79,7 @@ pub enum MetadataRequest {
         /// exists.
         taken_for: Vec<TakenFor>,
     },
-    /// Performs a linearizable read. Response: `Answered`.
+    /// Performs a linearizable read.
     Query {
         /// The session.
         session: SessionId,
@@ -91,7 +88,7 @@ pub enum MetadataRequest {
         /// Requests shared leases on the inodes that the response describes.
         lease: bool,
     },
-    /// Requests shared leases on the client's open files after the lease generation has changed. Response: `Reclaimed`.
+    /// Requests shared leases on the client's open files after the lease generation has changed.
     Reclaim {
         /// The session.
         session: SessionId,
@@ -101,7 +98,7 @@ pub enum MetadataRequest {
     /// Releases shared leases that the client no longer needs. The leader ignores the request if `generation` is not
     /// the session's lease generation. It also ignores the request if it has already processed an equal or larger
     /// `number` in this generation. A duplicate that arrives late therefore cannot release a lease that was granted in
-    /// the meantime. Response: `Done`.
+    /// the meantime.
     ReturnLeases {
         /// The session.
         session: SessionId,
@@ -122,7 +119,7 @@ pub enum MetadataRequest {
         wait_ms: u32,
     },
     /// Acknowledges a recall. The client no longer serves the inode from its cache. If the recall was for an exclusive
-    /// lease, the client has also flushed all changes and released that lease. Response: `Done`.
+    /// lease, the client has also flushed all changes and released that lease.
     RecallDone {
         /// The session.
         session: SessionId,
@@ -135,12 +132,12 @@ pub enum MetadataRequest {
         /// registration after the file is closed.
         open: bool,
     },
-    /// Fetches the partition table, unless the client already has the newest one. Response: `Table`.
+    /// Fetches the partition table, unless the client already has the newest one.
     PartitionTable {
         /// The epoch that the client has.
         known: TableEpoch,
     },
-    /// Reports replicas that are corrupt or missing, so that the cluster repairs them. Response: `Done`.
+    /// Reports replicas that are corrupt or missing, so that the cluster repairs them.
     ReportDamage {
         /// The blocks, each with the disk that failed to return it.
         damaged: Vec<(BlockId, DiskId)>,
@@ -160,7 +157,7 @@ pub enum MetadataRequest {
         /// The maximum time to wait, in milliseconds.
         wait_ms: u32,
     },
-    /// Cancels a wait for a lock. Response: `Done`.
+    /// Cancels a wait for a lock.
     LeaveLockQueue {
         /// The session.
         session: SessionId,
@@ -169,7 +166,7 @@ pub enum MetadataRequest {
     },
     // The following variants were added in cairn/2.
     /// Reports blocks that the client has stored but will never commit. The leader treats them as candidates for
-    /// garbage collection. Response: `Done`.
+    /// garbage collection.
     Discard {
         /// The session.
         session: SessionId,
@@ -177,12 +174,12 @@ pub enum MetadataRequest {
         blocks: Vec<BlockId>,
     },
     /// Reports that the client has sent more of the file data that a recall is waiting for. Only the leaders of release
-    /// 0.3.0 and older need this report. Response: `Done`.
+    /// 0.3.0 and older need this report.
     StillSending {
         /// The session.
         session: SessionId,
     },
-    /// Reports the round-trip times to the metadata servers, which the client measures periodically. Response: `Done`.
+    /// Reports the round-trip times to the metadata servers, which the client measures periodically.
     Distances {
         /// The session.
         session: SessionId,
@@ -207,12 +204,12 @@ pub enum MetadataRequest {
         /// As in `Mutate`.
         taken_for: Vec<TakenFor>,
     },
-    /// Asks whether the client's certificate is limited to read-only access. Response: `Rights`.
+    /// Asks whether the client's certificate is limited to read-only access.
     Rights {
         /// The session.
         session: SessionId,
     },
-    /// Reports the client's program version, which is shown to administrators. Response: `Done`.
+    /// Reports the client's program version, which is shown to administrators.
     Describe {
         /// The session.
         session: SessionId,
@@ -225,7 +222,7 @@ pub enum MetadataRequest {
         known: TableEpoch,
     },
     /// Asks which pool the new blocks of a file belong in. The result is advisory, because blocks stored in another
-    /// pool are converted later. Response: `Pool`.
+    /// pool are converted later.
     PoolOf {
         /// The session.
         session: SessionId,
@@ -234,7 +231,7 @@ pub enum MetadataRequest {
         inodes: Vec<InodeId>,
     },
     // The following variants were added in cairn/3.
-    /// Fetches the complete grant of the client's certificate. Response: `Grant`.
+    /// Fetches the complete grant of the client's certificate.
     Grant {
         /// The session.
         session: SessionId,
@@ -250,14 +247,14 @@ pub enum MetadataRequest {
         /// As in `Mutate`.
         covered: Vec<Covered>,
     },
-    /// Acknowledges several recalls, each as `RecallDone` does. Response: `Done`.
+    /// Acknowledges several recalls, each as `RecallDone` does.
     RecallsDone {
         /// The session.
         session: SessionId,
         /// The `ticket` and the `open` flag of each recall, at most `MAX_LEASES_PER_MESSAGE`.
         recalls: Vec<(u64, bool)>,
     },
-    /// Lists the snapshots that a client shows in the `.snapshots` directory of a directory. Response: `Snapshots`.
+    /// Lists the snapshots that a client shows in the `.snapshots` directory of a directory.
     Snapshots {
         /// The session.
         session: SessionId,
@@ -271,8 +268,8 @@ pub enum MetadataRequest {
     },
     /// Performs a read in a snapshot, without a lease. Every access time in the result equals the modification time.
     /// The result is `Stale` if the snapshot has been deleted, or if the inode is not part of the snapshot within the
-    /// client's grant. The directory of the snapshot is its own parent. Queries that concern no inode, and lock queries,
-    /// are invalid. Response: `Answered`.
+    /// client's grant. The directory of the snapshot is its own parent. Queries that concern no inode, and lock
+    /// queries, are invalid.
     QueryAt {
         /// The session.
         session: SessionId,
@@ -281,8 +278,8 @@ pub enum MetadataRequest {
         /// The read to perform.
         query: Query,
     },
-    /// Returns a page of the differences between two snapshots. The grant must include the user root. Response:
-    /// `Changes`. The error is `Stale` as for `QueryAt`, or `Invalid` if the snapshots cannot be compared.
+    /// Returns a page of the differences between two snapshots. The grant must include the user root. The error is
+    /// `Stale` as for `QueryAt`, or `Invalid` if the snapshots cannot be compared.
     SnapshotChanges {
         /// The session.
         session: SessionId,
@@ -291,8 +288,8 @@ pub enum MetadataRequest {
         /// The position of the page.
         from: ChangeCursor,
     },
-    /// Finds inodes in a subtree of a snapshot. The grant must include the user root. Response: `Located`. The error is
-    /// `Stale` as for `QueryAt`.
+    /// Finds inodes in a subtree of a snapshot. The grant must include the user root. The error is `Stale` as for
+    /// `QueryAt`.
     Locate {
         /// The session.
         session: SessionId,
@@ -304,21 +301,21 @@ pub enum MetadataRequest {
         inodes: Vec<InodeId>,
     },
     /// Returns the usage of an inode and the quotas that apply to it. The request recalls no lease, so the usage lacks
-    /// what clients have buffered. Response: `Usage`. The error is `Stale` if the leader does not know the inode.
+    /// what clients have buffered. The error is `Stale` if the leader does not know the inode.
     Usage {
         /// The session.
         session: SessionId,
         /// The inode.
         inode: InodeId,
     },
-    /// Performs a request that only a manager may send. Response: `Managed`.
+    /// Performs a request that only a manager may send.
     Manage {
         /// The session.
         session: SessionId,
         /// The request.
         request: ManageRequest,
     },
-    /// Performs a request that only an S3 gateway may send. Response: `Gateway`.
+    /// Performs a request that only an S3 gateway may send.
     Gateway {
         /// The session.
         session: SessionId,
@@ -335,21 +332,77 @@ pub enum MetadataRequest {
         /// The session's epoch so far.
         epoch: SessionEpoch,
     },
-    /// Lists what the cluster has recorded for the session, ordered by inode. Response: `Holdings`.
+    /// Lists what the cluster has recorded for the session, ordered by inode.
     Holdings {
         /// The session.
         session: SessionId,
         /// The last inode of the previous page.
         after: Option<InodeId>,
     },
-    /// Reports acknowledged changes that the client could not store, so that administrators see them. Response:
-    /// `Losses`.
+    /// Reports acknowledged changes that the client could not store, so that administrators see them.
     ReportLosses {
         /// The session.
         session: SessionId,
         /// The losses.
         report: LossReport,
     },
+}
+
+crate::requests! {
+    MetadataRequest => MetadataReply in Service::Metadata;
+    V1 OpenSession -> (SessionId, SessionEpoch, u16, Vec<SocketAddr>): {
+        Session { session, epoch, slots, servers, .. } => (session, epoch, slots, servers)
+    }
+    V1 KeepAlive -> (Timestamp, TableEpoch, Vec<SocketAddr>, LeaseGeneration, (u32, u32), Option<ReserveShare>): {
+        KeptAlive { time, table, servers, leases, shared_lease_ms, exclusive_lease_ms, reserve } => {
+            (time, table, servers, leases, (shared_lease_ms, exclusive_lease_ms), reserve)
+        }
+    }
+    V1 CloseSession | ReturnLeases | RecallDone | ReportDamage | LeaveLockQueue -> (): { Done => () }
+    V1 Mutate[mutation: Mutation] -> MutationAttempt: {
+        Mutated { result, effects } => MutationAttempt::Settled(result, effects),
+        NotCovered { inodes } => MutationAttempt::NotCovered(inodes),
+        Busy => MutationAttempt::Busy,
+    }
+    V1 Query[query: Query] -> Option<(Result<QueryResult, FsError>, CommitSequence, Option<LeaseGrant>)>: {
+        Answered { answer, sequence, grant } => Some((answer, sequence, grant)),
+        Busy => None,
+    }
+    V1 Reclaim -> (Vec<Attributes>, CommitSequence, LeaseGeneration): {
+        Reclaimed { held, sequence, generation } => (held, sequence, generation)
+    }
+    V1 PollEvents -> Vec<SessionEvent>: { Events(events) => events }
+    V1 PartitionTable -> Option<PartitionTable>: { Table(table) => table }
+    V1 AwaitLock -> LockWait: { LockWait(wait) => wait }
+    V2 Discard | StillSending | Distances | Describe -> (): { Done => () }
+    V2 MutateFor[mutation: Mutation] -> MutationAttempt: (Mutate)
+    V2 Rights -> bool: { Rights { read_only } => read_only }
+    V2 WholeTable -> Option<PartitionTable>: { WholeTable(table) => Some((*table).into()), Table(None) => None }
+    V2 PoolOf -> PoolId: { Pool(pool) => pool }
+    V3 Grant -> KnownGrant: { Grant(grant) => grant }
+    V3 MutateInTurn[mutation: Mutation] -> MutationAttempt: (Mutate)
+    V3 RecallsDone -> (): { Done => () }
+    V3 Snapshots -> Vec<VisibleSnapshot>: { Snapshots(snapshots) => snapshots }
+    V3 QueryAt[query: Query] -> Result<QueryResult, FsError>: { Answered { answer, .. } => answer }
+    V3 SnapshotChanges -> Result<ChangePage, FsError>: { Changes(page) => page }
+    V3 Locate -> Result<Vec<Option<Location>>, FsError>: { Located(locations) => locations }
+    V3 Usage -> Result<InodeUsage, FsError>: { Usage(usage) => usage }
+    V3 Manage[request: ManageRequest] -> Result<ManageReply, FsError>: { Managed(reply) => reply }
+    V3 Gateway[request: GatewayRequest] -> Result<GatewayReply, FsError>: { Gateway(reply) => reply }
+    V4 ResumeSession -> Resumed: { Resumed(resumed) => resumed }
+    V4 Holdings -> Vec<Holding>: { Holdings(page) => page }
+    V4 ReportLosses -> LossReceipt: { Losses(receipt) => receipt }
+}
+
+/// The outcome of one attempt to send a mutation. The variants are explained in [`MetadataReply`].
+#[derive(Debug)]
+pub enum MutationAttempt {
+    /// The mutation has a result, and these effects.
+    Settled(Result<MutationResult, FsError>, ChangeEffects),
+    /// The client must add these files to `covered`.
+    NotCovered(Vec<InodeId>),
+    /// The mutation must wait for another client.
+    Busy,
 }
 
 /// Identifies the sender of a mutation and the session slot that the mutation uses. The slot ensures that the mutation
@@ -365,218 +418,6 @@ pub struct Stamp {
     /// The sequence number, which is 1 for the slot's first mutation and increases by one for each further mutation. A
     /// retry uses the same number.
     pub sequence: u64,
-}
-
-/// A read-only request for metadata.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Query {
-    /// Looks up a name in a directory. Response: `Attributes`.
-    Lookup {
-        /// The directory.
-        parent: InodeId,
-        /// The name.
-        name: Name,
-    },
-    /// Returns the attributes of an inode. Response: `Attributes`.
-    Attributes {
-        /// The inode.
-        inode: InodeId,
-    },
-    /// Returns the target of a symlink. Response: `Bytes`.
-    ReadLink {
-        /// The symlink.
-        inode: InodeId,
-    },
-    /// Lists the directory entries that follow a cookie. An entry that exists throughout the listing is returned
-    /// exactly once, even if other entries are added or removed. Response: `Entries`.
-    ReadDirectory {
-        /// The directory.
-        inode: InodeId,
-        /// 0, or the cookie of the last entry seen.
-        after: u64,
-        /// Entries with a larger cookie are omitted, because they were created after the `opendir` call. `u64::MAX`
-        /// includes all entries.
-        up_to: u64,
-        /// The maximum number of entries to return, from 1 to 4096.
-        limit: u32,
-        /// Whether to return the attributes of each entry.
-        attributes: bool,
-    },
-    /// Returns the extents that overlap `[from, to)` in ascending order, starting with the first such extent. The
-    /// extents are not trimmed to the range. Response: `Extents`.
-    Extents {
-        /// The file.
-        inode: InodeId,
-        /// The start offset, inclusive.
-        from: u64,
-        /// The end offset, exclusive.
-        to: u64,
-    },
-    /// Returns the value of an extended attribute. Response: `Bytes`, or the error `NoAttribute`.
-    Xattr {
-        /// The inode.
-        inode: InodeId,
-        /// The full name of the attribute, including its namespace.
-        name: Bytes,
-    },
-    /// Returns the names of all extended attributes. Response: `Names`.
-    Xattrs {
-        /// The inode.
-        inode: InodeId,
-    },
-    /// Returns the usage of space and inodes. Response: `Statfs`.
-    Statfs,
-    /// Returns the parent of a directory, for `..` and NFS-style file handles. Response: `Attributes`.
-    Parent {
-        /// The directory.
-        inode: InodeId,
-    },
-    /// Returns a lock that would conflict with the given lock. If several locks conflict, the lock with the lowest
-    /// start offset is returned. Response: `Lock`.
-    LockInTheWay {
-        /// The session. Locks that the same owner holds in this session do not count as conflicts.
-        session: SessionId,
-        /// The lock to test.
-        lock: LockRequest,
-    },
-    /// Lists the files for which a session is registered as a reader, ordered by inode number. The client may not know
-    /// about all of these registrations, because the leader creates some of them. When a file's last link is removed
-    /// while a client is unresponsive, the leader cannot ask that client whether it has the file open. The leader then
-    /// registers the client as a reader, as a precaution. Response: `Inodes`.
-    KeptForReaders {
-        /// The session.
-        session: SessionId,
-        /// The listing starts after this inode.
-        after: InodeId,
-        /// The maximum number of inodes to return.
-        limit: u32,
-    },
-    // The following variants were added in cairn/3.
-    /// Like `Extents`, but limits prefetching: the response contains at most `spare` extents beyond the range that the
-    /// client needs now. Response: `Extents`.
-    SomeExtents {
-        /// The file.
-        inode: InodeId,
-        /// The start offset, inclusive.
-        from: u64,
-        /// The end offset, exclusive.
-        to: u64,
-        /// The end of the range that the client needs now.
-        needed_to: u64,
-        /// The maximum number of returned extents that begin at or after `needed_to`.
-        spare: u32,
-    },
-    /// Returns the directory entries that come just before and after a name when the names are sorted bytewise. The
-    /// name does not have to exist. Response: `Neighbors`.
-    Neighbors {
-        /// The directory.
-        parent: InodeId,
-        /// The name.
-        name: Name,
-        /// The maximum number of entries on each side of the name. The name's own entry counts toward the entries that
-        /// follow. At least 1.
-        limit: u32,
-    },
-    /// Lists directory entries in the byte order of their names. No lease covers the result. Response: `Scanned`.
-    Scan {
-        /// The directory.
-        directory: InodeId,
-        /// The listing begins with the first name that is not smaller than these bytes.
-        from: Bytes,
-        /// The maximum number of entries to return. At least 1.
-        limit: u32,
-    },
-    /// Reads several extended attributes of a file together with its first extent. Response: `Contents`.
-    Contents {
-        /// The file.
-        inode: InodeId,
-        /// The names of the attributes. More than [`super::publication::CONTENTS_XATTRS_MAX`] are `Invalid`.
-        xattrs: Vec<Bytes>,
-    },
-}
-
-impl Query {
-    /// Returns the inode that the query concerns, if there is one.
-    pub fn inode(&self) -> Option<InodeId> {
-        match self {
-            Self::Lookup { parent, .. } | Self::Neighbors { parent, .. } => Some(*parent),
-            Self::Scan { directory, .. } => Some(*directory),
-            Self::Attributes { inode }
-            | Self::ReadLink { inode }
-            | Self::ReadDirectory { inode, .. }
-            | Self::Extents { inode, .. }
-            | Self::SomeExtents { inode, .. }
-            | Self::Contents { inode, .. }
-            | Self::Xattr { inode, .. }
-            | Self::Xattrs { inode }
-            | Self::Parent { inode } => Some(*inode),
-            Self::LockInTheWay { lock, .. } => Some(lock.inode),
-            Self::Statfs | Self::KeptForReaders { .. } => None,
-        }
-    }
-}
-
-/// The result of a [`Query`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum QueryResult {
-    /// Attributes.
-    Attributes(Attributes),
-    /// Raw bytes.
-    Bytes(Bytes),
-    /// Entries of a directory.
-    Entries {
-        /// The entries, in the order of their cookies.
-        entries: Vec<DirectoryEntry>,
-        /// True if no further entries follow.
-        end: bool,
-        /// The largest cookie that the directory has assigned.
-        last_cookie: u64,
-    },
-    /// Extents.
-    Extents {
-        /// The extents in ascending order. Gaps between them are holes.
-        extents: Vec<Extent>,
-        /// The result includes every requested extent below this offset. `u64::MAX` means that the result is complete.
-        complete_to: u64,
-        /// The file's length.
-        size: u64,
-        /// The version of the file's data that the extents belong to.
-        data_version: DataVersion,
-    },
-    /// Names of extended attributes.
-    Names(Vec<Bytes>),
-    /// The usage of space and inodes.
-    Statfs(Statfs),
-    /// The conflicting lock, if there is one.
-    Lock(Option<HeldLock>),
-    /// Inodes.
-    Inodes(Vec<InodeId>),
-    // The following variants were added in cairn/3.
-    /// Consecutive entries of a directory. No other entry lies between the first and the last name.
-    Neighbors {
-        /// The names in ascending order, each with the inode that it refers to.
-        names: Vec<(Name, InodeId)>,
-        /// True if no entry precedes these entries.
-        start: bool,
-        /// True if no entry follows these entries.
-        end: bool,
-    },
-    /// Entries of a directory, in the byte order of their names.
-    Scanned {
-        /// The entries.
-        entries: Vec<ScannedName>,
-        /// True if no entry follows these entries.
-        end: bool,
-    },
-    /// Extended attributes and data of a file.
-    Contents {
-        /// The value of each requested attribute, or `None` if it does not exist.
-        values: Vec<Option<Bytes>>,
-        /// All extents of the file, or `None` if it has extents that do not begin at its start.
-        extents: Option<Vec<Extent>>,
-        /// The version of the data.
-        data_version: DataVersion,
-    },
 }
 
 /// The response to a [`MetadataRequest`].
@@ -753,36 +594,6 @@ impl MetadataRequest {
             | Self::PartitionTable { .. }
             | Self::WholeTable { .. }
             | Self::ReportDamage { .. } => None,
-        }
-    }
-}
-
-impl Versioned for MetadataRequest {
-    fn wire_version(&self) -> WireVersion {
-        match self {
-            Self::Mutate { mutation, .. } => mutation.wire_version(),
-            Self::MutateFor { mutation, .. } => mutation.wire_version().max(WireVersion::V2),
-            Self::Query { query: Query::SomeExtents { .. } | Query::Neighbors { .. } | Query::Scan { .. }, .. }
-            | Self::Query { query: Query::Contents { .. }, .. }
-            | Self::RecallsDone { .. } => WireVersion::V3,
-            Self::Discard { .. }
-            | Self::StillSending { .. }
-            | Self::Distances { .. }
-            | Self::Rights { .. }
-            | Self::WholeTable { .. }
-            | Self::PoolOf { .. }
-            | Self::Describe { .. } => WireVersion::V2,
-            Self::Grant { .. }
-            | Self::MutateInTurn { .. }
-            | Self::Snapshots { .. }
-            | Self::QueryAt { .. }
-            | Self::SnapshotChanges { .. }
-            | Self::Locate { .. }
-            | Self::Usage { .. }
-            | Self::Gateway { .. }
-            | Self::Manage { .. } => WireVersion::V3,
-            Self::ResumeSession { .. } | Self::Holdings { .. } | Self::ReportLosses { .. } => WireVersion::V4,
-            _ => WireVersion::V1,
         }
     }
 }

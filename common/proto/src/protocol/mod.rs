@@ -1,6 +1,7 @@
 //! The messages that Cairn's programs exchange, with one module per service. The encoding of a released message never
 //! changes. New messages are variants appended to the enums, and they belong to the newest [`WireVersion`] (see
-//! `docs/formats.md`). Block data never passes through the codec: it follows the message as a raw payload.
+//! `docs/formats.md`). The table below each enum of requests states the version and the response of every request.
+//! Block data never passes through the codec: it follows the message as a raw payload.
 
 pub mod access;
 pub mod access_list;
@@ -27,6 +28,7 @@ pub mod metadata;
 mod mutation;
 pub mod programs;
 pub mod publication;
+mod query;
 pub mod quotas;
 pub mod redundancy;
 pub mod repair;
@@ -36,6 +38,7 @@ pub mod slow_disks;
 pub mod snapshot_changes;
 pub mod snapshots;
 mod statfs;
+mod typed;
 mod unnested;
 mod version;
 pub mod weights;
@@ -44,6 +47,7 @@ pub mod write_reserve;
 mod xattr_presence;
 
 pub use errors::{FsError, ServiceError};
+pub use typed::{Expected, Request, ServiceRequest, Typed, UnexpectedReply};
 pub use version::{Versioned, WireVersion};
 
 use serde::{Deserialize, Serialize};

@@ -13,7 +13,6 @@ use crate::protocol::attributes::Attributes;
 use crate::protocol::locks::{LockOwner, LockRange, LockRequest};
 use crate::protocol::publication::{Condition, Publication};
 use crate::protocol::unnested::unnested;
-use crate::protocol::{Versioned, WireVersion};
 
 /// The type of inode to create.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -51,10 +50,10 @@ pub struct TakenFor {
 /// are set to the time that the leader recorded in the command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
-    /// Creates an inode and its directory entry. Result: `Node`. If the name exists, the mutation normally fails with
-    /// `Exists`. However, the mutation succeeds if `exclusive` is false and both the requested inode and the existing
-    /// inode are regular files. The mutation fails with `NotFound` if the parent is missing, and with `NotDirectory` if
-    /// the parent is not a directory.
+    /// Creates an inode and its directory entry. If the name exists, the mutation normally fails with `Exists`.
+    /// However, the mutation succeeds if `exclusive` is false and both the requested inode and the existing inode are
+    /// regular files. The mutation fails with `NotFound` if the parent is missing, and with `NotDirectory` if the
+    /// parent is not a directory.
     Create {
         /// The directory.
         parent: InodeId,
@@ -79,8 +78,7 @@ pub enum Mutation {
         /// Requests the exclusive lease if `open` is `Write`. The leader may clear this flag.
         exclusive_lease: bool,
     },
-    /// Opens a file. The file remains readable until it is released, even if its last link is removed. Result:
-    /// `Opened`.
+    /// Opens a file. The file remains readable until it is released, even if its last link is removed.
     Open {
         /// The file.
         inode: InodeId,
@@ -96,19 +94,18 @@ pub enum Mutation {
         /// The file.
         inode: InodeId,
     },
-    /// Releases exclusive leases, but leaves the files open. Leases that the session does not hold are ignored. Result:
-    /// `Done`.
+    /// Releases exclusive leases, but leaves the files open. Leases that the session does not hold are ignored.
     GiveUpExclusive {
         /// The files, at most `MAX_LEASES_PER_MESSAGE`.
         inodes: Vec<InodeId>,
     },
-    /// Releases open files of the session. Files that the session does not have open are ignored. Result: `Done`.
+    /// Releases open files of the session. Files that the session does not have open are ignored.
     Release {
         /// The inodes, each with the mode in which it was opened.
         opens: Vec<(InodeId, OpenMode)>,
     },
     /// Changes attributes. Changing the mode also updates the access control list. Changing the size or the owner
-    /// clears the file capabilities, as every change to the file's data does. Result: `Attributes`.
+    /// clears the file capabilities, as every change to the file's data does.
     SetAttributes {
         /// The inode.
         inode: InodeId,
@@ -125,21 +122,21 @@ pub enum Mutation {
         /// The new name, which must not exist.
         name: Name,
     },
-    /// Removes a directory entry that does not refer to a directory. Result: `Done`.
+    /// Removes a directory entry that does not refer to a directory.
     Unlink {
         /// The directory.
         parent: InodeId,
         /// The name.
         name: Name,
     },
-    /// Removes an empty directory. Result: `Done`.
+    /// Removes an empty directory.
     RemoveDirectory {
         /// The parent directory.
         parent: InodeId,
         /// The name of the directory to remove.
         name: Name,
     },
-    /// Renames a directory entry atomically. Result: `Done`. The errors are those of rename(2).
+    /// Renames a directory entry atomically. The errors are those of rename(2).
     Rename {
         /// Directory of the old name.
         parent: InodeId,
@@ -153,7 +150,7 @@ pub enum Mutation {
         mode: RenameMode,
     },
     /// Adds extents to a file. Their blocks must already be durable on a write quorum. The new extents replace the
-    /// overlapping parts of older ones. Result: `Committed`.
+    /// overlapping parts of older ones.
     Commit {
         /// The file.
         inode: InodeId,
@@ -171,8 +168,8 @@ pub enum Mutation {
         /// Clears suid and sgid, as Linux does when a process without CAP_FSETID writes.
         clear_suid_sgid: bool,
     },
-    /// Sets an extended attribute. Result: `Done`. Names in the `system.` namespace fail with `NotSupported`, because
-    /// access control lists are set with `SetAcl`.
+    /// Sets an extended attribute. Names in the `system.` namespace fail with `NotSupported`, because access control
+    /// lists are set with `SetAcl`.
     SetXattr {
         /// The inode.
         inode: InodeId,
@@ -191,9 +188,9 @@ pub enum Mutation {
         name: Bytes,
     },
     /// Sets or removes an access control list (ACL). A new access ACL also updates the mode. The ACL itself is not
-    /// stored if the mode alone can express the same permissions. Result: `Attributes`. The mutation fails with
-    /// `Invalid` or `TooBig` if the value is not a valid ACL. It fails with `AccessDenied` if it sets a default ACL on
-    /// anything but a directory, and with `NotSupported` if the inode is a symlink.
+    /// stored if the mode alone can express the same permissions. The mutation fails with `Invalid` or `TooBig` if the
+    /// value is not a valid ACL. It fails with `AccessDenied` if it sets a default ACL on anything but a directory, and
+    /// with `NotSupported` if the inode is a symlink.
     SetAcl {
         /// The inode.
         inode: InodeId,
@@ -270,8 +267,8 @@ pub enum Mutation {
         accesses: Vec<(InodeId, Timestamp)>,
     },
     /// Creates and opens a file without a name, as O_TMPFILE does. If the file has not been linked into a directory, it
-    /// is deleted when its last open is released. Result: `Node`. It fails with `NotFound` or `NotDirectory` if
-    /// `parent` is missing or is not a directory.
+    /// is deleted when its last open is released. It fails with `NotFound` or `NotDirectory` if `parent` is missing or
+    /// is not a directory.
     CreateUnnamed {
         /// The directory whose default access control list and setgid bit apply.
         parent: InodeId,
@@ -311,14 +308,14 @@ pub enum Mutation {
     },
     /// Applies a list of mutations in order. The client has already performed these mutations locally. Each mutation is
     /// expected to succeed, because the client has exclusive use of all affected inodes and holds the exclusive leases
-    /// on the directories. Result: `Batch`. The effects in the response list only the inodes on which the session has
-    /// no lease. The request is rejected if the cluster's feature level is too low for batches.
+    /// on the directories. The effects in the response list only the inodes on which the session has no lease. The
+    /// request is rejected if the cluster's feature level is too low for batches.
     Batch {
         /// The mutations, at most `MAX_OPERATIONS_PER_BATCH`.
         operations: Vec<LoggedOperation>,
     },
-    /// Reserves inode numbers for the inodes that the session will create in batches. Result: `InodeNumbers`. It
-    /// requires the same feature level as `Batch`.
+    /// Reserves inode numbers for the inodes that the session will create in batches. It requires the same feature
+    /// level as `Batch`.
     ReserveInodes {
         /// The number of inode numbers to reserve, at most `MAX_INODES_RESERVED`.
         count: u32,
@@ -326,8 +323,8 @@ pub enum Mutation {
     /// Requests exclusive leases for a session that is about to perform namespace operations. Directories can be
     /// leased. Any other inode can be leased only if it has exactly one link and is not open. Inodes that other
     /// sessions hold or use are skipped. Each lease normally lasts until the session releases it. However, if the
-    /// session opens a leased file, the lease ends when the file is closed. Result: `Held`. This mutation requires the
-    /// same feature level as `Batch`.
+    /// session opens a leased file, the lease ends when the file is closed. This mutation requires the same feature
+    /// level as `Batch`.
     Hold {
         /// The inodes, at most `MAX_OPERATIONS_PER_BATCH`.
         inodes: Vec<InodeId>,
@@ -359,9 +356,9 @@ pub enum Mutation {
         /// As in `CopyRange`.
         clear_suid_sgid: bool,
     },
-    /// Makes a name refer to new content, with its attributes, if the name meets a condition. Result: `Node`.
+    /// Makes a name refer to new content, with its attributes, if the name meets a condition.
     Publish(Box<Publication>),
-    /// Removes a file or an empty directory if it meets a condition. Result: `Done`.
+    /// Removes a file or an empty directory if it meets a condition.
     RemoveIf {
         /// The directory.
         parent: InodeId,
@@ -370,6 +367,30 @@ pub enum Mutation {
         /// What the name must refer to.
         condition: Condition,
     },
+}
+
+crate::requests! {
+    Mutation => MutationResult;
+    V1 GiveUpExclusive | Release | Unlink | RemoveDirectory | Rename -> (): { Done => () }
+    V1 SetXattr | RemoveXattr | Unlock | Accessed -> (): { Done => () }
+    V1 Create | CreateUnnamed -> (Attributes, bool, bool): {
+        Node { attributes, created, exclusive } => (attributes, created, exclusive)
+    }
+    V1 Open | AcquireExclusive -> (Attributes, bool, Option<Vec<Extent>>): {
+        Opened { attributes, exclusive, extents } => (attributes, exclusive, extents)
+    }
+    V1 SetAttributes | SetAcl -> Attributes: { Attributes(attributes) => attributes }
+    V1 Link -> Attributes: { Node { attributes, .. } => attributes }
+    V1 Commit -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
+    V1 Allocate | CopyRange -> u64: { Ranged { done, .. } => done }
+    V1 SetLock -> bool: { Done => true, LockRefused => false }
+    V2 CommitStored -> (Attributes, u64): { Committed { attributes, appended_at } => (attributes, appended_at) }
+    V2 Batch -> (Vec<(u32, Attributes)>, Vec<(u32, FsError)>): { Batch { stored, refused } => (stored, refused) }
+    V2 ReserveInodes -> (InodeId, u32): { InodeNumbers { first, count } => (first, count) }
+    V2 Hold -> Vec<InodeId>: { Held { inodes } => inodes }
+    V3 AccessedStrictly | RemoveIf -> (): { Done => () }
+    V3 CopyFromSnapshot -> u64: { Ranged { done, .. } => done }
+    V3 Publish -> Attributes: { Node { attributes, .. } => attributes }
 }
 
 /// A mutation that a client has performed locally and sends to the leader later. A client may perform a mutation
@@ -426,21 +447,6 @@ impl Mutation {
                 Self::Commit { inode, extents, append, minimum_size, mtime, clear_suid_sgid }
             }
             other => other,
-        }
-    }
-}
-
-impl Versioned for Mutation {
-    fn wire_version(&self) -> WireVersion {
-        match self {
-            Self::CommitStored { .. } | Self::Batch { .. } | Self::ReserveInodes { .. } | Self::Hold { .. } => {
-                WireVersion::V2
-            }
-            Self::AccessedStrictly { .. }
-            | Self::CopyFromSnapshot { .. }
-            | Self::Publish(_)
-            | Self::RemoveIf { .. } => WireVersion::V3,
-            _ => WireVersion::V1,
         }
     }
 }

@@ -120,28 +120,28 @@ pub struct QuotaSummary {
 /// A request from an administrator about usage and quotas (leader only).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuotaRequest {
-    /// Replaces the quota of a directory. A quota without limits removes it. Response: `Done`.
+    /// Replaces the quota of a directory. A quota without limits removes it.
     Set {
         /// The path of the directory.
         path: Vec<u8>,
         /// The quota.
         quota: Quota,
     },
-    /// Returns the usage of the directory with this path. Response: `Usage`.
+    /// Returns the usage of the directory with this path.
     Usage(Vec<u8>),
-    /// Returns a page of the subdirectories of a directory. Response: `Page`.
+    /// Returns a page of the subdirectories of a directory.
     Subdirectories {
         /// The directory.
         directory: InodeId,
         /// 0, or the position from the previous page.
         after: u64,
     },
-    /// Returns a page of the directories that have a quota. Response: `Page`.
+    /// Returns a page of the directories that have a quota.
     List {
         /// 0, or the position from the previous page.
         after: u64,
     },
-    /// Returns the totals. Metadata servers may also send this request. Response: `Summary`.
+    /// Returns the totals. Metadata servers may also send this request.
     Summary,
 }
 

@@ -149,19 +149,19 @@ pub enum SnapshotRequest {
         /// The new ID.
         uuid: SnapshotUuid,
     },
-    /// Lists the snapshots of one directory. Response: `Snapshots`.
+    /// Lists the snapshots of one directory.
     List(SnapshotsOf),
     /// Lists a page of the directories that follow the given inode number, which is 0 at first. Response:
     /// `Directories`, which is empty after the last page.
     Directories(InodeId),
-    /// Sets or removes the schedule of a directory. Removing a schedule deletes no snapshot. Response: `Done`.
+    /// Sets or removes the schedule of a directory. Removing a schedule deletes no snapshot.
     SetSchedule {
         /// The path of the directory.
         path: Vec<u8>,
         /// The schedule.
         schedule: Option<Schedule>,
     },
-    /// Returns the totals. Metadata servers may also send this request. Response: `Summary`.
+    /// Returns the totals. Metadata servers may also send this request.
     Summary,
 }
 

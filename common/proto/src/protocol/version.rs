@@ -56,9 +56,7 @@ impl fmt::Display for WireVersion {
 pub trait Versioned {
     /// Returns the wire version that introduced the message. A peer that supports only older versions cannot decode the
     /// message.
-    fn wire_version(&self) -> WireVersion {
-        WireVersion::V1
-    }
+    fn wire_version(&self) -> WireVersion;
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Supports the clients and metadata servers of release 0.1.0, which use `cairn/1`. The rest of the server handles only
 //! current messages.
 
-use cairn_net::transport::Answer;
+use cairn_net::membership::leader::LeaderError;
+use cairn_net::transport::{Answer, TransportError};
 use cairn_proto::ids::Generation;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{ChunkReply, PutBlock, PutOutcome};
@@ -18,8 +19,9 @@ pub(crate) async fn put<F: Future<Output = Result<Vec<(PutOutcome, Generation)>,
 }
 
 /// Converts `message` to an equivalent request that an older leader understands. Returns `None` if there is no
-/// equivalent.
-pub(crate) fn older_request(message: &ChunkControlRequest) -> Option<ChunkControlRequest> {
+/// equivalent, or if `message` has failed for a reason other than the leader's version.
+pub(crate) fn older_request(message: &ChunkControlRequest, error: &LeaderError) -> Option<ChunkControlRequest> {
+    let LeaderError::Refused(TransportError::TooOld { .. }) = error else { return None };
     match message {
         ChunkControlRequest::HeartbeatFrom { heartbeat, .. } => Some(ChunkControlRequest::Heartbeat(heartbeat.clone())),
         ChunkControlRequest::WholeTable { known } => Some(ChunkControlRequest::PartitionTable { known: *known }),

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use crate::collector::{Generations, MovedCopies};
 use crate::disk_set::{DiskSet, DiskSlot};
 use crate::re_replication::{Replicator, Traffic};
-use crate::report::leader::LeaderError;
+use crate::report::leader::NoServers;
 use crate::report::{Introduction, MetadataLeader, Reporter, TableKeeper};
 use crate::service::ChunkService;
 
@@ -44,7 +44,7 @@ pub enum ServerError {
     Quic(#[from] QuicError),
     /// No metadata servers are configured.
     #[error(transparent)]
-    Leader(#[from] LeaderError),
+    Leader(#[from] NoServers),
     /// Other machines could not reach the server at its listen address.
     #[error("`listen` is {0}, where no other server can reach this one: set it to the address of this machine")]
     Unreachable(SocketAddr),

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_net::transport::{Transport, request};
+use cairn_net::transport::{Transport, ask};
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::ids::{DiskId, Generation};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::chunk::ChunkRequest;
+use cairn_proto::typed;
 use cairn_runtime::blocking;
 use futures::future::join_all;
 
@@ -155,12 +155,9 @@ impl MovedCopies {
     async fn held(&self, table: &PartitionTable, owner: DiskId, blocks: Vec<BlockId>) -> Vec<(BlockId, bool)> {
         let Some(location) = table.disks.get(&owner) else { return Vec::new() };
         let wanted = blocks.iter().map(|block| (*block, Generation(0))).collect();
-        let message = ChunkRequest::Held { table: table.epoch, disk: owner, blocks: wanted };
-        let id = RequestId::random();
-        let answer =
-            request(&*self.transport, location.address, Service::Chunk, id, ANSWER_BOUND, &message, Vec::new()).await;
-        match answer {
-            Ok((ChunkReply::Held(held), _)) if held.len() == blocks.len() => {
+        let message = typed!(ChunkRequest::Held { table: table.epoch, disk: owner, blocks: wanted });
+        match ask(&*self.transport, location.address, ANSWER_BOUND, &message).await {
+            Ok(held) if held.len() == blocks.len() => {
                 blocks.into_iter().zip(held.into_iter().map(|held| held.is_some())).collect()
             }
             Ok(_) => Vec::new(),

@@ -9,8 +9,9 @@ use cairn_net::transport::request;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, PoolId, RequestId};
 use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkRequest, Encoding, GetRange, GotRange, PutOutcome};
 use cairn_proto::protocol::chunk_control::RepairTask;
+use cairn_proto::typed;
 
 use super::Replicator;
 use crate::block_store::health_reports::BlockHealth;
@@ -102,12 +103,10 @@ impl Replicator {
         timeout: Duration,
     ) -> Result<(Vec<GotRange>, Bytes), String> {
         let address = self.tables.current().disks.get(&disk).ok_or("not in the partition table")?.address;
-        let (id, message) = (RequestId::random(), ChunkRequest::Get { ranges });
-        match request(&*self.transport, address, Service::Chunk, id, timeout, &message, Vec::new()).await {
-            Ok((ChunkReply::Got(got), data)) => Ok((got, data)),
-            Ok(_) => Err(format!("{} sent an unexpected response", self.server_of(disk))),
-            Err(error) => Err(error.to_string()),
-        }
+        let (id, get) = (RequestId::random(), typed!(ChunkRequest::Get { ranges }));
+        let response = request(&*self.transport, address, Service::Chunk, id, timeout, &get.message, Vec::new());
+        let (reply, data) = response.await.map_err(|error| error.to_string())?;
+        Ok((get.expected.of(reply).map_err(|error| format!("{}: {error}", self.server_of(disk)))?, data))
     }
 
     /// Names the server of a disk in an error message.

@@ -2,105 +2,65 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use cairn_net::membership::KnownServers;
-use cairn_net::membership::leader_route::LeaderRoute;
-use cairn_net::transport::{Transport, TransportError, request};
+use cairn_net::membership::leader::LeaderError;
+use cairn_net::membership::{KnownServers, Leader};
+use cairn_net::transport::{Call, Transport, TransportError};
+use cairn_proto::codec;
 use cairn_proto::ids::RequestId;
 use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::protocol::{Service, ServiceError, Typed, Versioned};
+use tokio::time::Instant;
 
 use crate::compat;
 
-/// The delay before the next server is tried, if the previous server did not name a leader.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// The reason why no metadata leader accepted a request.
+/// The configuration contains no address of a metadata server.
 #[derive(Debug, thiserror::Error)]
-pub enum LeaderError {
-    /// No leader responded in time.
-    #[error("no metadata leader answered within {waited:?}; last tried: {tried}")]
-    TimedOut {
-        /// How long the call waited.
-        waited: Duration,
-        /// The last server that was tried, and its error.
-        tried: String,
-    },
-    /// The leader rejected the request, so retrying will not help.
-    #[error("the metadata leader refused the request: {0}")]
-    Refused(TransportError),
-    /// No addresses are configured.
-    #[error("no metadata server is configured; add `metadata = [\"host:port\"]` to the configuration")]
-    NoServers,
-}
+#[error("no metadata server is configured; add `metadata = [\"host:port\"]` to the configuration")]
+pub struct NoServers;
 
 /// A client for the metadata leader.
-pub struct MetadataLeader {
-    transport: Arc<dyn Transport>,
-    route: LeaderRoute,
-}
+pub struct MetadataLeader(Leader);
 
 impl MetadataLeader {
     /// Creates a client for the given metadata servers.
-    pub fn new(transport: Arc<dyn Transport>, servers: KnownServers) -> Result<Self, LeaderError> {
-        let route = LeaderRoute::new(servers).ok_or(LeaderError::NoServers)?;
-        Ok(Self { transport, route })
+    pub fn new(transport: Arc<dyn Transport>, servers: KnownServers) -> Result<Self, NoServers> {
+        let is_final = |error: &TransportError| match error {
+            TransportError::Refused {
+                error: ServiceError::Forbidden { .. } | ServiceError::Invalid { .. }, ..
+            } => true,
+            error => error.is_unsupported(),
+        };
+        Leader::new(transport, servers, is_final).map(Self).ok_or(NoServers)
     }
 
     /// Updates the addresses of the metadata servers with a list from the leader.
     pub fn learn(&self, servers: &[SocketAddr]) {
-        self.route.learn(servers);
+        self.0.route.learn(servers);
     }
 
     /// Sends a request to the leader, trying the servers in turn until the timeout `bound` expires. If the leader's
     /// version does not support the request, an equivalent request of an older protocol version is sent with a new
     /// timeout.
-    pub async fn call(&self, message: &ChunkControlRequest, bound: Duration) -> Result<ChunkControlReply, LeaderError> {
-        let mut reply = self.send(message, bound).await;
-        if let Err(LeaderError::Refused(TransportError::TooOld { .. })) = reply
-            && let Some(older) = compat::older_request(message)
-        {
+    pub async fn call<T>(&self, request: Typed<ChunkControlRequest, T>, bound: Duration) -> Result<T, LeaderError> {
+        let mut reply = self.send(&request.message, bound).await;
+        if let Some(older) = reply.as_ref().err().and_then(|error| compat::older_request(&request.message, error)) {
             reply = self.send(&older, bound).await;
         }
-        reply.map(compat::current_reply)
+        request.expected.of(compat::current_reply(reply?)).map_err(|error| self.invalid(error))
     }
 
     async fn send(&self, message: &ChunkControlRequest, bound: Duration) -> Result<ChunkControlReply, LeaderError> {
-        let began = Instant::now();
-        let id = RequestId::random();
-        loop {
-            let left = bound.saturating_sub(began.elapsed());
-            let address = self.route.current();
-            let attempt = ATTEMPT_TIMEOUT.min(left);
-            let answer =
-                request(&*self.transport, address, Service::ChunkControl, id, attempt, message, Vec::new()).await;
-            let error = match answer {
-                Ok((reply, _)) => return Ok(reply),
-                Err(error) => error,
-            };
-            tracing::debug!(request = %id, %address, %error, "no response from a metadata leader");
-            let follow_at_once = match &error {
-                TransportError::Refused { error: ServiceError::NotLeader { leader }, .. } => {
-                    self.route.not_leader(address, *leader)
-                }
-                TransportError::TooOld { .. }
-                | TransportError::Refused {
-                    error: ServiceError::Forbidden { .. } | ServiceError::Invalid { .. },
-                    ..
-                } => return Err(LeaderError::Refused(error)),
-                _ => {
-                    self.route.failed(address);
-                    false
-                }
-            };
-            if began.elapsed() + RETRY_DELAY >= bound {
-                return Err(LeaderError::TimedOut { waited: began.elapsed(), tried: error.to_string() });
-            }
-            if !follow_at_once {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        }
+        let header = codec::encode(message).map_err(|error| self.invalid(error))?.into();
+        let (service, request, version) = (Service::ChunkControl, RequestId::random(), message.wire_version());
+        let call = Call { service, request, timeout: ATTEMPT_TIMEOUT, header, payload: Vec::new(), version };
+        let log = |error: &str| tracing::debug!(%request, error, "no response from a metadata leader");
+        self.0.call(call, Instant::now() + bound, codec::decode, log).await
+    }
+
+    fn invalid(&self, reason: impl ToString) -> LeaderError {
+        LeaderError::Refused(TransportError::invalid(self.0.route.current(), reason))
     }
 }

@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_net::membership::leader::LeaderError;
 use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
 use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::chunk_control::{
-    ChunkControlReply, ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration,
-};
+use cairn_proto::protocol::chunk_control::{ChunkControlRequest, DiskReport, Heartbeat, RegisteredDisk, Registration};
+use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names;
 use tokio::sync::watch;
 
-use super::leader::{LeaderError, MetadataLeader};
+use super::leader::MetadataLeader;
 use super::table_keeper::TableKeeper;
 use crate::block_store::health_reports::{BlockHealth, HealthReportBatch};
 use crate::disk_set::{DiskSet, DiskSlot};
@@ -104,9 +104,9 @@ impl Reporter {
                 failure_domain: self.introduction.failure_domain.clone(),
                 disks,
             };
-            let reply = self.leader.call(&ChunkControlRequest::Register(registration), REPORT_BOUND).await;
+            let reply = self.leader.call(typed!(ChunkControlRequest::Register(registration)), REPORT_BOUND).await;
             match reply.inspect_err(|_| self.set_registered(false)) {
-                Ok(ChunkControlReply::Registered { node, disks }) if disks.len() == self.disks.slots().len() => {
+                Ok((node, disks)) if disks.len() == self.disks.slots().len() => {
                     tracing::info!(%node, ?disks, "registered with the cluster");
                     self.disks.number(&disks);
                     self.set_registered(true);
@@ -140,9 +140,9 @@ impl Reporter {
                 continue;
             };
             let (address, sync_micros) = (self.introduction.address, self.sync_micros());
-            let report = ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat };
-            match self.leader.call(&report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {
-                Ok(ChunkControlReply::HeardFrom { table, tasks, register, servers, .. }) => {
+            let report = typed!(ChunkControlRequest::HeartbeatFrom { address, sync_micros, heartbeat });
+            match self.leader.call(report, REPORT_BOUND).await.inspect_err(|_| self.set_registered(false)) {
+                Ok((table, tasks, register, servers)) => {
                     self.leader.learn(&servers);
                     if register {
                         tracing::info!("the metadata leader does not know this server; registering again");
@@ -159,7 +159,6 @@ impl Reporter {
                     }
                     self.replicator.submit(tasks);
                 }
-                Ok(_) => tracing::error!("the metadata leader sent an unexpected response to a heartbeat"),
                 Err(error) => {
                     metrics::counter!(metric_names::CHUNK_HEARTBEAT_FAILURES).increment(1);
                     tracing::warn!(%error, "heartbeat was not answered");

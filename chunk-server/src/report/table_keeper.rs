@@ -8,7 +8,8 @@ use std::time::Duration;
 use cairn_net::membership::table_cache::TableCache;
 use cairn_proto::ids::TableEpoch;
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::chunk_control::ChunkControlRequest;
+use cairn_proto::typed;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
@@ -83,22 +84,14 @@ impl TableKeeper {
         if known >= epoch {
             return;
         }
-        match self.leader.call(&ChunkControlRequest::WholeTable { known }, FETCH_BOUND).await {
-            Ok(ChunkControlReply::WholeTable(table)) => {
-                let table = PartitionTable::from(*table);
-                if !usable(&table) {
-                    tracing::error!(rows = table.rows.len(), "received an invalid partition table");
-                    return;
-                }
+        match self.leader.call(typed!(ChunkControlRequest::WholeTable { known }), FETCH_BOUND).await {
+            Ok(Some(table)) if usable(&table) => {
                 tracing::info!(epoch = %table.epoch, rows = table.rows.len(), "received a new partition table");
                 let _waits_for_judgement = self.is_judging.read();
                 self.cache.install(table);
             }
-            Ok(ChunkControlReply::Table(None)) => {}
-            Ok(other) => tracing::error!(
-                answer = ?short(&other),
-                "unexpected response to a request for the partition table"
-            ),
+            Ok(Some(table)) => tracing::error!(rows = table.rows.len(), "received an invalid partition table"),
+            Ok(None) => {}
             Err(error) => tracing::warn!(%error, "cannot fetch the partition table"),
         }
     }
@@ -107,16 +100,4 @@ impl TableKeeper {
 /// Returns whether a table is valid. Block lookups require the number of rows to be a power of two.
 fn usable(table: &PartitionTable) -> bool {
     table.rows.is_empty() || table.rows.len().is_power_of_two()
-}
-
-fn short(reply: &ChunkControlReply) -> &'static str {
-    match reply {
-        ChunkControlReply::Registered { .. } => "Registered",
-        ChunkControlReply::Heard { .. } => "Heard",
-        ChunkControlReply::Table(_) | ChunkControlReply::WholeTable(_) => "Table that cannot be used",
-        ChunkControlReply::HeardFrom { .. } => "HeardFrom",
-        ChunkControlReply::Revocations { .. } => "Revocations",
-        ChunkControlReply::Removable => "Removable",
-        ChunkControlReply::WithoutSender { .. } => "WithoutSender",
-    }
 }

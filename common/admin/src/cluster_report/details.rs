@@ -1,20 +1,22 @@
 //! The details that the leader provides in addition to the basic status. Each detail is fetched with a separate
 //! request, because a leader of an older version supports only some of the requests.
 
+use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::access_list::AccessStatus;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::SpaceReport;
-use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest, CatalogSummary};
+use cairn_proto::protocol::catalog::{CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
 use cairn_proto::protocol::losses::RecordedLoss;
 use cairn_proto::protocol::programs::Member;
-use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest, QuotaSummary};
+use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
 use cairn_proto::protocol::redundancy::Redundancy;
 use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
-use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotSummary};
+use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotSummary};
 use cairn_proto::protocol::weights::WeightStatus;
+use cairn_proto::typed;
 
 /// The details beyond the basic status. A field is `None` if the leader is too old to provide it or does not respond in
 /// time.
@@ -52,89 +54,30 @@ impl Details {
     /// Fetches all details concurrently. `ask` sends one request to the leader, and returns `None` if there was no
     /// response.
     pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
-        let all = AdminRequest::Availability { without: Vec::new() };
-        let (
-            redundancy,
-            certificates,
-            space,
-            slow_disks,
-            availability,
-            members,
-            weights,
-            access,
-            repair,
-            snapshots,
-            quotas,
-            catalog,
-            losses,
-        ) = tokio::join!(
-            ask(AdminRequest::Redundancy),
-            ask(AdminRequest::Certificates),
-            ask(AdminRequest::Space),
-            ask(AdminRequest::SlowDisks),
-            ask(all),
-            ask(AdminRequest::Members),
-            ask(AdminRequest::Weights),
-            ask(AdminRequest::AccessStatus),
-            ask(AdminRequest::RepairOutlook),
-            ask(AdminRequest::Snapshot(SnapshotRequest::Summary)),
-            ask(AdminRequest::Quota(QuotaRequest::Summary)),
-            ask(AdminRequest::Catalog(CatalogRequest::Summary)),
-            ask(AdminRequest::Losses)
+        let mut all = Self::default();
+        tokio::join!(
+            fetch(&ask, typed!(AdminRequest::Redundancy), &mut all.redundancy),
+            fetch(&ask, typed!(AdminRequest::Certificates), &mut all.certificates),
+            fetch(&ask, typed!(AdminRequest::Space), &mut all.space),
+            fetch(&ask, typed!(AdminRequest::SlowDisks), &mut all.slow_disks),
+            fetch(&ask, typed!(AdminRequest::Availability { without: Vec::new() }), &mut all.availability),
+            fetch(&ask, typed!(AdminRequest::Members), &mut all.members),
+            fetch(&ask, typed!(AdminRequest::Weights), &mut all.weights),
+            fetch(&ask, typed!(AdminRequest::AccessStatus), &mut all.access),
+            fetch(&ask, typed!(AdminRequest::RepairOutlook), &mut all.repair),
+            fetch(&ask, typed!(SnapshotRequest::Summary), &mut all.snapshots),
+            fetch(&ask, typed!(QuotaRequest::Summary), &mut all.quotas),
+            fetch(&ask, typed!(CatalogRequest::Summary), &mut all.catalog),
+            fetch(&ask, typed!(AdminRequest::Losses), &mut all.losses)
         );
-        Self {
-            redundancy: match redundancy {
-                Some(AdminReply::Redundancy(redundancy)) => Some(*redundancy),
-                _ => None,
-            },
-            certificates: match certificates {
-                Some(AdminReply::Certificates(certificates)) => Some(certificates),
-                _ => None,
-            },
-            space: match space {
-                Some(AdminReply::Space(space)) => Some(space),
-                _ => None,
-            },
-            slow_disks: match slow_disks {
-                Some(AdminReply::SlowDisks(slow)) => Some(slow),
-                _ => None,
-            },
-            availability: match availability {
-                Some(AdminReply::Availability(availability)) => Some(availability),
-                _ => None,
-            },
-            members: match members {
-                Some(AdminReply::Members(members)) => Some(members),
-                _ => None,
-            },
-            weights: match weights {
-                Some(AdminReply::Weights(weights)) => Some(weights),
-                _ => None,
-            },
-            access: match access {
-                Some(AdminReply::AccessStatus(access)) => Some(access),
-                _ => None,
-            },
-            repair: match repair {
-                Some(AdminReply::RepairOutlook(outlook)) => Some(outlook),
-                _ => None,
-            },
-            snapshots: match snapshots {
-                Some(AdminReply::Snapshot(SnapshotReply::Summary(summary))) => Some(summary),
-                _ => None,
-            },
-            catalog: match catalog {
-                Some(AdminReply::Catalog(CatalogReply::Summary(summary))) => Some(summary),
-                _ => None,
-            },
-            losses: match losses {
-                Some(AdminReply::Losses(losses)) => Some(losses),
-                _ => None,
-            },
-            quotas: match quotas {
-                Some(AdminReply::Quota(QuotaReply::Summary(summary))) => Some(summary),
-                _ => None,
-            },
-        }
+        all
     }
+}
+
+async fn fetch<T, F: Future<Output = Option<AdminReply>>>(
+    ask: &impl Fn(AdminRequest) -> F,
+    request: Typed<AdminRequest, T>,
+    detail: &mut Option<T>,
+) {
+    *detail = ask(request.message).await.and_then(|reply| request.expected.of(reply).ok());
 }

@@ -4,7 +4,6 @@
 //! A metadata server other than the leader returns its access list only if the caller has an older list. A process that
 //! was disconnected may not know the key of a new leader, and can learn that key from such a server.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,13 +11,15 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
+use super::leader::Round;
+use crate::compat;
 use crate::identity::{AccessList, Gate, Identity};
-use crate::transport::{Transport, TransportError, request};
-use cairn_proto::ids::{ClusterId, RequestId};
-use cairn_proto::protocol::access_list::{AccessEntry, AccessVersion, RecordPolicy};
-use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
-use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
-use cairn_proto::protocol::{Role, Service, ServiceError};
+use crate::transport::{Transport, TransportError, ask};
+use cairn_proto::ids::ClusterId;
+use cairn_proto::protocol::Role;
+use cairn_proto::protocol::access_list::AccessVersion;
+use cairn_proto::protocol::joining::JoiningRequest;
+use cairn_proto::typed;
 
 /// How long the leader holds a request while nothing changes, in milliseconds.
 const POLL_MS: u32 = 10_000;
@@ -79,41 +80,26 @@ struct Follower {
     leader: Option<SocketAddr>,
 }
 
-/// The result of asking one server.
-enum FetchOutcome {
-    /// This process now applies the leader's access list.
-    Current,
-    /// The server is too old to provide an access list. The server may or may not be the leader.
-    TooOld,
-    /// Another server must be asked, preferably the one at the given address.
-    Elsewhere(Option<SocketAddr>),
-}
-
 impl Follower {
     /// Asks the servers in turn until the leader responds or all of them have been tried.
     async fn round(&mut self, servers: Vec<SocketAddr>) {
         // Only the server that was the leader in the previous round may hold the request open. Every other server is
         // asked to respond immediately, so that this process can start admitting peers as soon as it finds the leader.
         let known_leader = self.leader.take();
-        let mut waiting: VecDeque<SocketAddr> = known_leader.into_iter().chain(servers).collect();
-        let (mut asked, mut old_servers) = (Vec::new(), Vec::new());
-        while let Some(server) = waiting.pop_front() {
-            if asked.contains(&server) {
-                continue;
-            }
-            asked.push(server);
+        let mut round = Round::new(known_leader.into_iter().chain(servers));
+        while let Some(server) = round.next_server() {
             match self.fetch_from(server, if known_leader == Some(server) { POLL_MS } else { 0 }).await {
-                FetchOutcome::Current => {
+                Ok(true) => {
                     self.leader = Some(server);
                     return self.gate.set_awaits_leader(false);
                 }
-                FetchOutcome::TooOld => old_servers.push(server),
-                FetchOutcome::Elsewhere(Some(leader)) => waiting.push_front(leader),
-                FetchOutcome::Elsewhere(None) => {}
+                Ok(false) => {}
+                Err(error) => round.failed(server, error),
             }
         }
-        for server in old_servers {
-            if self.role != Role::Chunk || self.fetch_revocations(server).await {
+        // A server that is too old to provide an access list may or may not be the leader.
+        for (server, error) in round.failures() {
+            if error.is_unsupported() && (self.role != Role::Chunk || self.fetch_revocations(*server).await) {
                 self.gate.set_awaits_leader(false);
                 break;
             }
@@ -121,23 +107,14 @@ impl Follower {
         tokio::time::sleep(RETRY_DELAY).await;
     }
 
-    async fn fetch_from(&self, server: SocketAddr, wait_ms: u32) -> FetchOutcome {
+    /// Returns whether the server is the leader, in which case this process now applies its access list.
+    async fn fetch_from(&self, server: SocketAddr, wait_ms: u32) -> Result<bool, TransportError> {
         let known = self.gate.list().version();
         let (mut entries, mut reading) = (Vec::new(), None);
         loop {
-            let message = JoiningRequest::AccessList { known, from: entries.len() as u64, wait_ms };
+            let message = typed!(JoiningRequest::AccessList { known, from: entries.len() as u64, wait_ms });
             let timeout = TIMEOUT + Duration::from_millis(wait_ms.into());
-            let id = RequestId::random();
-            let page =
-                match request(&*self.transport, server, Service::Joining, id, timeout, &message, Vec::new()).await {
-                    Ok((JoiningReply::AccessList(Some(page)), _)) => page,
-                    Ok((JoiningReply::AccessList(None), _)) => return FetchOutcome::Current,
-                    Err(TransportError::TooOld { .. }) => return FetchOutcome::TooOld,
-                    Err(TransportError::Refused { error: ServiceError::NotLeader { leader }, .. }) => {
-                        return FetchOutcome::Elsewhere(leader);
-                    }
-                    Ok(_) | Err(_) => return FetchOutcome::Elsewhere(None),
-                };
+            let Some(page) = ask(&*self.transport, server, timeout, &message).await? else { return Ok(true) };
             if *reading.get_or_insert(page.version) != page.version {
                 (entries, reading) = (Vec::new(), None);
                 continue;
@@ -148,7 +125,7 @@ impl Follower {
             }
             let in_force = self.gate.list().version();
             if page.version.lineage < in_force.lineage {
-                return FetchOutcome::Elsewhere(None);
+                return Ok(false);
             }
             // Accept a list with a lower version only from the leader. The leader's version can decrease when a backup
             // is restored, whereas another server with a lower version is merely out of date.
@@ -156,24 +133,16 @@ impl Follower {
                 let list = AccessList::new(page.version.changes, page.policy, entries);
                 self.gate.install(Arc::new(list.with_lineage(page.version.lineage)));
             }
-            return if page.is_current { FetchOutcome::Current } else { FetchOutcome::Elsewhere(None) };
+            return Ok(page.is_current);
         }
     }
 
     /// Fetches the revocations from a server that is too old to provide an access list. Returns true if this process
-    /// now has the cluster's revocations, which are the only access rules that such an old cluster provides.
+    /// now has the cluster's revocations.
     async fn fetch_revocations(&self, server: SocketAddr) -> bool {
-        let (id, message) = (RequestId::random(), ChunkControlRequest::Revocations);
-        let list =
-            match request(&*self.transport, server, Service::ChunkControl, id, TIMEOUT, &message, Vec::new()).await {
-                Ok((ChunkControlReply::Revocations { count, revoked }, _)) => {
-                    let entries = revoked.into_iter().map(AccessEntry::Revocation).collect();
-                    AccessList::new(count, RecordPolicy::RevocationsOnly, entries)
-                }
-                // A cluster with a server of release 0.1.0 is at feature level 1, which has no revocations.
-                Err(TransportError::TooOld { .. }) => AccessList::default(),
-                Ok(_) | Err(_) => return false,
-            };
+        let Some(list) = compat::revocations_as_access_list(&*self.transport, server, TIMEOUT).await else {
+            return false;
+        };
         // Older servers do not report a lineage, so keep the lineage of the current list. The lineage
         // (`AccessVersion::lineage`) increases when the cluster is restored or recovered.
         let list = list.with_lineage(self.gate.list().version().lineage);

@@ -4,10 +4,12 @@
 
 mod access_follower;
 mod known_servers;
+pub mod leader;
 pub mod leader_route;
 mod renewal;
 pub mod table_cache;
 
 pub use access_follower::follow_access_list;
 pub use known_servers::KnownServers;
+pub use leader::{Leader, Round};
 pub use renewal::{RENEWED, keep_renewed};

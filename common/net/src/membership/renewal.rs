@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use crate::identity::{Identity, Renewable};
-use crate::transport::{Transport, request};
+use crate::transport::{Transport, ask};
 use cairn_proto::clock::Clock;
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
+use cairn_proto::protocol::joining::JoiningRequest;
+use cairn_proto::typed;
+use cairn_runtime::backoff::Backoff;
 use cairn_runtime::durable_file::{self, DurableFileError};
 
 /// The file name of a server's renewed certificate. The file is in the data directory, because a server may not write
@@ -40,7 +40,7 @@ pub fn keep_renewed(
     let identity = identity.clone();
     identity.renewable()?;
     Some(tokio::spawn(async move {
-        let mut pause = FIRST_DELAY;
+        let mut backoff = Backoff::new(FIRST_DELAY, MAX_DELAY);
         loop {
             if let Some(own) = identity.renewable().filter(|own| clock.wall().seconds >= own.due_s()) {
                 let servers = servers();
@@ -48,15 +48,14 @@ pub fn keep_renewed(
                     Ok(certificate) => match save(&file, &certificate) {
                         Ok(()) => {
                             tracing::info!(file = %file.display(), "renewed the certificate");
-                            pause = MAX_DELAY;
+                            backoff = Backoff::new(MAX_DELAY, MAX_DELAY);
                         }
                         Err(error) => tracing::warn!(%error, "cannot save the renewed certificate"),
                     },
                     Err(reason) => tracing::info!(%reason, "the certificate was not renewed"),
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_DELAY);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }))
 }
@@ -69,14 +68,11 @@ fn save(file: &Path, certificate: &str) -> Result<(), DurableFileError> {
 }
 
 async fn renew(transport: &dyn Transport, servers: &[SocketAddr], own: &Renewable) -> Result<String, String> {
-    let message = JoiningRequest::Renew { public_key: own.public_key().to_vec() };
+    let message = typed!(JoiningRequest::Renew { public_key: own.public_key().to_vec() });
     let mut reason = "no metadata server is known".to_owned();
     for server in servers {
-        let id = RequestId::random();
-        match request(transport, *server, Service::Joining, id, TIMEOUT, &message, Vec::new()).await {
-            Ok((JoiningReply::Renewed { certificate }, _)) if own.is_followed_by(&certificate) => {
-                return Ok(certificate);
-            }
+        match ask(transport, *server, TIMEOUT, &message).await {
+            Ok(certificate) if own.is_followed_by(&certificate) => return Ok(certificate),
             Ok(_) => {
                 reason = format!("{server} cannot extend the certificate; its joining authority may be about to expire")
             }
@@ -88,28 +84,12 @@ async fn renew(transport: &dyn Transport, servers: &[SocketAddr], own: &Renewabl
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
-    use parking_lot::Mutex;
-    use tokio::time::Instant;
-
     use super::*;
     use crate::identity::{ClusterAuthority, Validity};
-    use crate::transport::{Answer, Call, TransportError};
+    use crate::transport::fake::FakeTransport;
     use cairn_proto::clock::SystemClock;
     use cairn_proto::ids::ClusterId;
     use cairn_proto::protocol::{Role, ServiceError};
-
-    /// A transport that records the time of each request and responds that there is no leader.
-    #[derive(Default)]
-    struct NoLeader(Mutex<Vec<Instant>>);
-
-    #[async_trait]
-    impl Transport for NoLeader {
-        async fn call(&self, address: SocketAddr, _: Call) -> Result<Answer, TransportError> {
-            self.0.lock().push(Instant::now());
-            Err(TransportError::Refused { address, error: ServiceError::NotLeader { leader: None } })
-        }
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_renewal_that_fails_is_repeated_soon_and_then_less_often() {
@@ -118,11 +98,13 @@ mod tests {
         let files = authority.issue_into(directory.path(), Role::Chunk, "c").unwrap();
         let due = authority.issue_for(Role::Chunk, "c", Validity { from_s: -900_000, until_s: 90_000 }).unwrap();
         due.write(&files.certificate, &files.key).unwrap();
-        let (identity, server) = (Identity::load(&files).unwrap(), Arc::new(NoLeader::default()));
+        let identity = Identity::load(&files).unwrap();
+        let server =
+            FakeTransport::answering(|_, _: JoiningRequest| Err::<(), _>(ServiceError::NotLeader { leader: None }));
         let servers = || vec![SocketAddr::from(([127, 0, 0, 1], 1))];
         keep_renewed(&identity, server.clone(), servers, files.certificate, Arc::new(SystemClock));
         tokio::time::sleep(MAX_DELAY * 5).await;
-        let pauses: Vec<Duration> = server.0.lock().windows(2).map(|pair| pair[1] - pair[0]).collect();
+        let pauses: Vec<Duration> = server.sent().windows(2).map(|pair| pair[1].at - pair[0].at).collect();
         assert_eq!(pauses[..2], [FIRST_DELAY, FIRST_DELAY * 2]);
         assert_eq!(pauses[pauses.len() - 2..], [MAX_DELAY; 2]);
     }

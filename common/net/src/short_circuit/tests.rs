@@ -50,7 +50,7 @@ fn some_bytes() -> Vec<u8> {
 }
 
 async fn connected(network: &Arc<Network>, replicas: &[Replica]) -> LocalBlocks {
-    let blocks = LocalBlocks::new(Connector::unhurried(network.clone()));
+    let blocks = LocalBlocks::new(Connector::unhurried(network.transport()));
     blocks.connect(replicas).await;
     // On this single thread the server needs a turn to start the connection's own thread.
     tokio::task::yield_now().await;

@@ -3,6 +3,8 @@
 //! Block data follows the message as a raw payload.
 
 mod answering;
+#[cfg(feature = "fake")]
+pub mod fake;
 pub mod frame;
 pub mod local;
 pub mod quic;
@@ -20,7 +22,7 @@ use serde::de::DeserializeOwned;
 use crate::identity::{Gate, ShownCertificate};
 use cairn_proto::codec;
 use cairn_proto::ids::{ClusterId, RequestId};
-use cairn_proto::protocol::{Role, Service, ServiceError, Versioned, WireVersion};
+use cairn_proto::protocol::{Role, Service, ServiceError, ServiceRequest, Typed, Versioned, WireVersion};
 
 /// An outgoing request.
 #[derive(Clone, Debug)]
@@ -154,6 +156,18 @@ pub enum TransportError {
     },
 }
 
+impl TransportError {
+    /// Returns the error for a response that cannot be decoded or does not match its request.
+    pub fn invalid(address: SocketAddr, reason: impl ToString) -> Self {
+        Self::Invalid { address, reason: reason.to_string() }
+    }
+
+    /// Returns whether the server has responded that it is not the metadata leader.
+    pub fn is_not_leader(&self) -> bool {
+        matches!(self, Self::Refused { error: ServiceError::NotLeader { .. }, .. })
+    }
+}
+
 /// Sends requests.
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
@@ -222,7 +236,22 @@ impl Incoming {
     }
 }
 
-/// Encodes and sends one typed request, then waits for the response and decodes it. Returns the message and the raw
+/// Sends one request without a payload under a new request ID, and returns the contents of its response.
+pub async fn ask<Q, T>(
+    transport: &dyn Transport,
+    address: SocketAddr,
+    timeout: Duration,
+    typed: &Typed<Q, T>,
+) -> Result<T, TransportError>
+where
+    Q: ServiceRequest<Reply: DeserializeOwned> + Serialize + Sync,
+{
+    let id = RequestId::random();
+    let (reply, _) = request(transport, address, Q::SERVICE, id, timeout, &typed.message, Vec::new()).await?;
+    typed.expected.of(reply).map_err(|error| TransportError::invalid(address, error))
+}
+
+/// Encodes and sends one request, then waits for the response and decodes it. Returns the message and the raw
 /// payload.
 pub async fn request<Q, R>(
     transport: &dyn Transport,
@@ -237,11 +266,11 @@ where
     Q: Serialize + Versioned + Sync,
     R: DeserializeOwned,
 {
-    let invalid = |reason: String| TransportError::Invalid { address, reason };
-    let header = codec::encode(message).map_err(|e| invalid(e.to_string()))?.into();
+    let invalid = |error| TransportError::invalid(address, error);
+    let header = codec::encode(message).map_err(invalid)?.into();
     let version = message.wire_version();
     let answer = transport.call(address, Call { service, request, timeout, header, payload, version }).await?;
-    let reply = codec::decode(&answer.header).map_err(|e| invalid(e.to_string()))?;
+    let reply = codec::decode(&answer.header).map_err(invalid)?;
     let payload = match answer.payload.len() {
         0 => Bytes::new(),
         1 => answer.payload.into_iter().next().unwrap_or_default(),

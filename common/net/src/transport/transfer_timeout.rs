@@ -85,27 +85,10 @@ impl MovingTime {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
-
-    use super::super::{Answer, Call, TransportError};
+    use super::super::fake::FakeTransport;
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-
-    /// A transport that only reports transfer times.
-    #[derive(Default)]
-    struct Clocks(MovingTime);
-
-    #[async_trait]
-    impl Transport for Clocks {
-        async fn call(&self, _: SocketAddr, _: Call) -> Result<Answer, TransportError> {
-            std::future::pending().await
-        }
-
-        fn moving(&self, server: Option<SocketAddr>) -> Duration {
-            self.0.read(server)
-        }
-    }
 
     fn server(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()
@@ -113,20 +96,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_silence_uses_the_limit_up() {
-        let clocks = Clocks::default();
+        let clocks = FakeTransport::hanging();
         let begun = Instant::now();
         let moves = async {
             for _ in 0..10 {
                 tokio::time::sleep(SECOND / 2).await;
                 // Two connections report the same interval.
-                clocks.0.note(server(1), SECOND / 2);
-                clocks.0.note(server(1), SECOND / 2);
+                clocks.moving.note(server(1), SECOND / 2);
+                clocks.moving.note(server(1), SECOND / 2);
             }
             std::future::pending::<()>().await;
         };
         let waits = async {
-            let (one, other) = (TransferTimeout::new(&clocks, Some(server(1)), SECOND), Some(server(2)));
-            let other = TransferTimeout::new(&clocks, other, SECOND);
+            let (one, other) = (TransferTimeout::new(&*clocks, Some(server(1)), SECOND), Some(server(2)));
+            let other = TransferTimeout::new(&*clocks, other, SECOND);
             let never = std::future::pending::<()>;
             tokio::join!(async { (one.wait(never()).await, begun.elapsed()) }, async {
                 (other.wait(never()).await, begun.elapsed())
@@ -140,11 +123,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nothing_is_waited_for_for_ever() {
-        let clocks = Clocks::default();
-        let time_limit = TransferTimeout::new(&clocks, None, SECOND);
+        let clocks = FakeTransport::hanging();
+        let time_limit = TransferTimeout::new(&*clocks, None, SECOND);
         for _ in 0..100 {
             tokio::time::sleep(SECOND / 5).await;
-            clocks.0.note(server(1), SECOND / 5);
+            clocks.moving.note(server(1), SECOND / 5);
         }
         assert_eq!(time_limit.left(), Duration::ZERO);
     }

@@ -16,10 +16,9 @@ use tokio::net::{UnixSocket, UnixStream};
 use tokio::time::timeout;
 
 use super::socket::{Namespace, Socket};
-use crate::transport::{AdmittedServer, Transport, request};
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use crate::transport::{AdmittedServer, Transport, ask};
+use cairn_proto::protocol::chunk::ChunkRequest;
+use cairn_proto::typed;
 
 /// The timeout for the listener's challenge. The timeout is needed because the kernel completes a connection even if
 /// the server is stopped or has run out of file descriptors. In those cases the challenge never arrives.
@@ -69,12 +68,11 @@ impl Connector {
             io::Result::Ok((stream, challenge))
         };
         let (stream, challenge) = timeout(self.challenge_timeout, greeted).await??;
-        let message = ChunkRequest::AttachLocal(socket.connection(challenge, &Namespace::current()?, name.as_bytes()));
-        let (id, bound) = (RequestId::random(), self.attach_timeout);
-        let asked = request(&*self.network, server, Service::Chunk, id, bound, &message, Vec::new());
-        match timeout(bound, asked).await?.map_err(io::Error::other)? {
-            (ChunkReply::Attached(true), _) => Ok((stream, ServerCheck(self.network.admitted(server)))),
-            _ => Err(io::Error::other("the server did not confirm the connection")),
+        let connection = socket.connection(challenge, &Namespace::current()?, name.as_bytes());
+        let (message, bound) = (typed!(ChunkRequest::AttachLocal(connection)), self.attach_timeout);
+        match timeout(bound, ask(&*self.network, server, bound, &message)).await?.map_err(io::Error::other)? {
+            true => Ok((stream, ServerCheck(self.network.admitted(server)))),
+            false => Err(io::Error::other("the server did not confirm the connection")),
         }
     }
 }

@@ -4,11 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 
-use async_trait::async_trait;
-
 use super::{Attachment, PendingConnections};
 use crate::identity::{AccessList, Gate, ShownCertificate};
-use crate::transport::{AdmittedServer, Answer, Call, PeerIdentity, Transport, TransportError};
+use crate::transport::fake::FakeTransport;
+use crate::transport::{AdmittedServer, Answer, Call, PeerIdentity};
 use cairn_proto::codec;
 use cairn_proto::ids::{ClusterId, KeyId};
 use cairn_proto::protocol::Role;
@@ -43,14 +42,20 @@ impl Network {
         let revocation = AccessEntry::Revocation(Revocation { role, name: NAME.into(), valid_from_s: 0 });
         self.gate.install(Arc::new(AccessList::new(1, RecordPolicy::Required, vec![revocation])));
     }
-}
 
-#[async_trait]
-impl Transport for Network {
-    async fn call(&self, _: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+    /// Returns a transport that sends its requests to this network.
+    pub(crate) fn transport(self: &Arc<Self>) -> Arc<FakeTransport> {
+        let network = self.clone();
+        let transport = FakeTransport::new(move |_, call| std::future::ready(Ok(network.answer(call))));
+        let certificate = Arc::new(certificate(Role::Chunk));
+        *transport.admitted.lock() = Some(AdmittedServer { gate: self.gate.clone(), certificate });
+        transport
+    }
+
+    fn answer(&self, call: Call) -> Answer {
         let Ok(ChunkRequest::AttachLocal(connection)) = codec::decode(&call.header) else {
             self.others.fetch_add(1, Ordering::Relaxed);
-            return Ok(Answer { header: call.header, payload: Vec::new() });
+            return Answer { header: call.header, payload: Vec::new() };
         };
         let gate = self.gate.clone();
         let attachment = Attachment {
@@ -59,11 +64,7 @@ impl Transport for Network {
         };
         let is_attached = self.gate.list().entries().is_empty() && self.pending.attach(&connection, attachment);
         self.attached.fetch_add(usize::from(is_attached), Ordering::Relaxed);
-        Ok(Answer::message(&ChunkReply::Attached(is_attached)).unwrap())
-    }
-
-    fn admitted(&self, _: SocketAddr) -> Option<AdmittedServer> {
-        Some(AdmittedServer { gate: self.gate.clone(), certificate: Arc::new(certificate(Role::Chunk)) })
+        Answer::message(&ChunkReply::Attached(is_attached)).unwrap()
     }
 }
 

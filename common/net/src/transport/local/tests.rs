@@ -35,7 +35,7 @@ impl RequestHandler for Echo {
 
 /// Also on a busy machine a server that is there is found.
 fn patient(network: Arc<Network>) -> LocalTransport {
-    LocalTransport::with_connector(network.clone(), Connector::unhurried(network))
+    LocalTransport::with_connector(network.transport(), Connector::unhurried(network.transport()))
 }
 
 fn call(service: Service, header: &'static [u8], bytes: usize) -> Call {
@@ -112,7 +112,7 @@ async fn who_is_not_served_takes_the_network() {
 async fn a_server_that_does_not_accept_holds_nobody_up() {
     let (network, server) = (Arc::new(Network::default()), address());
     let _listener = UnixListener::bind(Socket::Requests.name(server)).unwrap();
-    let transport = LocalTransport::new(network.clone());
+    let transport = LocalTransport::new(network.transport());
     let begun = tokio::time::Instant::now();
     for _ in 0..3 {
         transport.call(server, call(Service::Chunk, b"put", LARGE)).await.unwrap();
@@ -126,7 +126,7 @@ async fn a_server_that_does_not_accept_holds_nobody_up() {
 async fn other_bytes_are_refused() {
     let (network, server) = (Arc::new(Network::default()), address());
     let _serving = serve(server, network.pending.clone(), Arc::new(Echo)).unwrap();
-    let (mut stream, _) = Connector::unhurried(network.clone()).connect(server, Socket::Requests).await.unwrap();
+    let (mut stream, _) = Connector::unhurried(network.transport()).connect(server, Socket::Requests).await.unwrap();
     stream.write_all(&[0xff; 64]).await.unwrap();
     assert!(is_closed(&mut stream).await);
     let answer = patient(network).call(server, call(Service::Chunk, b"put", LARGE)).await;

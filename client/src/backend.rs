@@ -15,38 +15,48 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use futures::future::BoxFuture;
 
 /// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
+/// Unless a backend overrides them, the calls to the metadata group go to [`Backend::metadata`].
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
     /// Performs a linearizable read. If `lease` is set, the query also requests shared leases on the inodes in the
     /// response.
-    async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError>;
+    async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
+        self.metadata().query(request, query, lease).await
+    }
     /// Lists snapshots; see [`MetadataClient::snapshots`].
     async fn snapshots(
         &self,
         request: RequestId,
         directory: InodeId,
         name: Option<Name>,
-    ) -> Result<Vec<VisibleSnapshot>, ClientError>;
+    ) -> Result<Vec<VisibleSnapshot>, ClientError> {
+        self.metadata().snapshots(request, directory, name).await
+    }
     /// Performs a read in a snapshot.
     async fn query_at(
         &self,
         request: RequestId,
         snapshot: SnapshotId,
         query: Query,
-    ) -> Result<QueryResult, ClientError>;
+    ) -> Result<QueryResult, ClientError> {
+        self.metadata().query_at(request, snapshot, query).await
+    }
     /// Sends a request that involves no lease; see [`MetadataClient::ask`].
     async fn ask(
         &self,
         request: RequestId,
         what: &'static str,
         message: MetadataRequest,
-    ) -> Result<MetadataReply, ClientError>;
+    ) -> Result<MetadataReply, ClientError> {
+        self.metadata().ask(request, what, message).await
+    }
     /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
     /// future is dropped. `memory` gives access to this client's cache entries for the inodes that the mutation
     /// affects.
@@ -55,9 +65,13 @@ pub trait Backend: Send + Sync + 'static {
         request: RequestId,
         mutation: Mutation,
         memory: Arc<dyn SenderMemory>,
-    ) -> BoxFuture<'static, Result<Changed, ClientError>>;
+    ) -> BoxFuture<'static, Result<Changed, ClientError>> {
+        self.metadata().submit(request, mutation, memory)
+    }
     /// Requests shared leases on open files.
-    async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError>;
+    async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
+        self.metadata().reclaim(request, inodes).await
+    }
     /// Tells the leader that the client releases its shared leases on `inodes`. All these leases belong to the lease
     /// epoch `generation`. The leader may process the request even if this call fails.
     async fn return_leases(
@@ -65,15 +79,23 @@ pub trait Backend: Send + Sync + 'static {
         request: RequestId,
         generation: LeaseGeneration,
         inodes: Vec<InodeId>,
-    ) -> Result<(), ClientError>;
+    ) -> Result<(), ClientError> {
+        self.metadata().return_leases(request, generation, inodes).await
+    }
     /// Returns the clock that tracks how long the leases remain valid.
-    fn leases(&self) -> Arc<LeaseClock>;
+    fn leases(&self) -> Arc<LeaseClock> {
+        self.metadata().leases().clone()
+    }
     /// Returns the space reservation, which limits how much data may be acknowledged to applications before it is
     /// committed.
-    fn space_reservation(&self) -> Arc<SpaceReservation>;
+    fn space_reservation(&self) -> Arc<SpaceReservation> {
+        self.metadata().space_reservation().clone()
+    }
     /// Notifies the leader that the client has switched to the lease epoch `generation`. The client must already have
     /// dropped everything that it cached in previous epochs, and reclaimed the leases on its open files.
-    fn check_in(&self, generation: LeaseGeneration);
+    fn check_in(&self, generation: LeaseGeneration) {
+        self.metadata().check_in(generation);
+    }
     /// Makes a block durable on a write quorum; see [`ChunkClient::put`].
     async fn put(
         &self,
@@ -111,7 +133,9 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Reports blocks that were uploaded but will never be committed.
-    async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError>;
+    async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
+        self.metadata().discard(blocks).await
+    }
     /// Returns verified bytes that cover a range of a block.
     async fn get(
         &self,
@@ -136,9 +160,13 @@ pub trait Backend: Send + Sync + 'static {
     }
     /// Acknowledges a recall. `open` means that an application has the file open and that the open is not registered
     /// with the cluster.
-    async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError>;
+    async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
+        self.metadata().recall_done(ticket, open).await
+    }
     /// Ends the session.
-    async fn close(&self, bound: Duration) -> Result<(), ClientError>;
+    async fn close(&self, bound: Duration) -> Result<(), ClientError> {
+        self.metadata().close(bound).await
+    }
     /// Waits until no other lock conflicts with `lock`, but for at most `wait`. `ticket` identifies the caller's place
     /// in the leader's queue. To continue waiting, the caller repeats the call with the same ticket.
     async fn await_lock(
@@ -147,9 +175,13 @@ pub trait Backend: Send + Sync + 'static {
         ticket: u64,
         lock: LockRequest,
         wait: Duration,
-    ) -> Result<LockWait, ClientError>;
+    ) -> Result<LockWait, ClientError> {
+        self.metadata().await_lock(request, ticket, lock, wait).await
+    }
     /// Cancels a wait that [`Self::await_lock`] started.
-    async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError>;
+    async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
+        self.metadata().leave_lock_queue(request, ticket).await
+    }
     /// Returns the transport that carries file data, or `None` if the backend cannot report the progress of transfers.
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         None
@@ -158,12 +190,28 @@ pub trait Backend: Send + Sync + 'static {
     async fn still_sending(&self) -> Result<(), ClientError> {
         Ok(())
     }
-    /// Returns the client of the metadata group, for handing over the session.
+    /// Returns the client of the metadata group.
     fn metadata(&self) -> &MetadataClient;
     /// Returns the ID of the session.
-    fn session(&self) -> SessionId;
+    fn session(&self) -> SessionId {
+        self.metadata().session()
+    }
     /// Returns whether the cluster has ended the session. Nothing can be written in a session that has ended.
-    fn is_fenced(&self) -> bool;
+    fn is_fenced(&self) -> bool {
+        *self.metadata().fenced().borrow()
+    }
+}
+
+impl dyn Backend {
+    /// Works like [`Backend::ask`], and returns the contents of the response.
+    pub async fn request<T>(
+        &self,
+        request: RequestId,
+        what: &'static str,
+        typed: Typed<MetadataRequest, T>,
+    ) -> Result<T, ClientError> {
+        Ok(typed.expected.of(self.ask(request, what, typed.message).await?)?)
+    }
 }
 
 /// The backend for a real cluster.
@@ -181,71 +229,6 @@ impl Cluster {
 
 #[async_trait]
 impl Backend for Cluster {
-    async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
-        self.metadata.query(request, query, lease).await
-    }
-
-    async fn snapshots(
-        &self,
-        request: RequestId,
-        directory: InodeId,
-        name: Option<Name>,
-    ) -> Result<Vec<VisibleSnapshot>, ClientError> {
-        self.metadata.snapshots(request, directory, name).await
-    }
-
-    async fn query_at(
-        &self,
-        request: RequestId,
-        snapshot: SnapshotId,
-        query: Query,
-    ) -> Result<QueryResult, ClientError> {
-        self.metadata.query_at(request, snapshot, query).await
-    }
-
-    async fn ask(
-        &self,
-        request: RequestId,
-        what: &'static str,
-        message: MetadataRequest,
-    ) -> Result<MetadataReply, ClientError> {
-        self.metadata.ask(request, what, message).await
-    }
-
-    fn submit(
-        &self,
-        request: RequestId,
-        mutation: Mutation,
-        memory: Arc<dyn SenderMemory>,
-    ) -> BoxFuture<'static, Result<Changed, ClientError>> {
-        self.metadata.submit(request, mutation, memory)
-    }
-
-    async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
-        self.metadata.reclaim(request, inodes).await
-    }
-
-    async fn return_leases(
-        &self,
-        request: RequestId,
-        generation: LeaseGeneration,
-        inodes: Vec<InodeId>,
-    ) -> Result<(), ClientError> {
-        self.metadata.return_leases(request, generation, inodes).await
-    }
-
-    fn leases(&self) -> Arc<LeaseClock> {
-        self.metadata.leases().clone()
-    }
-
-    fn space_reservation(&self) -> Arc<SpaceReservation> {
-        self.metadata.space_reservation().clone()
-    }
-
-    fn check_in(&self, generation: LeaseGeneration) {
-        self.metadata.check_in(generation);
-    }
-
     async fn put(
         &self,
         request: RequestId,
@@ -271,10 +254,6 @@ impl Backend for Cluster {
 
     async fn try_put(&self, request: RequestId, block: BlockId, bytes: Bytes, at_least: Generation) -> Option<Placed> {
         self.chunks.try_put(request, block, bytes, at_least).await
-    }
-
-    async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
-        self.metadata.discard(blocks).await
     }
 
     async fn get(
@@ -308,42 +287,12 @@ impl Backend for Cluster {
         self.metadata.still_sending().await
     }
 
-    async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
-        self.metadata.recall_done(ticket, open).await
-    }
-
-    async fn close(&self, bound: Duration) -> Result<(), ClientError> {
-        self.metadata.close(bound).await
-    }
-
-    async fn await_lock(
-        &self,
-        request: RequestId,
-        ticket: u64,
-        lock: LockRequest,
-        wait: Duration,
-    ) -> Result<LockWait, ClientError> {
-        self.metadata.await_lock(request, ticket, lock, wait).await
-    }
-
-    async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
-        self.metadata.leave_lock_queue(request, ticket).await
-    }
-
     fn metadata(&self) -> &MetadataClient {
         &self.metadata
     }
-
-    fn session(&self) -> SessionId {
-        self.metadata.session()
-    }
-
-    fn is_fenced(&self) -> bool {
-        *self.metadata.fenced().borrow()
-    }
 }
 
-/// Returns the error for a response whose type does not match its request.
+/// Returns the error for a response whose contents do not fit its request.
 pub(crate) fn unexpected(what: &str) -> ClientError {
     ClientError::Protocol { reason: format!("the metadata server sent an unexpected response to {what}") }
 }

@@ -187,9 +187,9 @@ impl Upload {
         match refusal {
             Refusal::OtherOwners => (state.terms.newer_than, state.needs_default_pool) = (Some(table), true),
             Refusal::TooFewReplicas if block.pool != PoolId::DEFAULT => state.needs_default_pool = true,
-            Refusal::TooOld(newest) if generation < newest => state.terms.at_least = newest,
+            Refusal::OldReplicas(newest) if generation < newest => state.terms.at_least = newest,
             // The commit was rejected because of a different block, so this block need not be uploaded again.
-            Refusal::TooOld(_) | Refusal::TooFewReplicas => return,
+            Refusal::OldReplicas(_) | Refusal::TooFewReplicas => return,
         }
         if let Some(discards) = &state.discards
             && state.needs_default_pool
@@ -237,7 +237,7 @@ pub enum Refusal {
     /// The owners of the blocks have changed.
     OtherOwners,
     /// Garbage collection may delete replicas that are older than this generation.
-    TooOld(Generation),
+    OldReplicas(Generation),
     /// The file requires a higher replication factor than the blocks' pool provides.
     TooFewReplicas,
 }
@@ -247,7 +247,7 @@ impl Refusal {
     pub fn of(error: &ClientError) -> Option<Self> {
         match error {
             ClientError::Fs(FsError::PutAgain) => Some(Self::OtherOwners),
-            ClientError::Fs(FsError::PutNewer(newest)) => Some(Self::TooOld(*newest)),
+            ClientError::Fs(FsError::PutNewer(newest)) => Some(Self::OldReplicas(*newest)),
             ClientError::Fs(FsError::TooFewReplicas) => Some(Self::TooFewReplicas),
             _ => None,
         }

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::MetadataRequest;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -47,19 +47,16 @@ impl Acknowledgments {
 
 /// Sends acknowledgments in one message, or individually if the leader speaks only `cairn/2`.
 async fn send_together(session: &Session, recalls: &[(u64, bool)]) -> Result<(), ClientError> {
+    let (what, id) = ("respond to a recall", session.id);
     if recalls.len() > 1 {
-        match call(session, MetadataRequest::RecallsDone { session: session.id, recalls: recalls.to_vec() }).await {
-            Err(ClientError::TooOld { .. }) => {}
+        match session.ask(what, typed!(MetadataRequest::RecallsDone { session: id, recalls: recalls.to_vec() })).await {
+            Err(error) if error.is_unsupported() => {}
             result => return result,
         }
     }
     let mut calls = Vec::new();
     for &(ticket, open) in recalls {
-        calls.push(call(session, MetadataRequest::RecallDone { session: session.id, ticket, open }));
+        calls.push(session.ask(what, typed!(MetadataRequest::RecallDone { session: id, ticket, open })));
     }
     try_join_all(calls).await.map(drop)
-}
-
-async fn call(session: &Session, message: MetadataRequest) -> Result<(), ClientError> {
-    session.done("respond to a recall", RequestId::random(), &message, session.channel.deadline()).await
 }

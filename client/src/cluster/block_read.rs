@@ -20,15 +20,17 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree;
 use cairn_proto::ids::{DiskId, RequestId};
 use cairn_proto::partition_table::{DiskLocation, PartitionTable};
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange};
+use cairn_proto::protocol::chunk::{ChunkRequest, GetRange, GotRange};
 use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::typed;
+use cairn_runtime::backoff::Backoff;
 use cairn_runtime::telemetry::metric_names::{
     MOUNT_FAILOVERS, MOUNT_GET_BYTES, MOUNT_LOCAL_READ_BYTES, MOUNT_SAME_MACHINE_READ_BYTES,
     MOUNT_VERIFICATION_FAILURES,
 };
 
 /// The initial and the maximum delay between two rounds. In one round, the client tries each replica.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 /// A server that has sent nothing for this long is suspected of hanging.
 const HANG_THRESHOLD: Duration = Duration::from_secs(1);
 /// Ranges of more than this many bytes are hashed on the blocking pool. Hashing this much takes about 0.1 ms.
@@ -75,7 +77,7 @@ impl ChunkClient {
         let wanted = ReadRequest { request, block, block_bytes, offset, length };
         let waited = self.shared.settings.call_timeout;
         let time_limit = TransferTimeout::new(&*self.shared.transport, None, waited);
-        let mut back_off = BACK_OFF.0;
+        let mut backoff = BACKOFF;
         let mut rounds_with_all_bad = 0;
         loop {
             let table = self.shared.tables.table();
@@ -109,13 +111,13 @@ impl ChunkClient {
             if left.is_zero() {
                 return Err(ClientError::TimedOut { what: "read a block", waited, tried });
             }
+            let delay = backoff.next_delay().min(left);
             // If every owner reported a bad replica, the client retries without a delay, because only a newer partition
             // table can help.
             if !all_bad {
                 tracing::warn!(%request, %block, tried, "no replica has answered yet");
-                tokio::time::sleep(back_off.min(left)).await;
+                tokio::time::sleep(delay).await;
             }
-            back_off = (back_off * 2).min(BACK_OFF.1);
             let left = time_limit.left();
             if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.tables.refresh(table.epoch)).await {
                 match error {
@@ -239,9 +241,9 @@ async fn read_replica(
     let address = location.address;
     let say = |what: &str| format!("{} (disk {disk}): {what}", location.name);
     let (_reading, begun) = (shared.health.reading(address), Instant::now());
-    let message = ChunkRequest::Get { ranges: vec![GetRange { block, disk, offset, length }] };
+    let get = typed!(ChunkRequest::Get { ranges: vec![GetRange { block, disk, offset, length }] });
     let timeout = shared.settings.get_timeout;
-    let sent = send_request(&*shared.transport, address, Service::Chunk, request, timeout, &message, Vec::new());
+    let sent = send_request(&*shared.transport, address, Service::Chunk, request, timeout, &get.message, Vec::new());
     let (reply, payload) = match TransferTimeout::new(&*shared.transport, Some(address), timeout).wait(sent).await {
         Some(Ok(answer)) => answer,
         Some(Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. })) => {
@@ -267,9 +269,8 @@ async fn read_replica(
         shared.report_damage(block, disk);
         Err(Miss::Bad(say(what)))
     };
-    let got = match &reply {
-        ChunkReply::Got(got) if got.len() == 1 => got[0],
-        _ => return Err(Miss::Unsure(say("the response does not match the request"))),
+    let Ok(&[got]) = get.expected.of(reply).as_deref() else {
+        return Err(Miss::Unsure(say("the response does not match the request")));
     };
     match got {
         GotRange::Missing => {

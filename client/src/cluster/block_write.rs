@@ -23,10 +23,11 @@ use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::PutOutcome;
+use cairn_runtime::backoff::Backoff;
 
 /// The initial and the maximum delay between two rounds. In one round, the client sends the block to each owner that
 /// has not confirmed it.
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 /// A put fails with `NoSpace` if it has no quorum after this long and at least one disk is full. In that situation,
 /// some other owners of the block are slow or down. The put stops waiting for those owners and reports the lack of
@@ -130,7 +131,7 @@ impl ChunkClient {
         let begun = Instant::now();
         let time_limit = TransferTimeout::new(&*self.shared.transport, None, waited);
         let mut put = Put::new(&self.shared, request, block, bytes, terms.at_least, room);
-        let mut back_off = BACK_OFF.0;
+        let mut backoff = BACKOFF;
         let mut pause = refused.is_none();
         loop {
             let table = self.shared.tables.table();
@@ -174,8 +175,7 @@ impl ChunkClient {
             }
             if pause {
                 tracing::warn!(%request, %block, tried = ?put.tried, "no write quorum yet");
-                tokio::time::sleep(back_off.min(left)).await;
-                back_off = (back_off * 2).min(BACK_OFF.1);
+                tokio::time::sleep(backoff.next_delay().min(left)).await;
             }
             // After a rejected commit, the client fetches a newer partition table without a delay. Before every further
             // attempt, the client waits for the back-off delay.

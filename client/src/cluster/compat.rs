@@ -1,7 +1,6 @@
 //! Falls back to older requests when a server runs an earlier version of Cairn. The transport fails with `TooOld`
 //! instead of sending a request that the server does not support. The functions here then send the older equivalent and
-//! convert the response, so their callers handle only current messages. Servers that speak the protocol `cairn/2` need
-//! only the fallbacks for `Grant` and `SomeExtents`. All other fallbacks are for servers that speak `cairn/1`.
+//! convert the response, so their callers handle only current messages.
 
 use std::net::SocketAddr;
 
@@ -11,24 +10,35 @@ use cairn_proto::ids::{Generation, TableEpoch};
 use cairn_proto::protocol::access::{Grant, KnownGrant};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcome};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query};
+use cairn_proto::typed;
 
-use super::error::{ClientError, mismatched_outcomes};
+use super::error::{ClientError, one_per_block};
+
+impl ClientError {
+    /// Returns whether the request was not sent because the metadata leader does not support it.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Self::TooOld { .. })
+    }
+}
 
 /// Sends a request to the metadata leader with `send`, and falls back to older forms of the request if necessary.
 pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>(
-    mut message: MetadataRequest,
+    message: &MetadataRequest,
     send: impl Fn(MetadataRequest) -> F,
 ) -> Result<MetadataReply, ClientError> {
+    let mut older = None;
     loop {
+        let message = older.as_ref().unwrap_or(message);
         match send(message.clone()).await {
-            Err(error @ ClientError::TooOld { .. }) => match message {
-                MetadataRequest::WholeTable { known } => message = MetadataRequest::PartitionTable { known },
-                MetadataRequest::Grant { session } => message = MetadataRequest::Rights { session },
+            Err(error @ ClientError::TooOld { .. }) => match *message {
+                MetadataRequest::WholeTable { known } => older = Some(MetadataRequest::PartitionTable { known }),
+                MetadataRequest::Grant { session } => older = Some(MetadataRequest::Rights { session }),
                 MetadataRequest::Query { session, query: Query::SomeExtents { inode, from, to, .. }, lease } => {
-                    message = MetadataRequest::Query { session, query: Query::Extents { inode, from, to }, lease };
+                    older = Some(MetadataRequest::Query { session, query: Query::Extents { inode, from, to }, lease });
                 }
                 // This leader does not support grants (access rules), so the client has all rights.
                 MetadataRequest::Rights { .. } => return Ok(MetadataReply::Grant(KnownGrant::ALL)),
+                MetadataRequest::Snapshots { .. } => return Ok(MetadataReply::Snapshots(Vec::new())),
                 _ => return Err(error),
             },
             Ok(MetadataReply::Rights { read_only }) => {
@@ -41,11 +51,19 @@ pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>
     }
 }
 
-/// Makes a mutation acceptable to a leader with the protocol `cairn/1`, by removing one unsupported field per call. The
-/// first call removes the user ID for the audit log, and the next call removes the replica generations from a commit.
-/// Returns false if there is nothing left to remove.
-pub(super) fn downgrade(mutation: &mut Mutation, user: &mut Option<u32>) -> bool {
-    if user.take().is_some() {
+/// If `error` shows that the leader does not support a mutation, removes one newer feature from it. The first call
+/// gives up the turn in the queue for the lease, the next removes the user ID for the audit log, and the last removes
+/// the replica generations from a commit. Returns whether a feature was removed.
+pub(super) fn downgrade(
+    error: &ClientError,
+    mutation: &mut Mutation,
+    user: &mut Option<u32>,
+    in_turn: &mut bool,
+) -> bool {
+    if !error.is_unsupported() {
+        return false;
+    }
+    if std::mem::take(in_turn) || user.take().is_some() {
         return true;
     }
     let has_generations = matches!(mutation, Mutation::CommitStored { .. });
@@ -74,10 +92,8 @@ pub(super) async fn put<F: Future<Output = Result<ChunkReply, TransportError>>>(
     send: impl Fn(ChunkRequest, Vec<Bytes>) -> F,
 ) -> Result<ChunkReply, TransportError> {
     let Some(disk) = blocks.first().map(|block| block.disk) else { return Ok(ChunkReply::PutNewer(Vec::new())) };
-    let outcomes = match send(ChunkRequest::Put { table, blocks }, payload).await? {
-        ChunkReply::Put(outcomes) if outcomes.len() == at_least.len() => outcomes,
-        _ => return Err(mismatched_outcomes(address)),
-    };
+    let put = typed!(ChunkRequest::Put { table, blocks });
+    let outcomes = one_per_block(address, put.expected.of(send(put.message, payload).await?), at_least.len())?;
     let probe = ChunkRequest::Held { table, disk, blocks: Vec::new() };
     if !matches!(send(probe, Vec::new()).await, Err(TransportError::TooOld { .. })) {
         return Err(TransportError::NoAnswer { address, reason: "the server was upgraded in the meantime".into() });
@@ -107,7 +123,7 @@ mod tests {
                 other => panic!("unexpected request {other:?}"),
             }
         };
-        call(message, send).await
+        call(&message, send).await
     }
 
     #[tokio::test]

@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::session::Session;
-use cairn_proto::ids::{RequestId, TableEpoch};
+use cairn_proto::ids::TableEpoch;
 use cairn_proto::protocol::metadata::MetadataRequest;
+use cairn_proto::typed;
 
 /// The interval between two reports.
 const INTERVAL: Duration = Duration::from_secs(20);
@@ -21,22 +22,20 @@ pub(super) async fn report_periodically(session: Arc<Session>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let asked = session.asked.swap(0, Ordering::Relaxed);
-        let Some(leader) = session.channel.distance(session.channel.route.current()) else { continue };
+        let Some(leader) = session.channel.distance(session.channel.route().current()) else { continue };
         if asked == 0 {
             continue;
         }
         let others = if leader < NEAR { Vec::new() } else { measure_others(&session).await };
         let micros = |distance: Duration| u32::try_from(distance.as_micros()).unwrap_or(u32::MAX);
-        let message = MetadataRequest::Distances {
+        let message = typed!(MetadataRequest::Distances {
             session: session.id,
             asked: u32::try_from(asked).unwrap_or(u32::MAX),
             leader_us: micros(leader),
             others_us: others.into_iter().map(|(server, distance)| (server, micros(distance))).collect(),
-        };
+        });
         // A leader that runs an older version rejects this request.
-        if let Err(error) =
-            session.done("report round-trip times", RequestId::random(), &message, session.channel.deadline()).await
-        {
+        if let Err(error) = session.ask("report round-trip times", message).await {
             tracing::debug!(%error, "cannot report this client's round-trip times to the leader");
         }
     }
@@ -48,7 +47,7 @@ async fn measure_others(session: &Session) -> Vec<(std::net::SocketAddr, Duratio
     // any request that only the leader serves is suitable.
     let message = MetadataRequest::PartitionTable { known: TableEpoch(u64::MAX) };
     let mut found = Vec::new();
-    for server in session.channel.route.others() {
+    for server in session.channel.route().others() {
         session.channel.query_leader(server, &message, PROBE_TIMEOUT).await;
         found.extend(session.channel.distance(server).map(|distance| (server, distance)));
     }

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use cairn_net::membership::leader::LeaderError;
 use cairn_net::transport::TransportError;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::SessionId;
-use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::{FsError, ServiceError, UnexpectedReply};
 
 /// The error of a failed call. Only `Fs`, `NoSpace` and `ReadOnly` guarantee that nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,7 +77,48 @@ pub enum ClientError {
     },
 }
 
-/// Returns the error for a chunk server's response that does not have one outcome for each block.
-pub(super) fn mismatched_outcomes(address: SocketAddr) -> TransportError {
-    TransportError::Invalid { address, reason: "the results do not match the blocks that were sent".into() }
+impl From<UnexpectedReply> for ClientError {
+    fn from(error: UnexpectedReply) -> Self {
+        Self::Protocol { reason: error.to_string() }
+    }
+}
+
+impl ClientError {
+    /// Converts the error of a request to the metadata leader.
+    pub(super) fn of_call(what: &'static str, error: LeaderError) -> Self {
+        let (reason, error) = match error {
+            LeaderError::TimedOut { waited, tried } => return Self::TimedOut { what, waited, tried },
+            LeaderError::Refused(error) => (error.to_string(), error),
+        };
+        match error {
+            TransportError::TooOld { .. } => Self::TooOld { reason },
+            TransportError::Refused { error, .. } => match error {
+                ServiceError::SessionFenced { session } => Self::SessionFenced { session },
+                ServiceError::Forbidden { .. } => Self::Refused { reason },
+                ServiceError::NoSpace { .. } => Self::NoSpace { reason },
+                ServiceError::BadSequence => Self::OutOfSequence { reason: format!("{what}: {reason}") },
+                _ => Self::Protocol { reason: format!("{what}: {reason}") },
+            },
+            _ => Self::Refused { reason },
+        }
+    }
+
+    /// Returns whether a mutation that has failed with this error may have been applied, or may still be.
+    pub(super) fn leaves_outcome_unknown(&self) -> bool {
+        match self {
+            Self::TimedOut { .. } | Self::NoReplica { .. } | Self::OutOfSequence { .. } => true,
+            Self::Fs(_) | Self::SessionFenced { .. } | Self::Refused { .. } | Self::NoSpace { .. } => false,
+            Self::ReadOnly | Self::Protocol { .. } | Self::TooOld { .. } => false,
+        }
+    }
+}
+
+/// Checks that a chunk server's response has one outcome for each of `count` blocks.
+pub(super) fn one_per_block<T>(
+    address: SocketAddr,
+    outcomes: Result<Vec<T>, UnexpectedReply>,
+    count: usize,
+) -> Result<Vec<T>, TransportError> {
+    let outcomes = outcomes.ok().filter(|outcomes| outcomes.len() == count);
+    outcomes.ok_or_else(|| TransportError::invalid(address, "the results do not match the blocks that were sent"))
 }

@@ -16,7 +16,8 @@ use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId};
 use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::chunk::ChunkRequest;
+use cairn_proto::typed;
 
 /// The timeout of a probe. It is short because a probe must not take longer than sending the block would.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
@@ -40,21 +41,12 @@ pub(super) async fn holders(
         let Some(location) = table.disks.get(&disk).filter(|at| !shared.health.is_suspect(at.address)) else {
             continue;
         };
-        let message = ChunkRequest::Held { table: table.epoch, disk, blocks: vec![(block, at_least)] };
+        let held = typed!(ChunkRequest::Held { table: table.epoch, disk, blocks: vec![(block, at_least)] });
         let asked = async move {
-            let answer = send_request(
-                &*shared.transport,
-                location.address,
-                Service::Chunk,
-                request,
-                time_limit,
-                &message,
-                vec![],
-            );
-            match answer.await {
-                Ok((ChunkReply::Held(held), _)) => held.first().copied().flatten().map(|generation| (disk, generation)),
-                _ => None,
-            }
+            let (transport, address) = (&*shared.transport, location.address);
+            let answer = send_request(transport, address, Service::Chunk, request, time_limit, &held.message, vec![]);
+            let (reply, _) = answer.await.ok()?;
+            held.expected.of(reply).ok()?.first().copied().flatten().map(|generation| (disk, generation))
         };
         questions.push(tokio::time::timeout(time_limit, asked));
     }

@@ -8,9 +8,9 @@ use tokio::time::MissedTickBehavior;
 
 use super::error::ClientError;
 use super::session::Session;
-use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::MetadataRequest;
 use cairn_proto::protocol::programs::Program;
+use cairn_proto::typed;
 
 /// How often the client checks for a new leader.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,8 +28,8 @@ pub(super) async fn report_periodically(session: Arc<Session>) {
         if told == generation {
             continue;
         }
-        let message = MetadataRequest::Describe { session: session.id, program: Program::own(None) };
-        match session.done("report the version", RequestId::random(), &message, session.channel.deadline()).await {
+        let message = typed!(MetadataRequest::Describe { session: session.id, program: Program::own(None) });
+        match session.ask("report the version", message).await {
             Ok(()) => {}
             Err(ClientError::TimedOut { .. }) => continue,
             // A leader that runs an older version rejects this request.

@@ -14,12 +14,11 @@ use tokio::time::Instant;
 use super::acknowledgments::Acknowledgments;
 use super::channel::Channel;
 use super::chunk_client::TableSource;
-use super::compat;
 use super::error::ClientError;
 use super::lease_clock::LeaseClock;
 use super::metadata_settings::MetadataClientSettings;
 use super::sender_memory::SenderMemory;
-use super::session::{Changed, ClientEvent, Session, unexpected};
+use super::session::{Answer, Changed, ClientEvent, Session};
 use super::session_tasks;
 use super::slot_pool::SlotPool;
 use super::space_reservation::SpaceReservation;
@@ -33,25 +32,13 @@ use cairn_proto::ids::{
 };
 use cairn_proto::name::Name;
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::access::KnownGrant;
 use cairn_proto::protocol::locks::{LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{
-    Attributes, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult,
-};
+use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_proto::protocol::write_reserve::ReserveReport;
-
-/// The response to a query.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// The result. An error can also be cached under a lease, for example when a directory entry does not exist.
-    pub result: Result<QueryResult, FsError>,
-    /// The commit sequence number of the state that the result reflects.
-    pub sequence: CommitSequence,
-    /// The leases that were granted with the result.
-    pub grant: Option<LeaseGrant>,
-}
+use cairn_proto::typed;
 
 /// Shared leases on open files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,12 +55,9 @@ pub struct Reclaimed {
 async fn learn_time(session: &Session) -> Result<(), ClientError> {
     let sent = session.leases.now();
     let (leases, reserve) = (LeaseGeneration::default(), ReserveReport::default());
-    let message = MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases, reserve };
-    let deadline = session.channel.deadline();
-    match session.call("get the cluster time", RequestId::random(), &message, deadline).await? {
-        MetadataReply::KeptAlive { time, .. } => session.leases.set_cluster_time(time, sent),
-        other => return Err(unexpected("get the cluster time", &other)),
-    }
+    let message = typed!(MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases, reserve });
+    let (time, ..) = session.ask("get the cluster time", message).await?;
+    session.leases.set_cluster_time(time, sent);
     Ok(())
 }
 
@@ -97,14 +81,10 @@ impl MetadataClient {
         clock: Arc<dyn Clock>,
         events: mpsc::UnboundedSender<ClientEvent>,
     ) -> Result<Self, ClientError> {
-        let message = MetadataRequest::OpenSession { client: settings.client.clone() };
+        let message = typed!(MetadataRequest::OpenSession { client: settings.client.clone() });
         let channel = Channel::to_known_servers(transport, settings)?;
-        let deadline = channel.deadline();
-        let reply = channel.call("open a session", RequestId::random(), &message, deadline).await?;
-        let MetadataReply::Session { session, epoch, slots, servers, .. } = reply else {
-            return Err(unexpected("open a session", &reply));
-        };
-        channel.route.learn(&servers);
+        let (session, epoch, slots, servers) = channel.ask("open a session", message).await?;
+        channel.route().learn(&servers);
         Self::start(Session::new(channel, (session, epoch), SlotPool::new(slots.max(1)), clock), events).await
     }
 
@@ -121,7 +101,7 @@ impl MetadataClient {
         let Some(resumed) = succession::resume_session(&channel, former).await? else {
             return Self::open(transport, settings, clock, events).await;
         };
-        channel.route.learn(&resumed.servers);
+        channel.route().learn(&resumed.servers);
         let slots = (0..).map(SlotId).zip(&resumed.sequences).map(|(slot, last)| (slot, last + 1));
         let session = Session::new(channel, (former.session.id, resumed.epoch), SlotPool::of(slots.collect()), clock);
         Ok(Self { is_resumed: true, ..Self::start(session, events).await? })
@@ -139,9 +119,9 @@ impl MetadataClient {
         let channel = Channel::to_known_servers(transport, settings)?;
         channel.choose_root(saved.key.root);
         // The first of the known servers may be down, and applications are waiting.
-        let first = channel.route.current();
+        let first = channel.route().current();
         if first != saved.leader {
-            channel.route.not_leader(first, Some(saved.leader));
+            channel.route().not_leader(first, Some(saved.leader));
         }
         let session = Session::new(channel, (saved.key.id, saved.key.epoch), SlotPool::of(saved.slots.clone()), clock);
         session.returns.store(saved.lease_returns, Ordering::Relaxed);
@@ -200,7 +180,7 @@ impl MetadataClient {
         let generation = session.leases.read().generation;
         Some(SavedSession {
             key: self.key(),
-            leader: session.channel.route.current(),
+            leader: session.channel.route().current(),
             slots,
             lease_returns: session.returns.load(Ordering::SeqCst),
             // The keep-alive task may be building a report, which it can still send in a search for the leader.
@@ -239,22 +219,16 @@ impl MetadataClient {
 
     /// Fetches the grant (access rule) that applies to the client's certificate.
     pub async fn grant(&self) -> Result<KnownGrant, ClientError> {
-        let message = MetadataRequest::Grant { session: self.session.id };
-        match self.session.call_or_fall_back("fetch the grant", message).await? {
-            MetadataReply::Grant(known) => Ok(known),
-            other => Err(unexpected("fetch the grant", &other)),
-        }
+        let message = typed!(MetadataRequest::Grant { session: self.session.id });
+        self.session.ask_or_fall_back("fetch the grant", RequestId::random(), message).await
     }
 
     /// Returns the pool for new blocks of a file (see [`MetadataRequest::PoolOf`]). Falls back to the default pool if
     /// the leader does not respond quickly.
     pub async fn pool_of(&self, request: RequestId, inodes: Vec<InodeId>) -> PoolId {
-        let message = MetadataRequest::PoolOf { session: self.session.id, inodes };
+        let message = typed!(MetadataRequest::PoolOf { session: self.session.id, inodes });
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
-        match self.session.call("look up a file's pool", request, &message, deadline).await {
-            Ok(MetadataReply::Pool(pool)) => pool,
-            Ok(_) | Err(_) => PoolId::DEFAULT,
-        }
+        self.session.ask_until("look up a file's pool", request, &message, deadline).await.unwrap_or(PoolId::DEFAULT)
     }
 
     /// Makes inode 1 refer to the given directory in all later requests and responses. May be called only once, before
@@ -273,14 +247,8 @@ impl MetadataClient {
 
     /// Performs a linearizable read. If `lease` is true, also requests shared leases on the inodes in the result.
     pub async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
-        let message = MetadataRequest::Query { session: self.session.id, query, lease };
         self.session.asked.fetch_add(1, Ordering::Relaxed);
-        let deadline = self.session.channel.deadline();
-        let send = |message| async move { self.session.read(request, &message, deadline).await };
-        match compat::call(message, send).await? {
-            MetadataReply::Answered { answer, sequence, grant } => Ok(Answer { result: answer, sequence, grant }),
-            other => Err(unexpected("read", &other)),
-        }
+        self.session.read(request, query, lease).await
     }
 
     /// Lists the snapshots of a directory, or only the one with the given name. The client's root also has the
@@ -292,13 +260,8 @@ impl MetadataClient {
         name: Option<Name>,
     ) -> Result<Vec<VisibleSnapshot>, ClientError> {
         let of_ancestors = directory == InodeId::ROOT;
-        let message = MetadataRequest::Snapshots { session: self.session.id, directory, of_ancestors, name };
-        match self.session.call("list snapshots", request, &message, self.session.channel.deadline()).await {
-            Ok(MetadataReply::Snapshots(snapshots)) => Ok(snapshots),
-            Ok(other) => Err(unexpected("list snapshots", &other)),
-            Err(ClientError::TooOld { .. }) => Ok(Vec::new()),
-            Err(error) => Err(error),
-        }
+        let message = typed!(MetadataRequest::Snapshots { session: self.session.id, directory, of_ancestors, name });
+        self.session.ask_or_fall_back("list snapshots", request, message).await
     }
 
     /// Performs a read in a snapshot.
@@ -308,12 +271,9 @@ impl MetadataClient {
         snapshot: SnapshotId,
         query: Query,
     ) -> Result<QueryResult, ClientError> {
-        let message = MetadataRequest::QueryAt { session: self.session.id, snapshot, query };
+        let message = typed!(MetadataRequest::QueryAt { session: self.session.id, snapshot, query });
         self.session.asked.fetch_add(1, Ordering::Relaxed);
-        match self.session.call("read a snapshot", request, &message, self.session.channel.deadline()).await? {
-            MetadataReply::Answered { answer, .. } => Ok(answer?),
-            other => Err(unexpected("read a snapshot", &other)),
-        }
+        Ok(self.request(request, "read a snapshot", message).await??)
     }
 
     /// Sends a request that involves no lease and no request slot, and that can safely be repeated. `what` describes
@@ -327,13 +287,21 @@ impl MetadataClient {
         self.session.call(what, request, &message, self.session.channel.deadline()).await
     }
 
+    /// Works like [`Self::ask`], and returns the contents of the response.
+    pub async fn request<T>(
+        &self,
+        request: RequestId,
+        what: &'static str,
+        typed: Typed<MetadataRequest, T>,
+    ) -> Result<T, ClientError> {
+        Ok(typed.expected.of(self.ask(request, what, typed.message).await?)?)
+    }
+
     /// Requests shared leases on open files.
     pub async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
-        let message = MetadataRequest::Reclaim { session: self.session.id, inodes };
-        match self.session.call("reclaim leases", request, &message, self.session.channel.deadline()).await? {
-            MetadataReply::Reclaimed { held, sequence, generation } => Ok(Reclaimed { held, sequence, generation }),
-            other => Err(unexpected("reclaim leases", &other)),
-        }
+        let message = typed!(MetadataRequest::Reclaim { session: self.session.id, inodes });
+        let (held, sequence, generation) = self.request(request, "reclaim leases", message).await?;
+        Ok(Reclaimed { held, sequence, generation })
     }
 
     /// Tells the leader that the client releases its shared leases on `inodes`. All these leases belong to the lease
@@ -345,8 +313,8 @@ impl MetadataClient {
         inodes: Vec<InodeId>,
     ) -> Result<(), ClientError> {
         let number = self.session.returns.fetch_add(1, Ordering::Relaxed) + 1;
-        let message = MetadataRequest::ReturnLeases { session: self.session.id, generation, number, inodes };
-        self.session.done("release leases", request, &message, self.session.channel.deadline()).await
+        let message = typed!(MetadataRequest::ReturnLeases { session: self.session.id, generation, number, inodes });
+        self.request(request, "release leases", message).await
     }
 
     /// Performs a mutation. After `TimedOut`, the mutation remains in flight and may still take effect, at most once.
@@ -362,7 +330,7 @@ impl MetadataClient {
             Err(_) => Err(ClientError::TimedOut {
                 what: "change",
                 waited,
-                tried: format!("metadata server {}", self.session.channel.route.current()),
+                tried: format!("metadata server {}", self.session.channel.route().current()),
             }),
         }
     }
@@ -391,16 +359,16 @@ impl MetadataClient {
     /// Reports blocks that this client has put and will never commit. Older metadata servers do not support this
     /// request.
     pub async fn discard(&self, blocks: Vec<BlockId>) -> Result<(), ClientError> {
-        let message = MetadataRequest::Discard { session: self.session.id, blocks };
-        self.session.done("discard blocks", RequestId::random(), &message, self.session.channel.deadline()).await
+        let message = typed!(MetadataRequest::Discard { session: self.session.id, blocks });
+        self.session.ask("discard blocks", message).await
     }
 
     /// Notifies the leader that the client is still uploading the data that a recall is waiting for. Older metadata
     /// servers do not support this request.
     pub async fn still_sending(&self) -> Result<(), ClientError> {
-        let message = MetadataRequest::StillSending { session: self.session.id };
+        let message = typed!(MetadataRequest::StillSending { session: self.session.id });
         let deadline = Instant::now() + self.session.channel.settings.attempt_timeout;
-        self.session.done("report that data is still being sent", RequestId::random(), &message, deadline).await
+        self.session.ask_until("report that data is still being sent", RequestId::random(), &message, deadline).await
     }
 
     /// Acknowledges a recall. `open` is true if an application has the file open and the open is not registered with
@@ -419,17 +387,14 @@ impl MetadataClient {
         wait: Duration,
     ) -> Result<LockWait, ClientError> {
         let wait_ms = wait.as_millis() as u32;
-        let message = MetadataRequest::AwaitLock { session: self.session.id, ticket, lock, wait_ms };
-        match self.session.call("wait for a lock", request, &message, self.session.channel.deadline()).await? {
-            MetadataReply::LockWait(wait) => Ok(wait),
-            other => Err(unexpected("wait for a lock", &other)),
-        }
+        let message = typed!(MetadataRequest::AwaitLock { session: self.session.id, ticket, lock, wait_ms });
+        self.request(request, "wait for a lock", message).await
     }
 
     /// Cancels the wait for a lock.
     pub async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
-        let message = MetadataRequest::LeaveLockQueue { session: self.session.id, ticket };
-        self.session.done("cancel a lock request", request, &message, self.session.channel.deadline()).await
+        let message = typed!(MetadataRequest::LeaveLockQueue { session: self.session.id, ticket });
+        self.request(request, "cancel a lock request", message).await
     }
 
     /// Closes the session and releases its open files, waiting for at most `bound`. The client is unusable afterward.
@@ -437,11 +402,11 @@ impl MetadataClient {
         self.session.closed.store(true, Ordering::Release);
         self._tasks.stop();
         self.session.leases.end();
-        let message = MetadataRequest::CloseSession { session: self.session.id, epoch: self.session.epoch };
+        let close = typed!(MetadataRequest::CloseSession { session: self.session.id, epoch: self.session.epoch });
         let (what, request, deadline) = ("close the session", RequestId::random(), Instant::now() + bound);
         match self.abandoned_leases_end() {
-            Some(_) => self.session.channel.call(what, request, &message, deadline).await.map(drop),
-            None => self.session.done(what, request, &message, deadline).await,
+            Some(_) => self.session.channel.call(what, request, &close.message, deadline).await.map(drop),
+            None => self.session.ask_until(what, request, &close, deadline).await,
         }
     }
 }
@@ -457,8 +422,7 @@ impl TableSource for MetadataClient {
     }
 
     async fn report_damage(&self, damaged: Vec<(BlockId, DiskId)>) -> Result<(), ClientError> {
-        let message = MetadataRequest::ReportDamage { damaged };
-        let deadline = self.session.channel.deadline();
-        self.session.done("report damage", RequestId::random(), &message, deadline).await
+        let message = typed!(MetadataRequest::ReportDamage { damaged });
+        self.session.ask("report damage", message).await
     }
 }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::compat;
-use super::error::mismatched_outcomes;
+use super::error::one_per_block;
 use super::link_rate::LinkRate;
 use super::server_health::ServerHealth;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
@@ -23,6 +23,7 @@ use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
 use cairn_proto::limits::{MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
 use cairn_proto::protocol::Service;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, PutBlock, PutOutcome};
+use cairn_proto::typed;
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_PUT_BYTES;
 
@@ -134,13 +135,10 @@ impl PutQueues {
         let queues = self.clone();
         tokio::spawn(async move {
             let (table, at_least) = (job.table, job.at_least);
-            let message = ChunkRequest::Fetch { table, block: job.description(), at_least, from };
-            let answer = match queues.ask(address, job.request, &message, Vec::new()).await {
-                Ok(ChunkReply::PutNewer(outcomes)) if outcomes.len() == 1 => Ok(outcomes[0]),
-                Ok(_) => Err(mismatched_outcomes(address)),
-                Err(error) => Err(error),
-            };
-            let _ = job.outcome.send(answer);
+            let fetch = typed!(ChunkRequest::Fetch { table, block: job.description(), at_least, from });
+            let reply = queues.ask(address, job.request, &fetch.message, Vec::new()).await;
+            let outcomes = reply.and_then(|reply| one_per_block(address, fetch.expected.of(reply), 1));
+            let _ = job.outcome.send(outcomes.map(|outcomes| outcomes[0]));
         });
     }
 
@@ -171,21 +169,17 @@ impl PutQueues {
         metrics::counter!(MOUNT_PUT_BYTES).increment(bytes as u64);
         let payload: Vec<Bytes> = batch.iter().map(|job| job.bytes.clone()).collect();
         let at_least: Vec<Generation> = batch.iter().map(|job| job.at_least).collect();
-        let message = ChunkRequest::PutNewer { table, blocks, at_least };
+        let put = typed!(ChunkRequest::PutNewer { table, blocks, at_least });
         let sending = self.link.begin();
-        let reply = match (self.ask(address, id, &message, payload.clone()).await, message) {
-            (Err(TransportError::TooOld { .. }), ChunkRequest::PutNewer { table, blocks, at_least }) => {
+        let reply = match (self.ask(address, id, &put.message, payload.clone()).await, put.message) {
+            (Err(error), ChunkRequest::PutNewer { table, blocks, at_least }) if error.is_unsupported() => {
                 let newest = Generation(self.newest.load(Ordering::Relaxed));
                 let send = |message, payload| async move { self.ask(address, id, &message, payload).await };
                 compat::put(address, compat::Put { table, blocks, at_least, payload }, newest, send).await
             }
             (reply, _) => reply,
         };
-        let answer = reply.and_then(|reply| match reply {
-            ChunkReply::PutNewer(outcomes) if outcomes.len() == batch.len() => Ok(outcomes),
-            _ => Err(mismatched_outcomes(address)),
-        });
-        match answer {
+        match reply.and_then(|reply| one_per_block(address, put.expected.of(reply), batch.len())) {
             Ok(outcomes) => {
                 sending.arrived(bytes);
                 self.health.answered(address);
@@ -246,28 +240,15 @@ fn next_batch(waiting: &mut VecDeque<PutJob>) -> Vec<PutJob> {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
-    use cairn_net::transport::{Answer, Call};
+    use cairn_net::transport::fake::FakeTransport;
     use cairn_proto::block::BlockHash;
     use cairn_proto::ids::PoolId;
 
     use super::*;
 
-    /// A server that records the payload size of each request and never responds.
-    #[derive(Default)]
-    struct Silent(Mutex<Vec<usize>>);
-
-    #[async_trait]
-    impl Transport for Silent {
-        async fn call(&self, _: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-            self.0.lock().push(call.payload.iter().map(Bytes::len).sum());
-            std::future::pending().await
-        }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn only_a_small_block_overtakes_a_full_queue_of_large_blocks() {
-        let server = Arc::new(Silent::default());
+        let server = FakeTransport::hanging();
         let queues = PutQueues::new(server.clone(), Arc::default(), Duration::from_secs(60));
         let mut outcomes = Vec::new();
         let large = [BATCH_BYTES; REQUESTS_PER_QUEUE];
@@ -287,6 +268,8 @@ mod tests {
             queues.push(([127, 0, 0, 1], 1).into(), job);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(*server.0.lock(), [&large[..], &[SMALL_BLOCK_BYTES]].concat());
+        let sizes: Vec<usize> =
+            server.sent().iter().map(|sent| sent.call.payload.iter().map(Bytes::len).sum()).collect();
+        assert_eq!(sizes, [&large[..], &[SMALL_BLOCK_BYTES]].concat());
     }
 }

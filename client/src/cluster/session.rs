@@ -17,12 +17,14 @@ use super::space_reservation::SpaceReservation;
 use super::wakes::{Wake, Wakes};
 use cairn_net::membership::table_cache::TableCache;
 use cairn_proto::clock::Clock;
-use cairn_proto::ids::{LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
+use cairn_proto::ids::{CommitSequence, LeaseGeneration, RequestId, SessionEpoch, SessionId, TableEpoch};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
-    ChangeEffects, MetadataReply, MetadataRequest, Mutation, MutationResult, SessionEvent, Stamp,
+    ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationAttempt, MutationResult, Query,
+    QueryResult, SessionEvent, Stamp,
 };
+use cairn_proto::protocol::{FsError, Typed};
+use cairn_proto::typed;
 
 /// An event from the cluster that the client must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +36,17 @@ pub enum ClientEvent {
     /// [adopt](LeaseClock::adopt) the new epoch, and reclaim the leases on its open files. The client then [confirms
     /// the new epoch](super::MetadataClient::check_in) to the leader.
     NewGeneration(LeaseGeneration),
+}
+
+/// The response to a query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The result. An error can also be cached under a lease, for example when a directory entry does not exist.
+    pub result: Result<QueryResult, FsError>,
+    /// The commit sequence number of the state that the result reflects.
+    pub sequence: CommitSequence,
+    /// The leases that were granted with the result.
+    pub grant: Option<LeaseGrant>,
 }
 
 /// The response to a mutation.
@@ -129,43 +142,43 @@ impl Session {
         result
     }
 
-    /// Sends a request, and falls back to an older form of the request if the leader runs an older version. Each
-    /// attempt has its own timeout.
-    pub(super) async fn call_or_fall_back(
-        &self,
-        what: &'static str,
-        message: MetadataRequest,
-    ) -> Result<MetadataReply, ClientError> {
-        let send =
-            |message| async move { self.call(what, RequestId::random(), &message, self.channel.deadline()).await };
-        compat::call(message, send).await
-    }
-
-    pub(super) async fn done(
+    /// Works like [`Self::call`], and returns the contents of the response.
+    pub(super) async fn ask_until<T>(
         &self,
         what: &'static str,
         request: RequestId,
-        message: &MetadataRequest,
+        typed: &Typed<MetadataRequest, T>,
         deadline: Instant,
-    ) -> Result<(), ClientError> {
-        match self.call(what, request, message, deadline).await? {
-            MetadataReply::Done => Ok(()),
-            other => Err(unexpected(what, &other)),
-        }
+    ) -> Result<T, ClientError> {
+        Ok(typed.expected.of(self.call(what, request, &typed.message, deadline).await?)?)
+    }
+
+    /// Works like [`Self::ask_until`], with a new request ID and the usual timeout.
+    pub(super) async fn ask<T>(&self, what: &'static str, typed: Typed<MetadataRequest, T>) -> Result<T, ClientError> {
+        self.ask_until(what, RequestId::random(), &typed, self.channel.deadline()).await
+    }
+
+    /// Sends a request, and falls back to an older form of the request if the leader runs an older version. Each
+    /// attempt has its own timeout.
+    pub(super) async fn ask_or_fall_back<T>(
+        &self,
+        what: &'static str,
+        request: RequestId,
+        typed: Typed<MetadataRequest, T>,
+    ) -> Result<T, ClientError> {
+        let send = |message| async move { self.call(what, request, &message, self.channel.deadline()).await };
+        Ok(typed.expected.of(compat::call(&typed.message, send).await?)?)
     }
 
     /// Sends a query, and repeats it while the leader is busy with another client's lease.
-    pub(super) async fn read(
-        &self,
-        request: RequestId,
-        message: &MetadataRequest,
-        deadline: Instant,
-    ) -> Result<MetadataReply, ClientError> {
-        let (begun, mut wake) = (Instant::now(), self.wakes.subscribe(request));
+    pub(super) async fn read(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
+        let typed = typed!(MetadataRequest::Query { session: self.id, query, lease });
+        let (begun, deadline, mut wake) = (Instant::now(), self.channel.deadline(), self.wakes.subscribe(request));
+        let send = |message| async move { self.call("read", request, &message, deadline).await };
         loop {
-            match self.call("read", request, message, deadline).await? {
-                MetadataReply::Busy => wake.wait(deadline.min(self.next_attempt())).await,
-                reply => return Ok(reply),
+            match typed.expected.of(compat::call(&typed.message, send).await?)? {
+                Some((result, sequence, grant)) => return Ok(Answer { result, sequence, grant }),
+                None => wake.wait(deadline.min(self.next_attempt())).await,
             }
             if Instant::now() >= deadline {
                 let tried = "the leader, which waits for another client to release its lease".to_owned();
@@ -206,19 +219,8 @@ impl Session {
             // If the mutation was rejected before it was proposed to Raft, the next mutation in this request slot can
             // reuse the sequence number. The slot is also released if the session has ended. An occupied slot would
             // block the waiting tasks forever, and they would never learn that the session has ended.
-            Some(
-                ClientError::SessionFenced { .. }
-                | ClientError::Refused { .. }
-                | ClientError::NoSpace { .. }
-                | ClientError::ReadOnly
-                | ClientError::Protocol { .. }
-                | ClientError::TooOld { .. },
-            ) => self.slots.unused(slot),
-            Some(
-                error @ (ClientError::TimedOut { .. }
-                | ClientError::NoReplica { .. }
-                | ClientError::OutOfSequence { .. }),
-            ) => {
+            Some(error) if !error.leaves_outcome_unknown() => self.slots.unused(slot),
+            Some(error) => {
                 tracing::error!(
                     %request, slot = %slot.id, %error,
                     "the outcome of a mutation is unknown; its slot will not be reused"
@@ -277,25 +279,23 @@ impl Session {
             let (covered, taken_for) = (memory.suspended(), memory.expected_dentries());
             let change = mutation.clone();
             let message = match user {
-                None if in_turn => MetadataRequest::MutateInTurn { stamp, mutation: change, covered },
-                Some(user) => MetadataRequest::MutateFor { user, stamp, mutation: change, covered, taken_for },
-                None => MetadataRequest::Mutate { stamp, mutation: change, covered, taken_for },
+                None if in_turn => typed!(MetadataRequest::MutateInTurn { stamp, mutation: change, covered }),
+                Some(user) => typed!(MetadataRequest::MutateFor { user, stamp, mutation: change, covered, taken_for }),
+                None => typed!(MetadataRequest::Mutate { stamp, mutation: change, covered, taken_for }),
             };
             let deadline = match in_turn {
                 true => Instant::now() + self.channel.settings.attempt_timeout,
                 false => self.channel.deadline(),
             };
-            match self.call("change", request, &message, deadline).await {
-                Ok(MetadataReply::Mutated { result, effects }) => return Ok(Some(Changed { result, effects })),
-                Ok(MetadataReply::Busy) => return Ok(None),
+            match self.ask_until("change", request, &message, deadline).await {
+                Ok(MutationAttempt::Settled(result, effects)) => return Ok(Some(Changed { result, effects })),
+                Ok(MutationAttempt::Busy) => return Ok(None),
                 // The retry uses the same `stamp` (session, epoch, slot and sequence number), so that the leader can
                 // detect a duplicate. A previous attempt may have been applied although its response was lost.
-                Ok(MetadataReply::NotCovered { inodes }) => memory.suspend(inodes).await,
-                Ok(other) => return Err(unexpected("change", &other)),
+                Ok(MutationAttempt::NotCovered(inodes)) => memory.suspend(inodes).await,
                 // A writer queues for the file's exclusive lease only during its first attempt, so that a long queue
-                // cannot make the write time out. After that attempt, the writer sends an ordinary mutation. The writer
-                // does the same if the leader is too old to support the queue.
-                Err(ClientError::TimedOut { .. } | ClientError::TooOld { .. }) if in_turn => in_turn = false,
+                // cannot make the write time out. After that attempt, the writer sends an ordinary mutation.
+                Err(ClientError::TimedOut { .. }) if in_turn => in_turn = false,
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
                     tracing::warn!(
                         %request, slot = %stamp.slot, tried,
@@ -303,7 +303,7 @@ impl Session {
                     );
                 }
                 // This retry also keeps the identifying stamp, because the request still describes the same mutation.
-                Err(ClientError::TooOld { .. }) if compat::downgrade(&mut mutation, &mut user) => {}
+                Err(error) if compat::downgrade(&error, &mut mutation, &mut user, &mut in_turn) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -316,43 +316,8 @@ impl Session {
         if have.epoch > known {
             return Ok(have);
         }
-        match self
-            .call_or_fall_back("fetch the partition table", MetadataRequest::WholeTable { known: have.epoch })
-            .await?
-        {
-            MetadataReply::WholeTable(table) => Ok(self.tables.install((*table).into())),
-            MetadataReply::Table(None) => Ok(have),
-            other => Err(unexpected("fetch the partition table", &other)),
-        }
+        let message = typed!(MetadataRequest::WholeTable { known: have.epoch });
+        let newer = self.ask_or_fall_back("fetch the partition table", RequestId::random(), message).await?;
+        Ok(newer.map_or(have, |table| self.tables.install(table)))
     }
-}
-
-pub(super) fn unexpected(what: &str, reply: &MetadataReply) -> ClientError {
-    let kind = match reply {
-        MetadataReply::Session { .. } => "Session",
-        MetadataReply::KeptAlive { .. } => "KeptAlive",
-        MetadataReply::Mutated { .. } => "Mutated",
-        MetadataReply::NotCovered { .. } => "NotCovered",
-        MetadataReply::Answered { .. } => "Answered",
-        MetadataReply::Reclaimed { .. } => "Reclaimed",
-        MetadataReply::Events(_) => "Events",
-        MetadataReply::Table(_) => "Table",
-        MetadataReply::Done => "Done",
-        MetadataReply::LockWait(_) => "LockWait",
-        MetadataReply::Rights { .. } => "Rights",
-        MetadataReply::WholeTable(_) => "WholeTable",
-        MetadataReply::Pool(_) => "Pool",
-        MetadataReply::Grant(_) => "Grant",
-        MetadataReply::Snapshots(_) => "Snapshots",
-        MetadataReply::Changes(_) => "Changes",
-        MetadataReply::Located(_) => "Located",
-        MetadataReply::Usage(_) => "Usage",
-        MetadataReply::Managed(_) => "Managed",
-        MetadataReply::Gateway(_) => "Gateway",
-        MetadataReply::Resumed(_) => "Resumed",
-        MetadataReply::Holdings(_) => "Holdings",
-        MetadataReply::Losses(_) => "Losses",
-        MetadataReply::Busy => "Busy",
-    };
-    ClientError::Protocol { reason: format!("{what}: the server responded with {kind}") }
 }

@@ -15,7 +15,8 @@ use super::introduction;
 use super::session::{ClientEvent, Session};
 use cairn_proto::ids::{LeaseGeneration, RequestId};
 use cairn_proto::limits;
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, SessionEvent, is_wake_ticket};
+use cairn_proto::protocol::metadata::{MetadataRequest, SessionEvent, is_wake_ticket};
+use cairn_proto::typed;
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_SESSION;
 
@@ -60,33 +61,25 @@ impl Drop for SessionTasks {
 async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
     let interval = session.channel.settings.keep_alive;
     let mut announced = LeaseGeneration(0);
-    let mut route = session.channel.route.subscribe();
+    let mut route = session.channel.route().subscribe();
     loop {
         session.until_thawed().await;
         let sent = session.leases.now();
         let carried = session.leases.checked_in();
         let reserve = session.reservation.report(sent);
-        let message =
-            MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve };
+        let renew =
+            typed!(MetadataRequest::KeepAlive { session: session.id, epoch: session.epoch, leases: carried, reserve });
         // The request times out after one lease period. The lease is timed from `sent`, so a slower response would
         // contain a lease that has already expired.
         let deadline = Instant::now() + limits::SHARED_LEASE;
         let renewal = tokio::select! {
-            answer = session.call("renew the session", RequestId::random(), &message, deadline) => answer,
-            never = session.channel.search_for_leader(&message) => match never {},
+            answer = session.ask_until("renew the session", RequestId::random(), &renew, deadline) => answer,
+            never = session.channel.search_for_leader(&renew.message) => match never {},
         };
         metrics::gauge!(MOUNT_SESSION).set(if renewal.is_ok() { 1.0 } else { 0.0 });
         let pause = if renewal.is_ok() { interval } else { RENEWAL_RETRY_DELAY };
         match renewal {
-            Ok(MetadataReply::KeptAlive {
-                time,
-                table,
-                servers,
-                leases,
-                shared_lease_ms,
-                exclusive_lease_ms,
-                reserve,
-            }) => {
+            Ok((time, table, servers, leases, (shared_lease_ms, exclusive_lease_ms), reserve)) => {
                 session.leases.confirm_session(sent);
                 session.leases.set_cluster_time(time, sent);
                 session.reservation.answered(sent, reserve);
@@ -104,12 +97,11 @@ async fn keep_alive(session: Arc<Session>, events: mpsc::UnboundedSender<ClientE
                         }
                     }
                 }
-                session.channel.route.learn(&servers);
+                session.channel.route().learn(&servers);
                 if table > session.tables.current().epoch {
                     fetch_table_aside(&session);
                 }
             }
-            Ok(_) => tracing::error!("unexpected response to a keep-alive request"),
             Err(ClientError::SessionFenced { .. }) => return,
             Err(error) => tracing::warn!(%error, "the session could not be renewed"),
         }
@@ -141,11 +133,11 @@ fn milliseconds(count: u32) -> Duration {
 }
 
 async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<ClientEvent>) {
-    let message = MetadataRequest::PollEvents { session: session.id, wait_ms: POLL_WAIT.as_millis() as u32 };
+    let message = typed!(MetadataRequest::PollEvents { session: session.id, wait_ms: POLL_WAIT.as_millis() as u32 });
     loop {
         let deadline = Instant::now() + session.channel.settings.call_timeout;
-        match session.call("wait for events", RequestId::random(), &message, deadline).await {
-            Ok(MetadataReply::Events(received)) => {
+        match session.ask_until("wait for events", RequestId::random(), &message, deadline).await {
+            Ok(received) => {
                 for event in received {
                     let SessionEvent::Recall { ticket, .. } = event;
                     if is_wake_ticket(ticket) {
@@ -154,10 +146,6 @@ async fn poll_events(session: Arc<Session>, events: mpsc::UnboundedSender<Client
                         return;
                     }
                 }
-            }
-            Ok(_) => {
-                tracing::error!("unexpected response to a poll for events");
-                tokio::time::sleep(POLL_RETRY_DELAY).await;
             }
             Err(ClientError::SessionFenced { .. }) => return,
             Err(error) => {

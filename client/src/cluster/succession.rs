@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use cairn_net::transport::Transport;
-use cairn_proto::ids::{LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_proto::ids::LeaseGeneration;
+use cairn_proto::protocol::metadata::MetadataRequest;
 use cairn_proto::protocol::resumption::Resumed;
 use cairn_proto::protocol::write_reserve::ReserveReport;
+use cairn_proto::typed;
 
 use super::channel::Channel;
 use super::error::ClientError;
 use super::metadata_settings::MetadataClientSettings;
-use super::session::unexpected;
 use crate::handover::{Remains, SessionKey};
 
 /// Checks that a session exists and that this process may use it. The keep-alive carries no lease epoch, so it renews
@@ -24,11 +24,8 @@ pub(crate) async fn check_session(
 ) -> Result<(), ClientError> {
     let channel = Channel::to_known_servers(transport, settings)?;
     let (leases, reserve) = (LeaseGeneration::default(), ReserveReport::default());
-    let message = MetadataRequest::KeepAlive { session: key.id, epoch: key.epoch, leases, reserve };
-    channel
-        .call("check the previous client's session", RequestId::random(), &message, channel.deadline())
-        .await
-        .map(drop)
+    let message = typed!(MetadataRequest::KeepAlive { session: key.id, epoch: key.epoch, leases, reserve });
+    channel.ask("check the previous client's session", message).await.map(drop)
 }
 
 /// Continues a predecessor's session in the next epoch. Returns `None` if the cluster does not allow that.
@@ -40,14 +37,13 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
         tokio::time::sleep_until(until).await;
     }
     let (session, epoch) = (former.session.id, former.progress.resumed_in().unwrap_or(former.session.epoch));
-    let message = MetadataRequest::ResumeSession { session, epoch };
-    match channel.call("resume the session", RequestId::random(), &message, channel.deadline()).await {
-        Ok(MetadataReply::Resumed(resumed)) => {
+    let message = typed!(MetadataRequest::ResumeSession { session, epoch });
+    match channel.ask("resume the session", message).await {
+        Ok(resumed) => {
             former.progress.resume(&resumed);
             Ok(Some(resumed))
         }
-        Ok(other) => Err(unexpected("resume the session", &other)),
-        Err(error @ (ClientError::SessionFenced { .. } | ClientError::TooOld { .. })) => {
+        Err(error) if error.is_unsupported() || matches!(error, ClientError::SessionFenced { .. }) => {
             tracing::warn!(%session, %error, "cannot resume the previous session; opening a new one");
             Ok(None)
         }
@@ -60,9 +56,9 @@ pub(super) async fn resume_session(channel: &Channel, former: &Remains) -> Resul
 
 /// Closes the session of a client that has died, so that its leases and locks delay no one.
 pub(super) async fn close_session(channel: &Channel, key: SessionKey) -> Result<(), ClientError> {
-    let message = MetadataRequest::CloseSession { session: key.id, epoch: key.epoch };
-    match channel.call("close the previous client's session", RequestId::random(), &message, channel.deadline()).await {
-        Ok(_) | Err(ClientError::SessionFenced { .. }) => Ok(()),
+    let message = typed!(MetadataRequest::CloseSession { session: key.id, epoch: key.epoch });
+    match channel.ask("close the previous client's session", message).await {
+        Ok(()) | Err(ClientError::SessionFenced { .. }) => Ok(()),
         Err(error @ ClientError::Refused { .. }) => {
             tracing::warn!(session = %key.id, %error, "cannot close the previous session; it will expire automatically");
             Ok(())

@@ -127,7 +127,7 @@ impl AccessTimes {
             let mutation = Mutation::AccessedStrictly { accesses: accesses.to_vec() };
             match self.router.submit(RequestId::random(), mutation).await {
                 // The leader has an older release, or it rejects the request because the feature level is too low.
-                Err(error @ (ClientError::TooOld { .. } | ClientError::Protocol { .. })) => {
+                Err(error) if error.is_unsupported() || matches!(error, ClientError::Protocol { .. }) => {
                     if !self.has_warned.swap(true, Ordering::Relaxed) {
                         tracing::warn!(
                             %error,

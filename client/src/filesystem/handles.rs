@@ -8,6 +8,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     AccessRule, AttributeChanges, Attributes, Mutation, NewNode, NodeKind, OpenMode,
 };
+use cairn_proto::typed;
 
 use super::Caller;
 use super::access_times::AccessTimes;
@@ -91,7 +92,7 @@ impl Handles {
         options: OpenOptions,
     ) -> Result<(Attributes, u64), ClientError> {
         let Caller { request, uid, gid, umask, .. } = caller;
-        let mutation = Mutation::Create {
+        let mutation = typed!(Mutation::Create {
             parent,
             name: name.clone(),
             node: NewNode::File,
@@ -102,7 +103,7 @@ impl Handles {
             exclusive: options.exclusive,
             open: Some(options.mode()),
             exclusive_lease: options.write,
-        };
+        });
         loop {
             let (attributes, is_new, reference) =
                 self.registrations.make_and_open(request, parent, mutation.clone(), options.mode()).await?;
@@ -149,7 +150,7 @@ impl Handles {
         options: OpenOptions,
     ) -> Result<(Attributes, u64), ClientError> {
         let Caller { request, uid, gid, umask, .. } = caller;
-        let mutation = Mutation::CreateUnnamed {
+        let mutation = typed!(Mutation::CreateUnnamed {
             parent,
             mode: mode & 0o7777,
             umask,
@@ -158,7 +159,7 @@ impl Handles {
             open: options.mode(),
             exclusive_lease: options.write,
             may_be_named: !options.exclusive,
-        };
+        });
         let (attributes, _, reference) =
             self.registrations.make_and_open(request, parent, mutation, options.mode()).await?;
         let shown = reference.file().observe(attributes);

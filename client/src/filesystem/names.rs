@@ -5,7 +5,8 @@ use std::sync::Arc;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NewNode, NodeKind, RenameMode, TakenFor};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, NewNode, NodeKind, RenameMode, TakenFor};
+use cairn_proto::typed;
 
 use super::Caller;
 use super::cache::MetadataCache;
@@ -14,7 +15,6 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 
 /// Changes directory entries.
@@ -57,7 +57,7 @@ impl Names {
     ) -> Result<Attributes, ClientError> {
         let Caller { request, uid, gid, umask, .. } = caller;
         let is_held = matches!(node, NewNode::Directory) && self.shared.settings.delays_names;
-        let mutation = Mutation::Create {
+        let mutation = typed!(Mutation::Create {
             parent,
             name: name.clone(),
             node,
@@ -68,21 +68,14 @@ impl Names {
             exclusive: true,
             open: None,
             exclusive_lease: is_held,
-        };
+        });
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
-        let made = self.router.submit(request, mutation).await;
-        let held = match &made {
-            Ok(MutationResult::Node { attributes, exclusive: true, .. }) => Some(attributes.inode),
-            _ => None,
-        };
+        let made = self.router.apply(request, mutation).await;
+        let held = made.as_ref().ok().and_then(|(attributes, _, exclusive)| exclusive.then_some(attributes.inode));
         self.policy.directory_answered(in_flight, held).await;
-        match made? {
-            MutationResult::Node { attributes, .. } => {
-                self.policy.record_create(request, parent, &name).await;
-                Ok(self.cache.observe(attributes))
-            }
-            _ => Err(unexpected("a create request")),
-        }
+        let (attributes, ..) = made?;
+        self.policy.record_create(request, parent, &name).await;
+        Ok(self.cache.observe(attributes))
     }
 
     /// Creates a hard link. The file's buffered data is flushed first, so that the new name is never stored before the
@@ -95,10 +88,7 @@ impl Names {
         name: Name,
     ) -> Result<Attributes, ClientError> {
         self.flush_before_naming(caller, inode).await?;
-        match self.router.submit(caller.request, Mutation::Link { inode, parent, name }).await? {
-            MutationResult::Node { attributes, .. } => Ok(self.cache.observe(attributes)),
-            _ => Err(unexpected("a link request")),
-        }
+        Ok(self.cache.observe(self.router.apply(caller.request, typed!(Mutation::Link { inode, parent, name })).await?))
     }
 
     /// Removes a directory entry that does not refer to a directory.

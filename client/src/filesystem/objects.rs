@@ -7,10 +7,11 @@ use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NodeKind, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, NodeKind, Query};
 use cairn_proto::protocol::publication::{
     Condition, Content, LABEL_XATTR, Publication, ScannedEntry, ScannedName, current_label,
 };
+use cairn_proto::typed;
 
 use super::Caller;
 use super::cache::MetadataCache;
@@ -18,7 +19,6 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 
 /// Publishes, removes and lists objects.
@@ -59,10 +59,8 @@ impl Objects {
                 return Err(failure);
             }
         }
-        match self.router.submit(caller.request, Mutation::Publish(Box::new(publication))).await? {
-            MutationResult::Node { attributes, .. } => Ok(self.cache.observe(attributes)),
-            _ => Err(unexpected("a request to publish a file")),
-        }
+        let publish = typed!(Mutation::Publish(Box::new(publication)));
+        Ok(self.cache.observe(self.router.apply(caller.request, publish).await?))
     }
 
     /// Removes a file or an empty directory if it meets the condition.
@@ -86,10 +84,8 @@ impl Objects {
         limit: u32,
     ) -> Result<(Vec<ScannedEntry>, bool), ClientError> {
         loop {
-            let query = Query::Scan { directory, from, limit };
-            let QueryResult::Scanned { entries, end } = self.router.query(caller.request, query).await? else {
-                return Err(unexpected("a listing by name"));
-            };
+            let query = typed!(Query::Scan { directory, from, limit });
+            let (entries, end) = self.router.ask(caller.request, query).await?;
             from = entries.last().map(|last| [last.name.as_bytes(), b"\0"].concat()).unwrap_or_default().into();
             let completed = entries.into_iter().map(|entry| self.complete(caller, directory, entry));
             let mut found = Vec::new();
@@ -153,12 +149,13 @@ impl Objects {
         }
         let stored = match self.shared.leases.read_cached(|cache, time| cache.xattr(inode, LABEL_XATTR, time)) {
             Some(stored) => stored,
-            None => match self.router.query(caller.request, Query::Xattr { inode, name: LABEL_XATTR.into() }).await {
-                Ok(QueryResult::Bytes(stored)) => Some(stored),
-                Ok(_) => return Err(unexpected("a query for a label")),
-                Err(ClientError::Fs(FsError::NoAttribute)) => None,
-                Err(error) => return Err(error),
-            },
+            None => {
+                match self.router.ask(caller.request, typed!(Query::Xattr { inode, name: LABEL_XATTR.into() })).await {
+                    Ok(stored) => Some(stored),
+                    Err(ClientError::Fs(FsError::NoAttribute)) => None,
+                    Err(error) => return Err(error),
+                }
+            }
         };
         Ok(stored.map(|stored| current_label(attributes, &stored)).unwrap_or_default())
     }

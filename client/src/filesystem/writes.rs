@@ -10,8 +10,9 @@ use cairn_proto::extent::{Extent, NewExtent};
 use cairn_proto::ids::{Generation, RequestId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::boxed;
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -25,7 +26,6 @@ use super::shared::Shared;
 use super::updates::Updates;
 use super::writeback::Writeback;
 use super::writeback::background_flush::Scope;
-use crate::backend::unexpected;
 use crate::blocks::upload::{Refusal, Upload};
 use crate::cluster::{Charge, ClientError, SpaceReservation};
 use crate::detached_call::check_deadline;
@@ -366,10 +366,17 @@ impl Writer {
                 Place::End => (true, 0, None),
             };
             let inode = file.inode;
-            let commit =
-                Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
-            match self.router.submit(request, commit).await {
-                Ok(MutationResult::Committed { attributes, .. }) => {
+            let commit = typed!(Mutation::CommitStored {
+                inode,
+                extents,
+                generations,
+                append,
+                minimum_size,
+                mtime,
+                clear_suid_sgid
+            });
+            match self.router.apply(request, commit).await {
+                Ok((attributes, _)) => {
                     pieces.iter().for_each(|(_, upload)| upload.committed());
                     self.writeback.learn(&mut file.lock(), base, written, attributes);
                     return Ok(());
@@ -381,7 +388,6 @@ impl Writer {
                     pieces.iter().for_each(|(_, upload)| upload.put_again(refusal));
                     self.store_pieces(request, file, pieces).await?;
                 }
-                Ok(_) => return Err(unexpected("a write")),
             }
         }
     }

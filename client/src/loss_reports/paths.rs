@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::protocol::losses::{LossReport, MAX_LOSS_TEXT_BYTES, MAX_NAMED_LOSSES, MAX_PATHS_PER_RECEIPT, Place};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
+use cairn_proto::typed;
 
 use super::inventory::Item;
 use super::manifest::KnownPaths;
@@ -24,10 +25,11 @@ pub(super) async fn tell_leader<F: Future<Output = Result<MetadataReply, ClientE
     while !rest.is_empty() {
         let page = &rest[..rest.len().min(MAX_PATHS_PER_RECEIPT)];
         let report = LossReport { wanted: page.to_vec(), ..report.clone() };
-        let paths = match ask(MetadataRequest::ReportLosses { session, report }).await? {
-            MetadataReply::Losses(receipt) if (1..=page.len()).contains(&receipt.paths.len()) => receipt.paths,
-            _ => return Err(ClientError::Protocol { reason: "the response does not match the report".to_owned() }),
-        };
+        let request = typed!(MetadataRequest::ReportLosses { session, report });
+        let paths = request.expected.of(ask(request.message).await?)?.paths;
+        if !(1..=page.len()).contains(&paths.len()) {
+            return Err(ClientError::Protocol { reason: "the response does not match the report".to_owned() });
+        }
         rest = &rest[paths.len()..];
         for (inode, path) in page.iter().zip(paths) {
             known.extend(path.map(|path| (*inode, path)));

@@ -7,11 +7,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_net::transport::{Transport, TransportError, request};
+use cairn_net::transport::{Transport, TransportError, ask};
 use cairn_proto::clock::{Clock, HybridClock};
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::typed;
 use futures::future::join_all;
 use tokio::sync::watch;
 
@@ -132,15 +131,12 @@ type Ahead = Result<Option<i128>, ()>;
 
 async fn ahead(transport: &dyn Transport, machine: &dyn Clock, address: SocketAddr) -> Ahead {
     let asked = machine.monotonic();
-    let id = RequestId::random();
-    let answer =
-        request(transport, address, Service::Admin, id, ANSWER_TIMEOUT, &AdminRequest::Local, Vec::new()).await;
-    match answer {
-        Ok((AdminReply::Local(status), _)) => {
+    match ask(transport, address, ANSWER_TIMEOUT, &typed!(AdminRequest::Local)).await {
+        Ok(status) => {
             let took = machine.monotonic().saturating_sub(asked).as_nanos() as i128;
             Ok(Some(i128::from(status.wall_nanos) + took / 2 - machine.wall().as_nanos()))
         }
-        Ok(_) | Err(TransportError::Refused { .. } | TransportError::Invalid { .. }) => Ok(None),
+        Err(TransportError::Refused { .. } | TransportError::Invalid { .. }) => Ok(None),
         Err(_) => Err(()),
     }
 }

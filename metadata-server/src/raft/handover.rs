@@ -16,6 +16,7 @@ use std::time::Duration;
 use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::typed;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -25,7 +26,7 @@ use super::handle::RaftHandle;
 use super::leader_lease::LeaderLease;
 use super::link::{Link, Network};
 use super::status::{self, MemberRole, MemberStatus};
-use super::wire::{Fitness, RaftReply, RaftRequest};
+use super::wire::{Fitness, RaftRequest};
 
 /// The interval at which a server checks whether it is woken up on time.
 const TICK: Duration = Duration::from_millis(20);
@@ -144,8 +145,8 @@ impl Handover {
         let asked = others(&self.raft).map(|other| async move {
             let link = Link { network: self.network.clone(), target: other.clone() };
             // A server that runs an older version does not report how suitable it is as a leader, and is skipped.
-            match link.send(RaftRequest::Fitness, Vec::new(), ANSWER_TIMEOUT).await {
-                Ok(RaftReply::Fitness(fitness)) => Some((fitness, other)),
+            match link.send(typed!(RaftRequest::Fitness), Vec::new(), ANSWER_TIMEOUT).await {
+                Ok(fitness) => Some((fitness, other)),
                 _ => None,
             }
         });

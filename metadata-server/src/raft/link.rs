@@ -1,5 +1,6 @@
 //! Sends requests to another member over `Transport`, and converts the responses and errors to openraft's types.
 
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::ids::{ClusterId, RequestId};
 use cairn_proto::protocol::admin::MetadataMember;
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::protocol::{Service, ServiceError, Typed};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::metrics::RaftMetrics;
@@ -37,6 +38,20 @@ pub(super) struct Network {
     pub(super) refused: Notify,
 }
 
+impl Network {
+    /// Sends one request from this server.
+    pub(super) async fn send(
+        &self,
+        (to, address): (MemberIncarnation, SocketAddr),
+        message: RaftRequest,
+        payload: Vec<Bytes>,
+        timeout: Duration,
+    ) -> Result<RaftReply, TransportError> {
+        let envelope = Envelope { cluster: self.cluster, from: MemberIncarnation::of(&self.own), to, request: message };
+        Ok(request(&*self.transport, address, Service::Raft, RequestId::random(), timeout, &envelope, payload).await?.0)
+    }
+}
+
 /// The link to one member.
 #[derive(Clone)]
 pub(super) struct Link {
@@ -46,25 +61,18 @@ pub(super) struct Link {
 
 impl Link {
     /// Sends one request.
-    pub(super) async fn send(
+    pub(super) async fn send<T>(
         &self,
-        message: RaftRequest,
+        typed: Typed<RaftRequest, T>,
         payload: Vec<Bytes>,
         timeout: Duration,
-    ) -> Result<RaftReply, TransportError> {
-        let envelope = Envelope {
-            cluster: self.network.cluster,
-            from: MemberIncarnation::of(&self.network.own),
-            to: MemberIncarnation::of(&self.target),
-            request: message,
-        };
-        let (address, transport) = (self.target.address, &*self.network.transport);
-        let id = RequestId::random();
-        let response = request(transport, address, Service::Raft, id, timeout, &envelope, payload).await;
-        if matches!(response, Err(TransportError::Refused { error: ServiceError::Forbidden { .. }, .. })) {
+    ) -> Result<T, TransportError> {
+        let (to, address) = (MemberIncarnation::of(&self.target), self.target.address);
+        let reply = self.network.send((to, address), typed.message, payload, timeout).await;
+        if matches!(reply, Err(TransportError::Refused { error: ServiceError::Forbidden { .. }, .. })) {
             self.network.refused.notify_one();
         }
-        response.map(|(reply, _)| reply)
+        typed.expected.of(reply?).map_err(|error| TransportError::invalid(address, error))
     }
 
     /// Updates the target's address. This is necessary because openraft does not create a new link when a member's
@@ -82,12 +90,12 @@ impl Link {
     }
 
     /// Sends one request and converts a failure to openraft's error type.
-    pub(super) async fn ask(
+    pub(super) async fn ask<T>(
         &self,
-        message: RaftRequest,
+        message: Typed<RaftRequest, T>,
         payload: Vec<Bytes>,
         timeout: Duration,
-    ) -> Result<RaftReply, Failure> {
+    ) -> Result<T, Failure> {
         self.send(message, payload, timeout).await.map_err(|error| rpc_error(&error))
     }
 
@@ -96,13 +104,6 @@ impl Link {
         let met = self.network.acquaintances.meet(MemberIncarnation::of(&self.target)).await;
         met.map_err(|error| NetworkError::new(&error).into())
     }
-
-    /// Returns the error for a response of the wrong type.
-    pub(super) fn unexpected<T>(&self, reply: &RaftReply) -> Result<T, Failure> {
-        let name = &self.target.name;
-        Err(NetworkError::from_string(format!("{name} sent a response that does not match the request: {reply:?}"))
-            .into())
-    }
 }
 
 pub(super) type Failure = RPCError<TypeConfig>;
@@ -110,15 +111,14 @@ pub(super) type Failure = RPCError<TypeConfig>;
 /// Converts a transport error to openraft's error type. `Unreachable` makes openraft wait before it retries.
 pub(super) fn rpc_error(error: &TransportError) -> Failure {
     match error {
-        TransportError::Unreachable { .. }
-        | TransportError::Identity { .. }
-        | TransportError::TooOld { .. }
-        | TransportError::Refused {
+        TransportError::Refused {
             error: ServiceError::Forbidden { .. } | ServiceError::Unavailable { .. }, ..
         } => Unreachable::new(error).into(),
         TransportError::NoAnswer { .. } | TransportError::Invalid { .. } | TransportError::Refused { .. } => {
             NetworkError::new(error).into()
         }
+        // The request was not sent.
+        _ => Unreachable::new(error).into(),
     }
 }
 

@@ -9,6 +9,7 @@ pub mod callers;
 mod clock_watch;
 mod command_counts;
 mod commit_notices;
+mod compat;
 pub mod group;
 mod handle;
 mod handover;

@@ -1,5 +1,6 @@
 //! The network layer for openraft. Each call becomes a request with a timeout over a [`Link`].
 
+use cairn_proto::typed;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use super::snapshot_directory::SnapshotDirectory;
 use super::snapshot_sender;
 use super::state_machine::SnapshotOf;
 use super::types::{Member, TypeConfig, Vote};
-use super::wire::{MemberIncarnation, RaftReply, RaftRequest, encode_entries};
+use super::wire::{MemberIncarnation, RaftRequest, encode_entries};
 
 /// The timeout of a request that carries entries. It allows for a busy disk on the receiver.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,27 +59,23 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let committed = rpc.leader_commit.map_or(0, |committed| committed.index);
         let reaches = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id).map_or(0, |last| last.index);
-        let message = RaftRequest::Append {
+        let message = typed!(RaftRequest::Append {
             vote: rpc.vote.record(),
             previous: rpc.prev_log_id.record(),
             committed: rpc.leader_commit.record(),
             entries: rpc.entries.len() as u32,
+        });
+        let answer = self.ask(message, payload, timeout).await?;
+        let taken = match answer {
+            AppendAnswer::Taken => Some(reaches),
+            AppendAnswer::TakenUpTo(last) => Some(last.map_or(0, |last| last.index)),
+            AppendAnswer::Gap | AppendAnswer::Newer(_) => None,
         };
-        match self.ask(message, payload, timeout).await? {
-            RaftReply::Append(answer) => {
-                let taken = match answer {
-                    AppendAnswer::Taken => Some(reaches),
-                    AppendAnswer::TakenUpTo(last) => Some(last.map_or(0, |last| last.index)),
-                    AppendAnswer::Gap | AppendAnswer::Newer(_) => None,
-                };
-                if let Some(taken) = taken {
-                    self.meet().await?;
-                    self.network.acquaintances.holds(MemberIncarnation::of(&self.target), committed.min(taken));
-                }
-                restored(answer)
-            }
-            other => self.unexpected(&other),
+        if let Some(taken) = taken {
+            self.meet().await?;
+            self.network.acquaintances.holds(MemberIncarnation::of(&self.target), committed.min(taken));
         }
+        restored(answer)
     }
 
     fn stream_append<'s, S>(
@@ -97,13 +94,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        match self.ask(RaftRequest::Vote(rpc.record()), Vec::new(), SMALL_TIMEOUT).await? {
-            RaftReply::Vote(answer) => {
-                self.meet().await?;
-                restored(answer)
-            }
-            other => self.unexpected(&other),
-        }
+        let answer = self.ask(typed!(RaftRequest::Vote(rpc.record())), Vec::new(), SMALL_TIMEOUT).await?;
+        self.meet().await?;
+        restored(answer)
     }
 
     async fn pre_vote(
@@ -111,10 +104,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        match self.ask(RaftRequest::PreVote(rpc.record()), Vec::new(), SMALL_TIMEOUT).await? {
-            RaftReply::Vote(answer) => restored(answer),
-            other => self.unexpected(&other),
-        }
+        restored(self.ask(typed!(RaftRequest::PreVote(rpc.record())), Vec::new(), SMALL_TIMEOUT).await?)
     }
 
     async fn transfer_leader(
@@ -122,10 +112,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Failure> {
-        match self.ask(RaftRequest::TransferLeader(rpc.record()), Vec::new(), SMALL_TIMEOUT).await? {
-            RaftReply::TransferLeader(answer) => restored(answer),
-            other => self.unexpected(&other),
-        }
+        restored(self.ask(typed!(RaftRequest::TransferLeader(rpc.record())), Vec::new(), SMALL_TIMEOUT).await?)
     }
 
     async fn full_snapshot(

@@ -13,6 +13,7 @@ use cairn_net::transport::TransportError;
 use cairn_proto::ids::MetadataNodeId;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::typed;
 use futures::future::join_all;
 
 use super::handle::RaftHandle;
@@ -52,7 +53,7 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
         // The request is also sent to this server itself, because this server may be the leader.
         let members = raft.members().into_iter().filter(|member| member.node != node).chain([network.own.clone()]);
         let links: Vec<Link> = members.map(|target| Link { network: network.clone(), target }).collect();
-        let asked = links.iter().map(|link| link.send(RaftRequest::Moved(address), Vec::new(), TIMEOUT));
+        let asked = links.iter().map(|link| link.send(typed!(RaftRequest::Moved(address)), Vec::new(), TIMEOUT));
         for answer in join_all(asked).await {
             if let Err(TransportError::Refused { error: ServiceError::Invalid { reason }, .. }) = answer
                 && said.replace(reason.clone()).as_ref() != Some(&reason)
@@ -91,5 +92,5 @@ pub(super) async fn accept(
 
 async fn answers(network: &Arc<Network>, member: &MetadataMember) -> bool {
     let link = Link { network: network.clone(), target: member.clone() };
-    link.send(RaftRequest::Introduce, Vec::new(), ANSWERS_WITHIN).await.is_ok()
+    link.send(typed!(RaftRequest::Introduce), Vec::new(), ANSWERS_WITHIN).await.is_ok()
 }

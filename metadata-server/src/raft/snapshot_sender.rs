@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_net::transport::TransportError;
+use cairn_net::compat::if_supported;
+use cairn_proto::typed;
 use openraft::StorageError;
-use openraft::errors::{NetworkError, StreamingError};
+use openraft::errors::StreamingError;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::TypeConfigExt;
 use uuid::Uuid;
@@ -24,7 +25,7 @@ use super::records::Recorded;
 use super::snapshot_directory::hash_file;
 use super::state_machine::SnapshotOf;
 use super::types::{TypeConfig, Vote};
-use super::wire::{RaftReply, RaftRequest, SNAPSHOT_PIECE_BYTES};
+use super::wire::{RaftRequest, SNAPSHOT_PIECE_BYTES};
 
 /// The timeout for sending one piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,12 +50,12 @@ pub(super) async fn send(
     let files = blocking(move || list(&directory)).await?;
     let total: u64 = files.iter().map(|file| file.bytes).sum();
     let transfer = Uuid::new_v4().as_u128();
-    let begin = RaftRequest::SnapshotBegin {
+    let begin = typed!(RaftRequest::SnapshotBegin {
         transfer,
         meta: snapshot.meta.record(),
         files: files.iter().map(|file| (file.name.clone(), file.bytes)).collect(),
-    };
-    ready(link, begin, Bytes::new()).await?;
+    });
+    link.ask(begin, Vec::new(), PIECE_TIMEOUT).await?;
     let target = &link.target().name;
     tracing::info!(%target, meta = %snapshot.meta, files = files.len(), bytes = total, "sending a snapshot");
     let candidates = candidates(link, transfer).await?;
@@ -76,51 +77,27 @@ pub(super) async fn send(
                 Ok((Bytes::from(piece), hash))
             })
             .await?;
-            let message = RaftRequest::SnapshotPiece { transfer, file: number, offset, hash };
-            ready(link, message, piece).await?;
+            let message = typed!(RaftRequest::SnapshotPiece { transfer, file: number, offset, hash });
+            link.ask(message, vec![piece], PIECE_TIMEOUT).await?;
             offset += length as u64;
         }
     }
-    let install = RaftRequest::SnapshotInstall { transfer, vote: vote.record() };
-    match link.send(install, Vec::new(), INSTALL_TIMEOUT).await.map_err(|error| rpc_error(&error))? {
-        RaftReply::SnapshotInstalled(answer) => {
-            metrics::snapshot("sent");
-            Ok(restored(answer)?)
-        }
-        other => unexpected(link, &other),
-    }
+    let install = typed!(RaftRequest::SnapshotInstall { transfer, vote: vote.record() });
+    let answer = link.ask(install, Vec::new(), INSTALL_TIMEOUT).await?;
+    metrics::snapshot("sent");
+    Ok(restored(answer)?)
 }
 
 /// Returns the files that the receiver may already have. A receiver of an older release keeps no files.
 async fn candidates(link: &Link, transfer: u128) -> Result<BTreeSet<u32>, Failure> {
-    match link.send(RaftRequest::SnapshotCandidates { transfer }, Vec::new(), PIECE_TIMEOUT).await {
-        Ok(RaftReply::Candidates(files)) => Ok(files.into_iter().collect()),
-        Ok(other) => unexpected(link, &other),
-        Err(TransportError::TooOld { .. }) => Ok(BTreeSet::new()),
-        Err(error) => Err(rpc_error(&error).into()),
-    }
+    let files = link.send(typed!(RaftRequest::SnapshotCandidates { transfer }), Vec::new(), PIECE_TIMEOUT).await;
+    Ok(if_supported(files).map_err(|error| rpc_error(&error))?.into_iter().flatten().collect())
 }
 
 /// Asks the receiver to use its own copy of a file. Returns false if that copy has other contents.
 async fn reuse(link: &Link, transfer: u128, file: u32, path: PathBuf) -> Result<bool, Failure> {
     let hash = blocking(move || hash_file(&File::open(path)?)).await?;
-    match link.ask(RaftRequest::SnapshotReuse { transfer, file, hash }, Vec::new(), INSTALL_TIMEOUT).await? {
-        RaftReply::Reused(is_reused) => Ok(is_reused),
-        other => unexpected(link, &other),
-    }
-}
-
-async fn ready(link: &Link, message: RaftRequest, piece: Bytes) -> Result<(), Failure> {
-    let payload = if piece.is_empty() { Vec::new() } else { vec![piece] };
-    match link.send(message, payload, PIECE_TIMEOUT).await.map_err(|error| rpc_error(&error))? {
-        RaftReply::Ready => Ok(()),
-        other => unexpected(link, &other),
-    }
-}
-
-fn unexpected<T>(link: &Link, reply: &RaftReply) -> Result<T, Failure> {
-    let name = &link.target().name;
-    Err(NetworkError::from_string(format!("{name} sent a response that does not match the request: {reply:?}")).into())
+    Ok(link.ask(typed!(RaftRequest::SnapshotReuse { transfer, file, hash }), Vec::new(), INSTALL_TIMEOUT).await?)
 }
 
 fn list(directory: &Path) -> io::Result<Vec<SourceFile>> {

@@ -1,6 +1,5 @@
-//! The messages between metadata servers (`Service::Raft`). They use wire version 1 unless they are marked as
-//! newer. Entries and snapshot data are sent as raw payload. The payload of an append is a sequence of `{length
-//! u32, little-endian}{entry}`.
+//! The messages between metadata servers (`Service::Raft`). Entries and snapshot data are sent as raw payload. The
+//! payload of an append is a sequence of `{length u32, little-endian}{entry}`.
 //!
 //! Each message carries the node ID and the incarnation (the ID of the data directory) of both the sender and the
 //! receiver. A receiver rejects a message that is addressed to another incarnation of itself. It also rejects a message
@@ -59,18 +58,14 @@ pub struct Envelope {
 
 impl Versioned for Envelope {
     fn wire_version(&self) -> WireVersion {
-        match self.request {
-            RaftRequest::Introduce | RaftRequest::Fitness | RaftRequest::Moved(_) => WireVersion::V2,
-            RaftRequest::SnapshotCandidates { .. } | RaftRequest::SnapshotReuse { .. } => WireVersion::V3,
-            _ => WireVersion::V1,
-        }
+        self.request.wire_version()
     }
 }
 
 /// A request from one member to another.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RaftRequest {
-    /// Appends the entries in the payload, or is a heartbeat if there are none. Response: `Append`.
+    /// Appends the entries in the payload, or is a heartbeat if there are none.
     Append {
         /// The leader's vote.
         vote: VoteRecord,
@@ -81,13 +76,13 @@ pub enum RaftRequest {
         /// The number of entries in the payload.
         entries: u32,
     },
-    /// A candidate requests a vote. Response: `Vote`.
+    /// A candidate requests a vote.
     Vote(Candidacy),
-    /// Asks whether the receiver would grant a vote, without changing anything. Response: `Vote`.
+    /// Asks whether the receiver would grant a vote, without changing anything.
     PreVote(Candidacy),
-    /// The leader asks the receiver to stand for election. Response: `TransferLeader`.
+    /// The leader asks the receiver to stand for election.
     TransferLeader(Handover),
-    /// Begins a snapshot transfer and ends any unfinished one. Response: `Ready`.
+    /// Begins a snapshot transfer and ends any unfinished one.
     SnapshotBegin {
         /// The ID of this transfer.
         transfer: u128,
@@ -96,7 +91,7 @@ pub enum RaftRequest {
         /// The names and lengths of the snapshot's files.
         files: Vec<(String, u64)>,
     },
-    /// Sends a piece of a file in the payload. The request may be repeated. Response: `Ready`.
+    /// Sends a piece of a file in the payload. The request may be repeated.
     SnapshotPiece {
         /// The ID of the transfer.
         transfer: u128,
@@ -107,7 +102,7 @@ pub enum RaftRequest {
         /// The BLAKE3 hash of the piece.
         hash: [u8; 32],
     },
-    /// Installs the snapshot after all pieces have been sent. Response: `SnapshotInstalled`.
+    /// Installs the snapshot after all pieces have been sent.
     SnapshotInstall {
         /// The ID of the transfer.
         transfer: u128,
@@ -115,20 +110,19 @@ pub enum RaftRequest {
         vote: VoteRecord,
     },
     // The following variants require cairn/2.
-    /// A server that has just started asks what the receiver has recorded about the sender. Response: `Acquaintance`.
+    /// A server that has just started asks what the receiver has recorded about the sender.
     Introduce,
-    /// The leader asks how suitable the receiver is as a leader. Response: `Fitness`.
+    /// The leader asks how suitable the receiver is as a leader.
     Fitness,
-    /// Announces the sender's new address. Only the leader accepts this request. Response: `Ready`.
+    /// Announces the sender's new address. Only the leader accepts this request.
     Moved(SocketAddr),
     // The following variants require cairn/3.
-    /// Asks which of the transfer's files the receiver may already have, judging by their names and lengths. Response:
-    /// `Candidates`.
+    /// Asks which of the transfer's files the receiver may already have, judging by their names and lengths.
     SnapshotCandidates {
         /// The ID of the transfer.
         transfer: u128,
     },
-    /// Asks the receiver to use its earlier file if the contents are the same. Response: `Reused`.
+    /// Asks the receiver to use its earlier file if the contents are the same.
     SnapshotReuse {
         /// The ID of the transfer.
         transfer: u128,
@@ -137,6 +131,20 @@ pub enum RaftRequest {
         /// The BLAKE3 hash of the sender's whole file.
         hash: [u8; 32],
     },
+}
+
+cairn_proto::requests! {
+    RaftRequest => RaftReply;
+    V1 Append -> AppendAnswer: { Append(answer) => answer }
+    V1 Vote | PreVote -> VoteAnswer: { Vote(answer) => answer }
+    V1 TransferLeader -> HandoverAnswer: { TransferLeader(answer) => answer }
+    V1 SnapshotBegin | SnapshotPiece -> (): { Ready => () }
+    V1 SnapshotInstall -> SnapshotAnswer: { SnapshotInstalled(answer) => answer }
+    V2 Introduce -> Acquaintance: { Acquaintance(acquaintance) => *acquaintance }
+    V2 Fitness -> Fitness: { Fitness(fitness) => fitness }
+    V2 Moved -> (): { Ready => () }
+    V3 SnapshotCandidates -> Vec<u32>: { Candidates(files) => files }
+    V3 SnapshotReuse -> bool: { Reused(is_reused) => is_reused }
 }
 
 impl RaftRequest {

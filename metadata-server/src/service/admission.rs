@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_net::transport::{TransportError, request};
-use cairn_proto::ids::{Incarnation, RequestId};
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_net::transport::{TransportError, ask};
+use cairn_proto::ids::Incarnation;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::protocol::chunk_control::Registration;
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::typed;
 
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -182,25 +183,14 @@ fn duplicate_server(
 }
 
 async fn identify(context: &Context, address: SocketAddr) -> Responder {
-    let call = request::<_, ChunkReply>(
-        &*context.transport,
-        address,
-        Service::Chunk,
-        RequestId::random(),
-        ANSWER_TIMEOUT,
-        &ChunkRequest::Identify,
-        Vec::new(),
-    );
-    match tokio::time::timeout(ANSWER_TIMEOUT, call).await {
-        Ok(Ok((ChunkReply::Identified { incarnation }, _))) => Responder::Server(incarnation),
-        Ok(
-            Ok(_)
-            | Err(TransportError::Refused { .. } | TransportError::Invalid { .. } | TransportError::TooOld { .. }),
-        ) => Responder::Unidentified,
+    let message = typed!(ChunkRequest::Identify);
+    match tokio::time::timeout(ANSWER_TIMEOUT, ask(&*context.transport, address, ANSWER_TIMEOUT, &message)).await {
+        Ok(Ok(incarnation)) => Responder::Server(incarnation),
         Ok(Err(
             TransportError::Unreachable { .. } | TransportError::Identity { .. } | TransportError::NoAnswer { .. },
         ))
         | Err(_) => Responder::Nobody,
+        Ok(Err(_)) => Responder::Unidentified,
     }
 }
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use cairn_net::transport;
-use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::admin::{
-    AdminReply, AdminRequest, ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus,
+    AdminRequest, ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus,
 };
 use cairn_proto::protocol::certificates::CertificateStatus;
-use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::typed;
 use futures::future::join_all;
 
 use crate::leader::context::{Context, broken, read_state};
@@ -102,16 +102,8 @@ async fn metadata_status(context: &Context, member: &MemberStatus, group: &Group
 /// round-trip time.
 async fn clock_skew_ms(context: &Context, member: &MemberStatus) -> Option<i64> {
     let (sent_at, wall) = (context.clock.monotonic(), context.clock.wall().as_nanos());
-    let answer = transport::request::<_, AdminReply>(
-        &*context.transport,
-        member.member.address,
-        Service::Admin,
-        RequestId::random(),
-        CLOCK_TIMEOUT,
-        &AdminRequest::Local,
-        Vec::new(),
-    );
-    let Ok((AdminReply::Local(status), _)) = answer.await else { return None };
+    let message = typed!(AdminRequest::Local);
+    let status = transport::ask(&*context.transport, member.member.address, CLOCK_TIMEOUT, &message).await.ok()?;
     let took = context.clock.monotonic().saturating_sub(sent_at).as_nanos() as i128;
     Some(((i128::from(status.wall_nanos) - wall - took / 2) / 1_000_000) as i64)
 }

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use cairn_admin::cluster_report::{Assessed, Details, Report, json_text};
 use cairn_admin::may_stop::{Verdict, chunk_servers, server_names};
-use cairn_net::transport::{TransportError, request};
+use cairn_net::transport::{ask, request};
 use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::{Service, Typed};
+use cairn_proto::typed;
 use cairn_runtime::telemetry::{Page, Pages};
 use futures::future::join_all;
 use tokio::sync::Mutex;
@@ -55,29 +56,28 @@ impl StatusPage {
         let group = self.context.group.status();
         let problem = match group.leader {
             Some(leader) => {
-                let ask = |message| async move { self.ask(leader.address, &message).await.ok() };
-                match tokio::join!(self.ask(leader.address, &AdminRequest::Status), Details::ask(ask)) {
-                    (Ok(AdminReply::Status(status)), details) => return Report::of(&status, &details),
-                    (Ok(_), _) => format!("{} sent an unexpected response", leader.name),
-                    (Err(error), _) => error.to_string(),
+                let transport = &*self.context.transport;
+                let detail = |message: AdminRequest| async move {
+                    let id = RequestId::random();
+                    let response =
+                        request(transport, leader.address, Service::Admin, id, REQUEST_TIMEOUT, &message, Vec::new());
+                    response.await.ok().map(|(reply, _)| reply)
+                };
+                match tokio::join!(self.ask(leader.address, typed!(AdminRequest::Status)), Details::ask(detail)) {
+                    (Ok(status), details) => return Report::of(&status, &details),
+                    (Err(problem), _) => problem,
                 }
             }
             None => "no metadata server is the leader".to_owned(),
         };
         let members = group.members.iter().map(|member| member.member.address);
-        let locals = members.map(|address| async move {
-            match self.ask(address, &AdminRequest::Local).await {
-                Ok(AdminReply::Local(local)) => (address, Some(local)),
-                _ => (address, None),
-            }
-        });
+        let locals =
+            members.map(|address| async move { (address, self.ask(address, typed!(AdminRequest::Local)).await.ok()) });
         Report::without_leader(join_all(locals).await, problem)
     }
 
-    async fn ask(&self, server: SocketAddr, message: &AdminRequest) -> Result<AdminReply, TransportError> {
-        let (transport, id) = (&*self.context.transport, RequestId::random());
-        let call = request(transport, server, Service::Admin, id, REQUEST_TIMEOUT, message, Vec::new());
-        call.await.map(|(reply, _)| reply)
+    async fn ask<T>(&self, server: SocketAddr, message: Typed<AdminRequest, T>) -> Result<T, String> {
+        ask(&*self.context.transport, server, REQUEST_TIMEOUT, &message).await.map_err(|error| error.to_string())
     }
 }
 
@@ -94,23 +94,14 @@ impl Pages for StatusPage {
     async fn may_stop(&self, names: &[String]) -> Result<(), String> {
         let _checking = self.checking.lock().await;
         let leader = self.context.group.status().leader.ok_or("no metadata server is the leader")?;
-        let unexpected = || format!("{} sent an unexpected response", leader.name);
-        let status = match self.ask(leader.address, &AdminRequest::Status).await {
-            Ok(AdminReply::Status(status)) => status,
-            Ok(_) => return Err(unexpected()),
-            Err(error) => return Err(error.to_string()),
-        };
+        let status = self.ask(leader.address, typed!(AdminRequest::Status)).await?;
         let known = server_names(&status);
         if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
             return Err(format!("there is no server {name:?}: use a name that `cairnctl status` shows"));
         }
         let without = match chunk_servers(&status, names) {
             without if without.is_empty() => None,
-            without => match self.ask(leader.address, &AdminRequest::Availability { without }).await {
-                Ok(AdminReply::Availability(availability)) => Some(availability),
-                Ok(_) => return Err(unexpected()),
-                Err(error) => return Err(error.to_string()),
-            },
+            without => Some(self.ask(leader.address, typed!(AdminRequest::Availability { without })).await?),
         };
         let verdict = Verdict::of(&status, names, without.as_ref());
         if verdict.may_stop { Ok(()) } else { Err(verdict.to_string().replace("\n  ", "; ")) }

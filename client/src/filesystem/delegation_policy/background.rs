@@ -5,8 +5,9 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::persistent;
 
 use super::DelegationPolicy;
@@ -48,11 +49,12 @@ async fn replenish_numbers(policy: Weak<DelegationPolicy>) {
         if !policy.delegations.needs_numbers() {
             continue;
         }
-        let reserved =
-            policy.router.submit(RequestId::random(), Mutation::ReserveInodes { count: tunables().inodes_reserved });
+        let reserved = policy
+            .router
+            .apply(RequestId::random(), typed!(Mutation::ReserveInodes { count: tunables().inodes_reserved }));
         match reserved.await {
-            Ok(MutationResult::InodeNumbers { first, count }) => policy.delegations.add_numbers(first, count),
-            Ok(_) | Err(ClientError::SessionFenced { .. }) => return,
+            Ok((first, count)) => policy.delegations.add_numbers(first, count),
+            Err(ClientError::SessionFenced { .. }) => return,
             Err(error) => {
                 tracing::debug!(
                     %error,

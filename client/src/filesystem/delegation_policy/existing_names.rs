@@ -9,6 +9,7 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, NodeKind, RenameMode, TakenFor};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -276,11 +277,11 @@ impl DelegationPolicy {
         wanted.others.retain(|(inode, _)| self.shared.files.get(*inode).is_none());
         let inodes = wanted.directories.iter().copied().chain(wanted.others.iter().map(|(inode, _)| *inode));
         let inodes = inodes.take(tunables().operations_per_batch).collect();
-        let held = match self.router.submit(request, Mutation::Hold { inodes }).await {
-            Ok(MutationResult::Held { inodes }) => inodes,
-            other => {
+        let held = match self.router.apply(request, typed!(Mutation::Hold { inodes })).await {
+            Ok(inodes) => inodes,
+            Err(error) => {
                 tracing::debug!(
-                    %request, ?other,
+                    %request, %error,
                     "cannot acquire exclusive leases; sending namespace operations to the cluster individually"
                 );
                 Vec::new()

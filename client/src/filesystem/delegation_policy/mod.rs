@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult};
+use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
@@ -72,10 +73,10 @@ impl DelegationPolicy {
 
     async fn acquire_directory(&self, request: RequestId, directory: InodeId) {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
-        let answer = self.router.submit(request, Mutation::AcquireExclusive { inode: directory }).await;
-        let is_given = matches!(answer, Ok(MutationResult::Opened { exclusive: true, .. }));
+        let answer = self.router.apply(request, typed!(Mutation::AcquireExclusive { inode: directory })).await;
+        let is_given = matches!(answer, Ok((_, true, _)));
         // A small directory is read completely, so that the client can also list it from memory.
-        let is_small = matches!(answer, Ok(MutationResult::Opened { attributes, .. }) if attributes.size <= tunables().held_directory_entries);
+        let is_small = matches!(answer, Ok((attributes, ..)) if attributes.size <= tunables().held_directory_entries);
         let mut after = is_small.then_some(0);
         while let Some(position) = after.filter(|_| is_given) {
             let page = self

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{
-    Attributes, ChangeEffects, Covered, LoggedOperation, Mutation, MutationResult, Stamp, TakenFor,
-};
+use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, Covered, LoggedOperation, Mutation, Stamp, TakenFor};
+use cairn_proto::typed;
 use tokio::sync::watch;
 
 use super::operation_log::batch_length;
-use crate::backend::{Backend, unexpected};
-use crate::cluster::{Changed, ClientError, SenderMemory};
+use crate::backend::Backend;
+use crate::cluster::{ClientError, SenderMemory};
 use crate::handover::{BufferedOperation, LogProgress, SentBatch};
 
 /// The response to a batch. Operations are identified by their index.
@@ -61,12 +60,10 @@ pub(super) async fn send_batch(
     up_to: u64,
 ) -> Result<BatchOutcome, ClientError> {
     let memory = Arc::new(BatchMemory { progress: progress.clone(), up_to, fenced: backend.metadata().fenced() });
-    let response = backend.submit(RequestId::random(), Mutation::Batch { operations }, memory).await;
-    let error = match response {
-        Ok(Changed { result: Ok(MutationResult::Batch { stored, refused }), effects }) => {
-            return Ok(BatchOutcome { stored, refused, effects });
-        }
-        Ok(Changed { result, .. }) => result.map_or_else(ClientError::from, |_| unexpected("a batch")),
+    let batch = typed!(Mutation::Batch { operations });
+    let response = backend.submit(RequestId::random(), batch.message, memory).await;
+    let error = match response.and_then(|changed| Ok((batch.expected.of(changed.result?)?, changed.effects))) {
+        Ok(((stored, refused), effects)) => return Ok(BatchOutcome { stored, refused, effects }),
         // The batch may have been applied, which the successor finds out.
         Err(error @ (ClientError::SessionFenced { .. } | ClientError::TimedOut { .. })) => return Err(error),
         Err(error) => error,

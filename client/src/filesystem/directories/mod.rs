@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::boxed;
 
 use self::offset::{DOT, DOT_DOT, DirectoryOffset};
@@ -22,7 +23,6 @@ use super::cache::MetadataCache;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::handover::{Entry, Key, OpenTables, SavedDirectory};
 use crate::lease::{ListingEntries, ListingEntry, WholeListing, by_name_hash};
@@ -503,10 +503,7 @@ impl Directories {
         if let Some(parent) = self.shared.leases.read_cached(|cache, time| cache.parent(inode, time)) {
             return Ok(parent);
         }
-        match self.router.query(request, Query::Parent { inode }).await? {
-            QueryResult::Attributes(parent) => Ok(parent.inode),
-            _ => Err(unexpected("a query for a parent")),
-        }
+        Ok(self.router.ask(request, typed!(Query::Parent { inode })).await?.inode)
     }
 
     /// Returns a page with the entries that follow `after`. A page from the cache also includes the earlier entries.
@@ -561,16 +558,12 @@ impl Directories {
         limit: u32,
         plus: bool,
     ) -> Result<Page, ClientError> {
-        let query = Query::ReadDirectory { inode, after, up_to, limit, attributes: plus };
-        match self.router.query(request, query).await? {
-            QueryResult::Entries { entries, end, last_cookie } => {
-                let next = (!end).then(|| entries.last().map_or(after, |entry| entry.cookie));
-                let page_attributes = entries.iter().map(|entry| entry.attributes).collect();
-                let entries = Arc::new(entries.iter().map(ListingEntry::from).collect());
-                Ok(Page { entries, page_attributes, next, up_to: last_cookie, fresh: plus })
-            }
-            _ => Err(unexpected("a query for entries")),
-        }
+        let query = typed!(Query::ReadDirectory { inode, after, up_to, limit, attributes: plus });
+        let (entries, end, last_cookie) = self.router.ask(request, query).await?;
+        let next = (!end).then(|| entries.last().map_or(after, |entry| entry.cookie));
+        let page_attributes = entries.iter().map(|entry| entry.attributes).collect();
+        let entries = Arc::new(entries.iter().map(ListingEntry::from).collect());
+        Ok(Page { entries, page_attributes, next, up_to: last_cookie, fresh: plus })
     }
 
     /// Closes a directory.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{Query, QueryResult};
+use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use parking_lot::Mutex;
 
 use super::Lookups;
@@ -94,15 +95,15 @@ impl Lookups {
             _ if size.is_some_and(|size| self.prefetch.has_shrunk(directory, size)) => 0,
             _ => return,
         };
-        let query = Query::ReadDirectory {
+        let query = typed!(Query::ReadDirectory {
             inode: directory,
             after,
             up_to: u64::MAX,
             limit: tunables().prefetch_page_entries,
             attributes: true,
-        };
+        });
         // Errors are ignored here, because the lookup of the name itself reports them.
-        if let Ok(QueryResult::Entries { entries, .. }) = self.router.query(request, query).await {
+        if let Ok((entries, ..)) = self.router.ask(request, query).await {
             let last = entries.last().map_or(after, |entry| entry.cookie);
             let is_found = self.cache.try_lookup(directory, name).is_some();
             self.prefetch.fetched(directory, after..last + 1, is_found);

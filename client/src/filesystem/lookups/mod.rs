@@ -10,8 +10,9 @@ use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Query, QueryResult, Statfs};
+use cairn_proto::protocol::metadata::{Attributes, Query, Statfs};
 use cairn_proto::protocol::quotas::TightestLimits;
+use cairn_proto::typed;
 
 use self::attribute_prefetch::AttributePrefetch;
 use super::Caller;
@@ -20,7 +21,6 @@ use super::cache::MetadataCache;
 use super::router::Router;
 use super::shared::Shared;
 use super::usage::{Space, UsageAttribute};
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::xattr_names::{check_name, join_names};
 
@@ -61,10 +61,7 @@ impl Lookups {
         if let Some(answer) = self.cache.try_lookup(parent, &name) {
             return answer;
         }
-        match self.router.query(caller.request, Query::Lookup { parent, name }).await? {
-            QueryResult::Attributes(attributes) => Ok(self.cache.observe(attributes)),
-            _ => Err(unexpected("a lookup")),
-        }
+        Ok(self.cache.observe(self.router.ask(caller.request, typed!(Query::Lookup { parent, name })).await?))
     }
 
     /// Returns the attributes of an inode.
@@ -79,9 +76,8 @@ impl Lookups {
             let stale_marks = file.lock().stale_marks();
             (file, stale_marks)
         });
-        let fresh = match self.router.query(request, Query::Attributes { inode }).await {
-            Ok(QueryResult::Attributes(fresh)) => fresh,
-            Ok(_) => return Err(unexpected("a query for attributes")),
+        let fresh = match self.router.ask(request, typed!(Query::Attributes { inode })).await {
+            Ok(fresh) => fresh,
             Err(error) => return self.unlinked_or(inode, error),
         };
         Ok(match file {
@@ -103,10 +99,7 @@ impl Lookups {
     pub async fn read_link(&self, caller: Caller, inode: InodeId) -> Result<Bytes, ClientError> {
         let target = match self.cache.try_read_link(inode) {
             Some(target) => target,
-            None => match self.router.query(caller.request, Query::ReadLink { inode }).await? {
-                QueryResult::Bytes(target) => target,
-                _ => return Err(unexpected("a readlink request")),
-            },
+            None => self.router.ask(caller.request, typed!(Query::ReadLink { inode })).await?,
         };
         self.access_times.accessed(inode);
         Ok(target)
@@ -124,17 +117,12 @@ impl Lookups {
         }
         let capability_of = if name == CAPABILITY_XATTR { self.shared.files.get(inode) } else { None };
         let generation = capability_of.as_ref().map(|file| file.lock().capability_epoch);
-        match self.router.query(caller.request, Query::Xattr { inode, name }).await {
-            Ok(QueryResult::Bytes(value)) => Ok(value),
-            Ok(_) => Err(unexpected("a query for an extended attribute")),
-            Err(error) => {
-                if let (ClientError::Fs(FsError::NoAttribute), Some(file)) = (&error, capability_of) {
-                    let mut inner = file.lock();
-                    inner.no_capability |= generation == Some(inner.capability_epoch);
-                }
-                Err(error)
-            }
+        let value = self.router.ask(caller.request, typed!(Query::Xattr { inode, name })).await;
+        if let (Err(ClientError::Fs(FsError::NoAttribute)), Some(file)) = (&value, capability_of) {
+            let mut inner = file.lock();
+            inner.no_capability |= generation == Some(inner.capability_epoch);
         }
+        value
     }
 
     /// Returns the names of all extended attributes, each followed by a NUL. Names in the `trusted.` namespace are
@@ -143,10 +131,7 @@ impl Lookups {
         let remembered = self.shared.leases.read_cached(|cache, time| cache.xattr_names(inode, time));
         let names = match remembered {
             Some(names) => names,
-            None => match self.router.query(caller.request, Query::Xattrs { inode }).await? {
-                QueryResult::Names(names) => names,
-                _ => return Err(unexpected("a query for extended attribute names")),
-            },
+            None => self.router.ask(caller.request, typed!(Query::Xattrs { inode })).await?,
         };
         Ok(join_names(&names, shows_trusted))
     }
@@ -167,18 +152,14 @@ impl Lookups {
     async fn limits(&self, caller: Caller, inode: InodeId) -> Result<TightestLimits, ClientError> {
         match self.router.usage(caller.request, inode).await {
             Ok(usage) => Ok(usage.tightest),
-            Err(ClientError::TooOld { .. } | ClientError::Fs(FsError::Stale) | ClientError::Refused { .. }) => {
-                Ok(TightestLimits::default())
-            }
+            Err(ClientError::Fs(FsError::Stale) | ClientError::Refused { .. }) => Ok(TightestLimits::default()),
+            Err(error) if error.is_unsupported() => Ok(TightestLimits::default()),
             Err(error) => Err(error),
         }
     }
 
     /// Returns the usage of space and inodes, within the byte quota of the granted directory.
     pub async fn statfs(&self, caller: Caller) -> Result<Statfs, ClientError> {
-        match self.router.query(caller.request, Query::Statfs).await? {
-            QueryResult::Statfs(statfs) => Ok(statfs),
-            _ => Err(unexpected("statfs")),
-        }
+        self.router.ask(caller.request, typed!(Query::Statfs)).await
     }
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::{OpenMode, Query, QueryResult};
+use cairn_proto::protocol::metadata::{OpenMode, Query};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Recalls;
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::open_files::OpenReference;
 
@@ -90,16 +90,12 @@ impl Recalls {
 
     /// Returns the page of registrations that follows `after`, or `None` if there are no more registrations.
     async fn open_registrations(&self, after: InodeId) -> Result<Option<RegistrationPage>, ClientError> {
-        let query = Query::KeptForReaders {
+        let query = typed!(Query::KeptForReaders {
             session: self.shared.backend.session(),
             after,
             limit: tunables().registrations_page,
-        };
-        match self.router.query(RequestId::random(), query).await? {
-            QueryResult::Inodes(inodes) => {
-                Ok(inodes.last().copied().map(|complete_to| RegistrationPage { inodes, complete_to }))
-            }
-            _ => Err(unexpected("a query for open registrations")),
-        }
+        });
+        let inodes = self.router.ask(RequestId::random(), query).await?;
+        Ok(inodes.last().copied().map(|complete_to| RegistrationPage { inodes, complete_to }))
     }
 }

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{DataVersion, InodeId, LeaseGeneration, RequestId};
 use cairn_proto::protocol::locks::RELEASE_CHECK;
-use cairn_proto::protocol::metadata::{Query, QueryResult, SessionEvent};
+use cairn_proto::protocol::metadata::{Query, SessionEvent};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::persistent;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
@@ -77,13 +78,13 @@ impl Recalls {
         if !self.shared.files.get(inode).is_some_and(|file| file.lock().exclusive_lease.is_held()) {
             return;
         }
-        match self.router.query(RequestId::random(), Query::Attributes { inode }).await {
-            Ok(QueryResult::Attributes(fresh)) => {
+        match self.router.ask(RequestId::random(), typed!(Query::Attributes { inode })).await {
+            Ok(fresh) => {
                 self.cache.observe(fresh);
                 self.shared.kernel().invalidate_attributes(inode).await;
             }
-            other => tracing::debug!(
-                %inode, ?other,
+            Err(error) => tracing::debug!(
+                %inode, %error,
                 "cannot refresh the attributes of a file on which the client has an exclusive lease"
             ),
         }

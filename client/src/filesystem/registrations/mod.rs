@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use cairn_proto::extent::Extent;
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, OpenMode, Query};
+use cairn_proto::protocol::Typed;
+use cairn_proto::protocol::metadata::{Attributes, Mutation, OpenMode, Query};
+use cairn_proto::typed;
 
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::extent_page::AllExtents;
 use crate::lease::{InFlightRequest, LeaseOutcome};
@@ -81,15 +82,15 @@ impl Registrations {
         self: &Arc<Self>,
         request: RequestId,
         parent: InodeId,
-        mutation: Mutation,
+        mutation: Typed<Mutation, (Attributes, bool, bool)>,
         mode: OpenMode,
     ) -> Result<(Attributes, bool, OpenReference), ClientError> {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
-        let (attributes, created, exclusive) = match self.router.submit(request, mutation).await {
-            Ok(MutationResult::Node { attributes, created, exclusive }) => (attributes, created, exclusive),
-            other => {
+        let (attributes, created, exclusive) = match self.router.apply(request, mutation).await {
+            Ok(node) => node,
+            Err(error) => {
                 self.shared.leases.lock().exclusive_answered(in_flight, None);
-                return Err(other.err().unwrap_or_else(|| unexpected("a create request")));
+                return Err(error);
             }
         };
         let reference = self.shared.files.reference(attributes.inode, mode);
@@ -122,7 +123,8 @@ impl Registrations {
             return Ok(());
         }
         self.delegations.leave_lease_to_file(reference.file().inode);
-        let mutation = Mutation::Open { inode: reference.file().inode, mode, exclusive_lease: mode == OpenMode::Write };
+        let mutation =
+            typed!(Mutation::Open { inode: reference.file().inode, mode, exclusive_lease: mode == OpenMode::Write });
         self.open_in_cluster(request, reference.file(), mode, mutation).await
     }
 
@@ -146,7 +148,7 @@ impl Registrations {
                 return Ok(false);
             }
         }
-        let mutation = Mutation::AcquireExclusive { inode: file.inode };
+        let mutation = typed!(Mutation::AcquireExclusive { inode: file.inode });
         self.open_in_cluster(request, file, OpenMode::Write, mutation).await?;
         Ok(file.lock().exclusive_lease.may_buffer(&self.shared.leases.time()))
     }
@@ -158,17 +160,17 @@ impl Registrations {
         request: RequestId,
         file: &Arc<FileState>,
         mode: OpenMode,
-        mutation: Mutation,
+        mutation: Typed<Mutation, (Attributes, bool, Option<Vec<Extent>>)>,
     ) -> Result<(), ClientError> {
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
-        match self.router.submit(request, mutation).await {
-            Ok(MutationResult::Opened { attributes, exclusive, extents }) => {
+        match self.router.apply(request, mutation).await {
+            Ok((attributes, exclusive, extents)) => {
                 self.registered(file, mode, in_flight, Opened { attributes, exclusive, extents });
                 Ok(())
             }
-            other => {
+            Err(error) => {
                 self.shared.leases.lock().exclusive_answered(in_flight, None);
-                Err(other.err().unwrap_or_else(|| unexpected("an open request")))
+                Err(error)
             }
         }
     }

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
-    MetadataReply, MetadataRequest, Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor,
+    MetadataRequest, Mutation, MutationResult, NodeKind, Query, QueryResult, RenameMode, TakenFor,
 };
 use cairn_proto::protocol::quotas::InodeUsage;
+use cairn_proto::protocol::{FsError, Typed};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::boxed;
 
 use self::mutation_properties::{AfterTimeout, Follows, MutationProperties, Shortcut, Visible, WritesBack};
@@ -24,7 +25,6 @@ use self::suspended_entries::{Before, SuspendedEntries};
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
 use super::shared::Shared;
-use crate::backend::unexpected;
 use crate::cluster::slot_pool::SlotClass;
 use crate::cluster::{Changed, ClientError};
 use crate::detached_call::check_deadline;
@@ -69,15 +69,22 @@ impl Router {
         }
     }
 
+    /// Works like [`Self::query`], and returns the contents of the result.
+    pub(super) async fn ask<T>(&self, request: RequestId, query: Typed<Query, T>) -> Result<T, ClientError> {
+        Ok(query.expected.of(self.query(request, query.message).await?)?)
+    }
+
+    /// Works like [`Self::submit`], and returns the contents of the result.
+    pub(super) async fn apply<T>(&self, request: RequestId, mutation: Typed<Mutation, T>) -> Result<T, ClientError> {
+        Ok(mutation.expected.of(self.submit(request, mutation.message).await?)?)
+    }
+
     /// Returns the usage of an inode and the quotas that apply to it. The usage lacks what clients have buffered, so
     /// the operation log is stored first only if the leader does not know the inode yet.
     pub(super) async fn usage(&self, request: RequestId, inode: InodeId) -> Result<InodeUsage, ClientError> {
         let ask = || async {
-            let message = MetadataRequest::Usage { session: self.shared.backend.session(), inode };
-            match self.shared.backend.ask(request, "read the usage", message).await? {
-                MetadataReply::Usage(usage) => Ok(usage?),
-                _ => Err(unexpected("a request for the usage")),
-            }
+            let message = typed!(MetadataRequest::Usage { session: self.shared.backend.session(), inode });
+            Ok(self.shared.backend.request(request, "read the usage", message).await??)
         };
         match ask().await {
             Err(ClientError::Fs(FsError::Stale)) => self.delegations.store_log_of(inode).await?,

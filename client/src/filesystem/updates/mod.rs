@@ -10,8 +10,9 @@ use bytes::Bytes;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::limits::{FILE_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::CAPABILITY_XATTR;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, MutationResult, XattrMode};
+use cairn_proto::protocol::{FsError, Typed};
+use cairn_proto::typed;
 use cairn_runtime::boxed;
 use tokio::time::Instant;
 
@@ -23,7 +24,6 @@ use super::lookups::Lookups;
 use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
-use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::open_files::{FileState, PendingChanges};
 use crate::xattr_names::check_name;
@@ -80,7 +80,7 @@ impl Updates {
         if changes.atime.is_some() {
             self.access_times.access_time_is_set(inode).await;
         }
-        match self.change_attributes(request, inode, Mutation::SetAttributes { inode, changes }).await {
+        match self.change_attributes(request, inode, typed!(Mutation::SetAttributes { inode, changes })).await {
             Err(ClientError::Fs(FsError::Stale)) => self
                 .cache
                 .gone(inode)
@@ -103,15 +103,14 @@ impl Updates {
         &self,
         request: RequestId,
         inode: InodeId,
-        mutation: Mutation,
+        mutation: Typed<Mutation, Attributes>,
     ) -> Result<Attributes, ClientError> {
-        let resizes = matches!(&mutation, Mutation::SetAttributes { changes, .. } if changes.size.is_some());
+        let resizes = matches!(&mutation.message, Mutation::SetAttributes { changes, .. } if changes.size.is_some());
         let file = self.shared.files.get(inode).filter(|file| resizes || file.is_dirty());
         let Some(file) = file else {
-            let result = self.router.submit(request, mutation).await?;
-            return attributes_of(result).map(|fresh| self.cache.observe(fresh));
+            return Ok(self.cache.observe(self.router.apply(request, mutation).await?));
         };
-        let fresh = attributes_of(self.change_after_writes(request, &file, mutation).await?)?;
+        let fresh = mutation.expected.of(self.change_after_writes(request, &file, mutation.message).await?)?;
         Ok(file.observe(fresh))
     }
 
@@ -234,13 +233,6 @@ impl Updates {
         let mut inner = file.lock();
         inner.no_capability |= generation == inner.capability_epoch;
         Ok(())
-    }
-}
-
-fn attributes_of(result: MutationResult) -> Result<Attributes, ClientError> {
-    match result {
-        MutationResult::Attributes(attributes) => Ok(attributes),
-        _ => Err(unexpected("a change of attributes")),
     }
 }
 

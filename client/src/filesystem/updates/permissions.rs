@@ -11,6 +11,7 @@ use cairn_proto::mode::{SETGID, after_write};
 use cairn_proto::posix_acl::{AclKind, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, Mutation, NodeKind};
+use cairn_proto::typed;
 
 use super::Updates;
 use crate::cluster::ClientError;
@@ -54,7 +55,7 @@ impl Updates {
             self.shared.kernel().invalidate_attributes(inode).await;
             return Ok(());
         }
-        let mutation = Mutation::SetAcl { inode, kind, acl, clear_sgid };
+        let mutation = typed!(Mutation::SetAcl { inode, kind, acl, clear_sgid });
         self.change_attributes(caller.request, inode, mutation).await.map(|_| ())
     }
 
@@ -112,7 +113,7 @@ impl Updates {
             return Ok(());
         }
         let changes = AttributeChanges { mode: Some(after_write(file.mode) & !SETGID), ..AttributeChanges::default() };
-        match self.change_attributes(caller.request, inode, Mutation::SetAttributes { inode, changes }).await {
+        match self.change_attributes(caller.request, inode, typed!(Mutation::SetAttributes { inode, changes })).await {
             // Two errors are ignored. `Refused` means that the client's grant (access rule) allows writing the file but
             // not changing the file's mode. The setgid bit then stays set, but the bit gives no rights on such a file.
             // `Stale` means that the inode has been deleted, so there is no bit to clear.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
-use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AllocateMode, Mutation, MutationResult};
+use cairn_proto::protocol::metadata::{AllocateMode, Mutation};
+use cairn_proto::protocol::{FsError, Typed};
+use cairn_proto::typed;
 
 use super::Updates;
 use crate::backend::unexpected;
@@ -49,7 +50,7 @@ impl Updates {
         let (file, clear_suid_sgid) = (handle.file(), !caller.keeps_suid_sgid);
         while length > 0 {
             let inode = file.inode;
-            let mutation = Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid };
+            let mutation = typed!(Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid });
             let done = self.change_range(caller.request, file, mutation).await?;
             if done == 0 || done > length {
                 return Err(unexpected("an allocation"));
@@ -78,7 +79,7 @@ impl Updates {
         let (source, file) = (source.file(), to.file());
         self.writeback.flush_file(caller.request, source).await?;
         let (source, inode, clear_suid_sgid) = (source.inode, file.inode, !caller.keeps_suid_sgid);
-        let mutation = Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid };
+        let mutation = typed!(Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid });
         self.change_range(caller.request, file, mutation).await
     }
 
@@ -95,8 +96,15 @@ impl Updates {
     ) -> Result<u64, ClientError> {
         to.check_intact()?;
         let (inode, clear_suid_sgid) = (to.file().inode, !caller.keeps_suid_sgid);
-        let mutation =
-            Mutation::CopyFromSnapshot { snapshot, source, source_offset, inode, offset, length, clear_suid_sgid };
+        let mutation = typed!(Mutation::CopyFromSnapshot {
+            snapshot,
+            source,
+            source_offset,
+            inode,
+            offset,
+            length,
+            clear_suid_sgid
+        });
         self.change_range(caller.request, to.file(), mutation).await
     }
 
@@ -125,11 +133,8 @@ impl Updates {
         &self,
         request: RequestId,
         file: &Arc<FileState>,
-        mutation: Mutation,
+        mutation: Typed<Mutation, u64>,
     ) -> Result<u64, ClientError> {
-        match self.change_after_writes(request, file, mutation).await? {
-            MutationResult::Ranged { done, .. } => Ok(done),
-            _ => Err(unexpected("a change of a range")),
-        }
+        Ok(mutation.expected.of(self.change_after_writes(request, file, mutation.message).await?)?)
     }
 }

@@ -14,8 +14,9 @@ use cairn_proto::extent::{Extent, NewExtent};
 use cairn_proto::ids::{DataVersion, Generation, InodeId, PoolId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::folder_replicas::MAX_POOL_OF_INODES;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult};
+use cairn_proto::protocol::metadata::{Attributes, Mutation};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::boxed;
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -25,7 +26,6 @@ use super::access_times::AccessTimes;
 use super::delegations::Delegations;
 use super::router::Router;
 use super::shared::Shared;
-use crate::backend::unexpected;
 use crate::blocks::block_reader::BlockReader;
 use crate::blocks::discards::Discards;
 use crate::blocks::upload::{Refusal, Upload};
@@ -292,12 +292,17 @@ impl Writeback {
             (inner.version(), inner.local_mtime, inner.clear_suid_sgid)
         };
         let (inode, append) = (file.inode, false);
-        let commit =
-            Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
-        match self.router.submit(request, commit).await? {
-            MutationResult::Committed { attributes, .. } => Ok(Committed { attributes, base, written }),
-            _ => Err(unexpected("a commit")),
-        }
+        let commit = typed!(Mutation::CommitStored {
+            inode,
+            extents,
+            generations,
+            append,
+            minimum_size,
+            mtime,
+            clear_suid_sgid
+        });
+        let (attributes, _) = self.router.apply(request, commit).await?;
+        Ok(Committed { attributes, base, written })
     }
 
     /// Updates a file's cached state after this client has committed these extents. `base` is the data version that the
@@ -333,26 +338,25 @@ impl Writeback {
         if pending.atime.is_some() {
             self.access_times.access_time_is_set(file.inode).await;
         }
-        let mutation = Mutation::SetAttributes { inode: file.inode, changes: pending.to_send() };
-        match self.router.submit(request, mutation).await.inspect_err(|_| file.lock().is_sending_pending = false)? {
-            MutationResult::Attributes(attributes) => {
-                let mut inner = file.lock();
-                inner.merge(attributes);
-                inner.is_sending_pending = false;
-                if inner.pending != Some(pending) {
-                    inner.dirty_since.get_or_insert_with(Instant::now);
-                } else {
-                    inner.pending = None;
-                    // If the pending changes set a mode, the commit of the remaining dirty bytes must not clear the
-                    // setuid and setgid bits in that mode. Those bytes were written before the mode was set, because a
-                    // later write would have changed `pending`.
-                    inner.clear_suid_sgid &= !pending.sets_mode();
-                    // An application may have written more bytes during this flush and then set the mtime. Those bytes
-                    // are committed later. That commit must not overwrite the mtime.
-                    inner.local_mtime = inner.local_mtime.filter(|_| pending.mtime.is_none());
-                }
+        let mutation = typed!(Mutation::SetAttributes { inode: file.inode, changes: pending.to_send() });
+        let attributes =
+            self.router.apply(request, mutation).await.inspect_err(|_| file.lock().is_sending_pending = false)?;
+        {
+            let mut inner = file.lock();
+            inner.merge(attributes);
+            inner.is_sending_pending = false;
+            if inner.pending != Some(pending) {
+                inner.dirty_since.get_or_insert_with(Instant::now);
+            } else {
+                inner.pending = None;
+                // If the pending changes set a mode, the commit of the remaining dirty bytes must not clear the
+                // setuid and setgid bits in that mode. Those bytes were written before the mode was set, because a
+                // later write would have changed `pending`.
+                inner.clear_suid_sgid &= !pending.sets_mode();
+                // An application may have written more bytes during this flush and then set the mtime. Those bytes
+                // are committed later. That commit must not overwrite the mtime.
+                inner.local_mtime = inner.local_mtime.filter(|_| pending.mtime.is_none());
             }
-            _ => return Err(unexpected("a change of attributes")),
         }
         self.shared.files.unmark_if_clean(file);
         Ok(())

@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use cairn_net::transport::{self, TransportError};
 use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::admin::{Abilities, AdminReply, AdminRequest, FeatureLevelStatus};
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::{Abilities, FeatureLevelStatus};
 use futures::future::join_all;
 
+use super::compat;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
-use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, Features, OFFERED_FEATURE_LEVEL};
+use crate::namespace::feature_level::{Features, OFFERED_FEATURE_LEVEL};
 use crate::raft::MemberStatus;
 
 /// The timeout of a request to a member.
@@ -86,19 +86,6 @@ fn is_behind_and_empty(context: &Context) -> Result<bool, ServiceError> {
 
 /// Returns a member's name and the newest level that it supports. The level is None if the member does not respond.
 async fn newest_level_of(context: &Context, status: &MemberStatus) -> (String, Option<u32>) {
-    let answer = transport::request::<_, AdminReply>(
-        &*context.transport,
-        status.member.address,
-        Service::Admin,
-        RequestId::random(),
-        REQUEST_TIMEOUT,
-        &AdminRequest::Abilities,
-        Vec::new(),
-    );
-    let level = match answer.await {
-        Ok((AdminReply::Abilities(abilities), _)) => Some(abilities.feature_level),
-        Err(TransportError::TooOld { .. }) => Some(FIRST_FEATURE_LEVEL),
-        Ok(_) | Err(_) => None,
-    };
+    let level = compat::newest_level(&*context.transport, status.member.address, REQUEST_TIMEOUT).await;
     (status.member.name.clone(), level)
 }

@@ -3,19 +3,16 @@
 
 use std::time::Duration;
 
-use cairn_net::transport::{self, TransportError};
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::programs::{DataRoom, Member, Program};
-use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_proto::protocol::{Role, ServiceError};
 use futures::future::join_all;
 
+use super::compat;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::chunk_server_registry::Server;
 use crate::namespace::cluster;
-use crate::namespace::feature_level::{FIRST_FEATURE_LEVEL, OFFERED_FEATURE_LEVEL};
+use crate::namespace::feature_level::OFFERED_FEATURE_LEVEL;
 use crate::raft::MemberStatus;
 
 /// The timeout of a request to a server. `cairnctl status` waits this long for a server that has just failed.
@@ -61,29 +58,18 @@ async fn metadata_server(context: &Context, member: &MemberStatus, own: &str) ->
     let (program, room) = if name == own {
         (Some(own_program()), own_disk_space(context).await)
     } else {
-        let (transport, address) = (&*context.transport, member.member.address);
-        let (id, message) = (RequestId::random(), AdminRequest::Describe);
-        match transport::request(transport, address, Service::Admin, id, REQUEST_TIMEOUT, &message, Vec::new()).await {
-            Ok((AdminReply::Described { program, room }, _)) => (Some(program), room),
-            Err(TransportError::TooOld { .. }) => (Some(Program::first_release(Some(FIRST_FEATURE_LEVEL))), None),
-            Ok(_) | Err(_) => (None, None),
-        }
+        let described = compat::metadata_program(&*context.transport, member.member.address, REQUEST_TIMEOUT).await;
+        described.map_or((None, None), |(program, room)| (Some(program), room))
     };
     Member { role: Role::Metadata, name, session: None, program, room }
 }
 
 async fn chunk_server(context: &Context, server: &Server) -> Member {
-    let (transport, address) = (&*context.transport, server.record.address);
-    let (id, message) = (RequestId::random(), ChunkRequest::Describe);
     let is_down = server.silence(context.clock.monotonic()) > context.options.timings.chunk_timeout;
     let program = if is_down {
         None
     } else {
-        match transport::request(transport, address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new()).await {
-            Ok((ChunkReply::Described(program), _)) => Some(program),
-            Err(TransportError::TooOld { .. }) => Some(Program::first_release(None)),
-            Ok(_) | Err(_) => None,
-        }
+        compat::chunk_program(&*context.transport, server.record.address, REQUEST_TIMEOUT).await
     };
     Member { role: Role::Chunk, name: server.record.name.clone(), session: None, program, room: None }
 }

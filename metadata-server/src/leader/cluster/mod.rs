@@ -2,6 +2,7 @@
 
 pub(crate) mod backup_expiry;
 pub(crate) mod backups;
+mod compat;
 pub(crate) mod data_directory;
 pub(crate) mod feature_level;
 pub(crate) mod gauges;

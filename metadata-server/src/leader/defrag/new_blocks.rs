@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_net::transport::{TransportError, request};
+use cairn_net::transport::ask;
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::ExtentContent;
-use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::ids::{DiskId, Generation};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, PutBlock, PutOutcome};
+use cairn_proto::protocol::Typed;
+use cairn_proto::protocol::chunk::{ChunkRequest, Encoding, PutBlock, PutOutcome};
+use cairn_proto::typed;
 use futures::future::join_all;
 
 use crate::leader::context::Context;
@@ -68,19 +69,17 @@ impl NewBlocks<'_> {
         recipe: &Recipe,
     ) -> Result<(BlockId, Option<(DiskId, PutOutcome, Generation)>), String> {
         let (table, at_least) = (self.table.epoch, self.generation);
-        let message = ChunkRequest::Compose { table, pool: recipe.pool, pieces: recipe.pieces.clone(), at_least };
-        match self.send(near, &message).await? {
-            ChunkReply::Composed { block, stored } => Ok((block, stored)),
-            _ => Err(format!("{} sent an unexpected response", self.name(near))),
-        }
+        let message =
+            typed!(ChunkRequest::Compose { table, pool: recipe.pool, pieces: recipe.pieces.clone(), at_least });
+        self.send(near, &message).await
     }
 
     async fn copy(&self, block: BlockId, length: u32, from: DiskId, disk: DiskId) -> Result<(), String> {
         let encoding = Encoding::Plain;
         let block = PutBlock { block, disk, encoding, logical_bytes: length, stored_bytes: length, reserve: false };
-        let message = ChunkRequest::Fetch { table: self.table.epoch, block, at_least: self.generation, from };
-        match self.send(disk, &message).await? {
-            ChunkReply::PutNewer(stored) if stored.len() == 1 => self.check(disk, stored[0].0, stored[0].1),
+        let message = typed!(ChunkRequest::Fetch { table: self.table.epoch, block, at_least: self.generation, from });
+        match self.send(disk, &message).await?[..] {
+            [(outcome, generation)] => self.check(disk, outcome, generation),
             _ => Err(format!("{} sent an unexpected response", self.name(disk))),
         }
     }
@@ -93,14 +92,14 @@ impl NewBlocks<'_> {
         }
     }
 
-    async fn send(&self, disk: DiskId, message: &ChunkRequest) -> Result<ChunkReply, String> {
+    async fn send<T>(&self, disk: DiskId, message: &Typed<ChunkRequest, T>) -> Result<T, String> {
         let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
-        let (transport, id) = (&*self.context.transport, RequestId::random());
-        match request(transport, at.address, Service::Chunk, id, REQUEST_TIMEOUT, message, Vec::new()).await {
-            Ok((reply, _)) => Ok(reply),
-            Err(TransportError::TooOld { .. }) => Err(format!("{} runs an older version; upgrade it", at.name)),
-            Err(error) => Err(format!("{} did not store a block: {error}", at.name)),
-        }
+        ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, message).await.map_err(|error| {
+            match error.is_unsupported() {
+                true => format!("{} runs an older version; upgrade it", at.name),
+                false => format!("{} did not store a block: {error}", at.name),
+            }
+        })
     }
 
     fn owners(&self, block: &BlockId) -> Vec<DiskId> {

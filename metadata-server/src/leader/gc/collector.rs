@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cairn_net::transport::{TransportError, request};
+use cairn_net::transport::{TransportError, ask};
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{ChunkNodeId, DiskId, Generation, RequestId};
-use cairn_proto::protocol::block_gc::DeleteReplicas;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::ids::{ChunkNodeId, DiskId, Generation};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::block_gc::{DeleteReplicas, DiskSpace};
+use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names as names;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -149,7 +150,7 @@ struct Peer {
     disks: BTreeSet<DiskId>,
 }
 
-type Response = Result<ChunkReply, TransportError>;
+type Response = Result<(Run, Vec<bool>, Vec<DiskSpace>), TransportError>;
 
 /// A request to a chunk server and its response.
 struct Exchange {
@@ -267,7 +268,7 @@ impl Peer {
     ) {
         self.is_busy = false;
         match response {
-            Ok(ChunkReply::Collected { run: current, done, space }) => {
+            Ok((current, done, space)) => {
                 self.is_old = false;
                 leader.collection.note_space(space, now);
                 if current == run {
@@ -278,8 +279,8 @@ impl Peer {
                     (self.run, self.next) = (Some(current), now);
                 }
             }
-            Err(TransportError::TooOld { .. }) => (self.is_old, self.retry_at) = (true, now + RETRY_DELAY),
-            Ok(_) | Err(_) => self.retry_at = now + RETRY_DELAY,
+            Err(error) if error.is_unsupported() => (self.is_old, self.retry_at) = (true, now + RETRY_DELAY),
+            Err(_) => self.retry_at = now + RETRY_DELAY,
         }
     }
 }
@@ -295,9 +296,11 @@ async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[De
         let view = context.group.view();
         condemned::watermark(&*view).map_err(broken).map_err(failed)?
     };
-    let message =
-        ChunkRequest::Collect { run, newest: watermark.generation, floor: watermark.floor, deletes: deletes.to_vec() };
-    let id = RequestId::random();
-    let response = request(&*context.transport, address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new());
-    response.await.map(|(reply, _)| reply)
+    let message = typed!(ChunkRequest::Collect {
+        run,
+        newest: watermark.generation,
+        floor: watermark.floor,
+        deletes: deletes.to_vec()
+    });
+    ask(&*context.transport, address, REQUEST_TIMEOUT, &message).await
 }

@@ -11,14 +11,15 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use cairn_net::transport::{TransportError, request};
+use cairn_net::transport::{TransportError, ask};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId};
 use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::{HeldBlock, MAX_INVENTORY_PAGE};
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use futures::future::join_all;
 
 use super::collector;
@@ -250,11 +251,9 @@ pub(crate) async fn page(
     disk: DiskId,
     after: Option<BlockId>,
 ) -> Result<(Vec<HeldBlock>, bool), CompareError> {
-    let message = ChunkRequest::Inventory { disk, after, limit: MAX_INVENTORY_PAGE };
-    let id = RequestId::random();
-    let answer = request(&*context.transport, address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new());
-    match answer.await? {
-        (ChunkReply::Inventory { blocks, end }, _) if end || !blocks.is_empty() => Ok((blocks, end)),
+    let message = typed!(ChunkRequest::Inventory { disk, after, limit: MAX_INVENTORY_PAGE });
+    match ask(&*context.transport, address, REQUEST_TIMEOUT, &message).await? {
+        (blocks, end) if end || !blocks.is_empty() => Ok((blocks, end)),
         _ => Err(CompareError::Other(address)),
     }
 }

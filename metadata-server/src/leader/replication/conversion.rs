@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_net::transport::request;
+use cairn_net::transport::ask;
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::{BlockReference, ExtentContent};
-use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId, RequestId};
+use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutOutcome};
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::{ChunkRequest, PutOutcome};
 use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
 use futures::StreamExt;
 use futures::future::try_join_all;
 
@@ -182,16 +183,14 @@ impl NewOwners<'_> {
                 ));
             }
             let message =
-                ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from };
+                typed!(ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from });
             owners.push(async move {
-                let (transport, id) = (&*self.context.transport, RequestId::random());
-                match request(transport, at.address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new()).await {
-                    Ok((ChunkReply::PutNewer(stored), _)) => match stored[..] {
+                match ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, &message).await {
+                    Ok(stored) => match stored[..] {
                         [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
                         [(PutOutcome::NoSpace, _)] => Err(format!("{} is full; delete files or add disks", at.name)),
                         _ => Err(format!("{} did not store {block}: {stored:?}", at.name)),
                     },
-                    Ok(_) => Err(format!("{} sent an unexpected response", at.name)),
                     Err(error) => Err(format!("{} did not store {block}: {error}", at.name)),
                 }
             });

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cairn_net::transport::{TransportError, request};
+use cairn_net::transport::ask;
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::ids::{DiskId, Generation};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
+use cairn_proto::protocol::chunk::ChunkRequest;
+use cairn_proto::typed;
 
 use crate::leader::context::Context;
 
@@ -37,12 +37,10 @@ pub(crate) async fn probe(
 ) -> Probe {
     let Some(location) = table.disks.get(&disk) else { return Probe::NoResponse };
     let count = blocks.len();
-    let message = ChunkRequest::Held { table: table.epoch, disk, blocks };
-    let (id, transport) = (RequestId::random(), &*context.transport);
-    let answer = request(transport, location.address, Service::Chunk, id, REQUEST_TIMEOUT, &message, Vec::new()).await;
-    match answer {
-        Ok((ChunkReply::Held(replicas), _)) if replicas.len() == count => Probe::Replicas(replicas),
-        Err(TransportError::TooOld { .. }) => Probe::Unknown,
+    let message = typed!(ChunkRequest::Held { table: table.epoch, disk, blocks });
+    match ask(&*context.transport, location.address, REQUEST_TIMEOUT, &message).await {
+        Ok(replicas) if replicas.len() == count => Probe::Replicas(replicas),
+        Err(error) if error.is_unsupported() => Probe::Unknown,
         Ok(_) | Err(_) => Probe::NoResponse,
     }
 }

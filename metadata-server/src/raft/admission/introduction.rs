@@ -8,20 +8,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_net::transport::{TransportError, request};
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
-use cairn_proto::protocol::{Service, ServiceError};
+use cairn_net::transport::TransportError;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::typed;
 use futures::future::join_all;
 use tokio::sync::watch;
 
 use super::Gate;
 use super::rules::{Answer, Verdict, judge};
+use crate::raft::compat;
 use crate::raft::handle::RaftHandle;
 use crate::raft::lineage;
 use crate::raft::link::Network;
-use crate::raft::records::{Members, MembersAt};
-use crate::raft::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequest};
+use crate::raft::records::MembersAt;
+use crate::raft::wire::{Acquaintance, MemberIncarnation, RaftRequest};
 
 /// The timeout of one request.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -241,32 +242,15 @@ impl Introduction {
     }
 
     async fn query_peer(&self, address: SocketAddr) -> Result<Option<Acquaintance>, String> {
-        let envelope = Envelope {
-            cluster: self.raft.cluster(),
-            from: MemberIncarnation::of(self.raft.member()),
-            to: MemberIncarnation::ANYONE,
-            request: RaftRequest::Introduce,
-        };
-        let (transport, id) = (&*self.network.transport, RequestId::random());
-        match request(transport, address, Service::Raft, id, ANSWER_TIMEOUT, &envelope, Vec::new()).await {
-            Ok((RaftReply::Acquaintance(said), _)) => Ok(Some(*said)),
-            Err(TransportError::TooOld { .. }) => Ok(self.query_older_peer(address).await),
+        let introduce = typed!(RaftRequest::Introduce);
+        let anyone = (MemberIncarnation::ANYONE, address);
+        match self.network.send(anyone, introduce.message, Vec::new(), ANSWER_TIMEOUT).await {
+            Ok(reply) => Ok(introduce.expected.of(reply).ok()),
             Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. }) => {
                 Err(format!("{address} responded: {reason}"))
             }
-            Ok(_) | Err(_) => Ok(None),
+            Err(error) => Ok(compat::acquaintance(&*self.network.transport, &error, ANSWER_TIMEOUT).await),
         }
-    }
-
-    /// Queries a server whose software version does not record its peers. The server's applied index shows whether it
-    /// has Raft state.
-    async fn query_older_peer(&self, address: SocketAddr) -> Option<Acquaintance> {
-        let (transport, id) = (&*self.network.transport, RequestId::random());
-        let asked = request(transport, address, Service::Admin, id, ANSWER_TIMEOUT, &AdminRequest::Local, Vec::new());
-        let Ok((AdminReply::Local(local), _)) = asked.await else { return None };
-        let members = MembersAt { at: None, members: Members { voters: Vec::new(), nodes: BTreeMap::new() } };
-        let (member, has_past) = (local.member, local.applied_index > 0);
-        Some(Acquaintance { member, has_past, remembers: false, known: Vec::new(), held: None, members })
     }
 
     fn refuse(&self, gate: &Gate, why: String) {

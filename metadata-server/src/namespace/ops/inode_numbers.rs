@@ -13,7 +13,7 @@ use crate::namespace::read;
 use crate::namespace::records::ReservedInodes;
 use crate::namespace::state::State;
 
-/// The largest inode number. Bits 48 to 63 of an inode number are reserved for a shard number.
+/// The largest inode number. Clients use bits 48 to 63 of an inode number for snapshot tags.
 const LAST_INODE: u64 = (1 << 48) - 1;
 /// The maximum number of ranges per session. A client requests the next range before it has used up the current one.
 const RANGES_MAX: usize = 4;

@@ -64,4 +64,4 @@ pub use status::{Disk, Mount, Node, Status};
 pub use thin_disk::ThinDisk;
 pub use tree_copy::TreeCopy;
 pub use usage::Usage;
-pub use wait::{drop_cached_pages, drop_caches, wait_for, wait_until};
+pub use wait::{Raise, drop_cached_pages, drop_caches, wait_for, wait_until};

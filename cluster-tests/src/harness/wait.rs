@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Asks until the answer is `Some`.
@@ -23,6 +24,15 @@ pub fn wait_for<T>(what: &str, bound: Duration, mut ask: impl FnMut() -> Option<
 /// Waits until a condition holds, like [`wait_for`].
 pub fn wait_until(what: &str, bound: Duration, mut holds: impl FnMut() -> bool) {
     wait_for(what, bound, || holds().then_some(()));
+}
+
+/// Sets a flag when it is dropped, so that the threads that watch the flag end even if the test fails.
+pub struct Raise<'a>(pub &'a AtomicBool);
+
+impl Drop for Raise<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
 }
 
 /// Makes the kernel forget cached pages, names and inodes of every file system, as far as it may. This

@@ -95,10 +95,10 @@ fn truncation_and_holes_need_a_sync_too() {
 fn names_need_a_sync_of_their_directory() {
     let layer = Mounted::new();
     fs::create_dir(layer.path("dir")).expect("mkdir");
-    sync(&layer.path(""));
+    sync(layer.path(""));
     fs::write(layer.path("dir/a"), b"a").expect("write");
     fs::write(layer.path("dir/b"), b"b").expect("write");
-    sync(&layer.path("dir/a"));
+    sync(layer.path("dir/a"));
     fs::rename(layer.path("dir/a"), layer.path("dir/c")).expect("rename");
     assert_eq!(names(&layer.path("dir")), ["b", "c"]);
     let loss = layer.lose_all();
@@ -110,7 +110,7 @@ fn names_need_a_sync_of_their_directory() {
     assert_eq!(fs::read(layer.path("dir/a")).expect("back again"), b"a");
     fs::remove_file(layer.path("dir/a")).expect("unlink");
     fs::create_dir(layer.path("dir/new")).expect("mkdir");
-    sync(&layer.path("dir"));
+    sync(layer.path("dir"));
     layer.lose_all();
     assert_eq!(names(&layer.path("dir")), ["new"]);
 }
@@ -128,7 +128,7 @@ fn atomic_replacement_is_old_or_new_and_new_after_the_last_sync() {
         file.sync_all().expect("fsync");
         fs::rename(&temporary, &path).expect("rename");
         if acknowledged {
-            sync(&layer.path(""));
+            sync(layer.path(""));
             current = round;
         }
         layer.lose_power(u64::from(round));
@@ -152,7 +152,7 @@ fn a_rename_without_fsync_of_the_file_can_lose_its_bytes() {
     for round in 0..20_u8 {
         fs::write(layer.path("value.new"), [round; 20_000]).expect("write");
         fs::rename(layer.path("value.new"), layer.path("value")).expect("rename");
-        sync(&layer.path(""));
+        sync(layer.path(""));
         layer.lose_power(u64::from(round));
         damaged += u32::from(fs::read(layer.path("value")).expect("the rename is durable") != [round; 20_000]);
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{program, wait_for, wait_until};
+use cairn_cluster_tests::harness::{program, run, wait_for, wait_until};
 use cairn_net::identity::{ClusterAuthority, Validity};
 use cairn_proto::protocol::Role;
 
@@ -110,9 +110,7 @@ impl Machines {
 #[test]
 fn machines_join_with_a_token_and_nothing_else() {
     let mut machines = Machines::new();
-    let created = machines.command(1, &["cluster", "create"]).output().expect("cairnctl starts");
-    let said = String::from_utf8_lossy(&created.stdout).into_owned();
-    assert!(created.status.success(), "{said}{}", String::from_utf8_lossy(&created.stderr));
+    let said = run(&mut machines.command(1, &["cluster", "create"]));
     machines.start(&said);
 
     let has_leader = || machines.administrator(&["token", "list"]).status.success().then_some(());

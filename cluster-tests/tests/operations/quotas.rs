@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, said, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Shape, said, sync, wait_for, wait_until};
 use serde_json::json;
 
 /// Turns a hang into a failure.
@@ -116,13 +116,8 @@ fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
     cluster.administer(&["quota", "remove", "/home/ann"]);
     fs::write(ann.join("later"), "there is room again").expect("write");
     sync(&home);
-    cluster.kill9("meta1");
-    fs::remove_dir_all(cluster.data().join("meta1")).expect("its disk is lost");
-    run(Command::new(program("cairnctl"))
-        .args(["meta", "restore", "--config"])
-        .arg(cluster.config("meta1"))
-        .arg(backup));
-    cluster.prepare_start("meta1").go();
+    cluster.lose_metadata();
+    cluster.restore_metadata(&backup);
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
     assert_eq!(cluster.json(&["quota", "list"]), before);
 }

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Usage, is_alive, size, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Raise, Seed, Usage, is_alive, size, wait_until};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -82,15 +82,6 @@ fn step(folder: &Path, dice: &mut StdRng) -> std::io::Result<()> {
             fs::remove_dir(inside)
         }
         _ => fs::read(one).map(drop),
-    }
-}
-
-/// Ends the workers whatever becomes of the test.
-struct EndsWork<'a>(&'a AtomicBool);
-
-impl Drop for EndsWork<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -198,7 +189,7 @@ fn nothing_grows_but_the_data() {
     let (over, done) = (AtomicBool::new(false), AtomicU64::new(0));
     let mut samples = Vec::new();
     std::thread::scope(|scope| {
-        let _end = EndsWork(&over);
+        let _end = Raise(&over);
         for number in 0..4 {
             let mount = cluster.mount(number % 2 + 1);
             let (own, shared) = (mount.join(format!("own{number}")), mount.join(shared));

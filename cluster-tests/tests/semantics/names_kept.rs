@@ -45,8 +45,7 @@ fn change_a_name_beside(round: usize, here: &Path, there: &Path) {
 #[test]
 fn what_lies_on_a_name_stays_while_others_change() {
     let cluster = DevCluster::start();
-    cluster.add_mount();
-    let (here, there) = (cluster.mount(1).join("shared"), cluster.mount(2).join("shared"));
+    let (here, there) = (cluster.mount(1).join("shared"), cluster.add_mount().join("shared"));
     for folder in ["", "elsewhere", "image", "root"] {
         fs::create_dir(here.join(folder)).expect("mkdir");
     }

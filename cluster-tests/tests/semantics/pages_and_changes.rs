@@ -8,6 +8,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_cluster_tests::harness::{DevCluster, size};
+use rustix::fs::{FallocateFlags, fallocate};
+
+use crate::ranges::copy;
 
 const LENGTH: usize = 655_360;
 /// Threads that read.
@@ -93,30 +96,10 @@ fn open(path: &Path, flags: i32) -> File {
     File::options().read(true).write(true).create(true).truncate(false).custom_flags(flags).open(path).expect("open")
 }
 
-/// A file without its middle, which reads as zeros from then on.
-fn punch(file: &File) {
-    let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-    // SAFETY: takes numbers only.
-    let result = unsafe { libc::fallocate(file.as_raw_fd(), mode, 0, LENGTH as i64) };
-    assert_eq!(result, 0, "fallocate: {}", std::io::Error::last_os_error());
-}
-
-fn copy(source: &File, to: &File) {
-    let (mut from, mut at) = (0_i64, 0_i64);
-    while at < LENGTH as i64 {
-        let left = LENGTH - at as usize;
-        // SAFETY: reads and writes the two offsets, which outlive the call.
-        let copied =
-            unsafe { libc::copy_file_range(source.as_raw_fd(), &raw mut from, to.as_raw_fd(), &raw mut at, left, 0) };
-        assert!(copied > 0, "copy_file_range: {}", std::io::Error::last_os_error());
-    }
-}
-
 #[test]
 fn what_changes_past_the_pages_is_read_by_the_next_call() {
     let cluster = DevCluster::shared();
-    cluster.add_mount();
-    let (path, there) = (cluster.mount(1).join("file"), cluster.mount(2).join("file"));
+    let (path, there) = (cluster.mount(1).join("file"), cluster.add_mount().join("file"));
     let (file, direct) = (open(&path, 0), open(&path, libc::O_DIRECT));
     let (source, submissions) = (open(&cluster.mount(1).join("source"), 0), Submissions::new());
     file.set_len(LENGTH as u64).expect("truncate");
@@ -131,11 +114,11 @@ fn what_changes_past_the_pages_is_read_by_the_next_call() {
         }),
         ("copy_file_range", &|byte| {
             source.write_all_at(&vec![byte; LENGTH], 0).expect("write");
-            copy(&source, &file);
+            copy(&source, &file, LENGTH as u64);
             byte
         }),
         ("a hole", &|_| {
-            punch(&file);
+            fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, LENGTH as u64).expect("punch");
             0
         }),
         ("truncate, twice", &|_| {

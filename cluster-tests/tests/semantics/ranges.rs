@@ -99,7 +99,8 @@ fn copies(cluster: &DevCluster, one: &Path, two: &Path) {
     assert_eq!(&found[10..15], b"later", "unflushed bytes of another mount are copied");
 }
 
-fn copy(from: &File, to: &File, length: u64) {
+/// Copies the first bytes of a file with `copy_file_range`.
+pub(crate) fn copy(from: &File, to: &File, length: u64) {
     let (mut from_at, mut to_at) = (0, 0);
     while to_at < length {
         let left = (length - to_at) as usize;

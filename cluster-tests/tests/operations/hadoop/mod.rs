@@ -45,9 +45,7 @@ fn contract(cluster: &DevCluster, hosts: &str, arguments: &[String]) -> String {
     let class_path = format!("{}:{}/jars/*", build_jar(cluster).display(), spark_home().display());
     let mut java = Command::new("timeout");
     java.args([BOUND_SECONDS, "java", &own_hosts(cluster, hosts), "-cp", &class_path]).env("LC_ALL", "C");
-    let output = java.arg(beside_this_file("Contract.java")).args(arguments).output().expect("java starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("UTF-8")
+    run(java.arg(beside_this_file("Contract.java")).args(arguments))
 }
 
 fn text(path: &Path) -> String {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Locker, Stopped, errno, open, run, said, size, wait_until};
+use cairn_cluster_tests::harness::{Locker, Raise, Stopped, errno, open, run, said, size, wait_until};
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::mount_control::Ending;
 use rustix::fs::statfs;
@@ -17,7 +17,6 @@ use rustix::process::Signal;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster};
-use super::load::Raise;
 use super::planned::sees_changes;
 
 fn is_dead(path: &Path) -> bool {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Locker, PauseMeter, Seed, require_sqlite, said, size, wait_for, wait_until};
+use cairn_cluster_tests::harness::{Locker, PauseMeter, Raise, Seed, require_sqlite, said, size, wait_for, wait_until};
 use rand::Rng;
 
 use super::client::{BOUND, Client, small_cluster};
@@ -48,15 +48,6 @@ fn transactions(counter: Child) -> u64 {
     let output = counter.wait_with_output().expect("python");
     assert!(output.status.success(), "a transaction has failed");
     String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number")
-}
-
-/// Sets a flag when it is dropped, which also happens if the test fails.
-pub(super) struct Raise<'a>(pub(super) &'a AtomicBool);
-
-impl Drop for Raise<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// Runs fsx again and again until `stop` is set.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, require_program, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Shape, require_program, run, wait_until};
 use cairn_runtime::telemetry::metric_names;
 use files::{dashboard, folder, panel_expressions, read};
 use serde_json::{Value, json};
@@ -124,9 +124,7 @@ fn alerts() -> BTreeSet<String> {
 /// Runs promtool on a file; it must succeed.
 fn promtool(arguments: &[&str], file: &Path) {
     require_program("promtool", "prometheus");
-    let output = Command::new("promtool").args(arguments).arg(file).output().expect("promtool starts");
-    let text = [output.stdout, output.stderr].concat();
-    assert!(output.status.success(), "promtool {arguments:?}: {}", String::from_utf8_lossy(&text));
+    run(Command::new("promtool").args(arguments).arg(file));
 }
 
 /// Returns the series of a cluster that is healthy except for these changes. An empty name leaves out the label.

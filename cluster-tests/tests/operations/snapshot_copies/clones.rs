@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, sync};
+use cairn_cluster_tests::harness::{DevCluster, Raise, Shape, sync};
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, openat, renameat_with};
 use serde_json::json;
 
@@ -52,7 +52,7 @@ fn a_snapshot_is_compared_cloned_and_rolled_back() {
     assert!(archive(&home) == changed);
 
     fs::remove_dir_all(&home).expect("rm -r");
-    sync(&cluster.mount(1));
+    sync(cluster.mount(1));
     cluster.administer(&["snapshot", "clone", "--id", &id, "--to", "/home"]);
     assert!(archive(&home) == changed);
 }
@@ -69,15 +69,6 @@ fn read_version(directory: &Path) -> usize {
     versions[0]
 }
 
-/// Ends the reader even if the writer fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-}
-
 #[test]
 fn readers_see_all_of_the_old_tree_or_all_of_the_new_one() {
     let cluster = DevCluster::with_shape(Shape::of(1));
@@ -91,7 +82,7 @@ fn readers_see_all_of_the_old_tree_or_all_of_the_new_one() {
     write_pages(&site.join("current"), 0);
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let _stop = Stop(&is_done);
+        let _stop = Raise(&is_done);
         scope.spawn(|| {
             let mut last = 0;
             while !is_done.load(Ordering::SeqCst) {

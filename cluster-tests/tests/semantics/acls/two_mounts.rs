@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Running, size, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Running, run, size, wait_until};
 
 /// A case, given a folder on two mounts.
 type Case = fn(&Path, &Path);
@@ -64,14 +64,11 @@ impl User {
 }
 
 fn setfacl(folder: &Path, arguments: &[&str]) {
-    let output = Command::new("setfacl").args(arguments).current_dir(folder).output().expect("setfacl runs");
-    assert!(output.status.success(), "setfacl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    run(Command::new("setfacl").args(arguments).current_dir(folder));
 }
 
 fn getfacl(folder: &Path, name: &str) -> String {
-    let output = Command::new("getfacl").args(["-n", name]).current_dir(folder).output().expect("getfacl runs");
-    assert!(output.status.success(), "getfacl {name}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    run(Command::new("getfacl").args(["-n", name]).current_dir(folder))
 }
 
 /// A file that only root may use.

@@ -26,8 +26,7 @@ fn kill_of_a_mount_frees_its_locks_in_time() {
 fn kill_the_mount_of_a_holder(margin: Duration) {
     const SESSION_TIMEOUT: Duration = Duration::from_secs(12);
     let cluster = DevCluster::with_shape(Shape::STANDARD.with_timeouts("session_ms=12000"));
-    cluster.add_mount();
-    let (one, two) = (cluster.mount(1), cluster.mount(2));
+    let (one, two) = (cluster.mount(1), cluster.add_mount());
     let (mut a, mut b) = two_lockers(&two, &one, "f");
     a.expect("flock f ex try", "ok");
     a.expect("posix f wr 0 10 try", "ok");
@@ -53,8 +52,7 @@ fn kill_the_mount_of_a_holder(margin: Duration) {
 fn a_mount_that_is_started_anew_frees_the_locks_of_the_dead_one() {
     // The session of the dead mount cannot time out during the test.
     let cluster = DevCluster::with_shape(Shape::STANDARD.with_timeouts("session_ms=3600000"));
-    cluster.add_mount();
-    let (one, two) = (cluster.mount(1), cluster.mount(2));
+    let (one, two) = (cluster.mount(1), cluster.add_mount());
     let (mut a, mut b) = two_lockers(&two, &one, "f");
     a.expect("flock f ex try", "ok");
     b.waits("flock f ex wait");

@@ -1,13 +1,11 @@
 //! A mount that cannot look at its callers, because it lives in a process namespace of its own and they do
 //! not: it does not know which call a lock of a whole file is for.
 
-use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Locker, mounts_under, program, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Locker, OwnMount, program, wait_until};
 use cairn_proto::limits::CALL_TIMEOUT;
-use rustix::process::{Pid, Signal, kill_process};
 
 use super::TIMEOUT;
 
@@ -15,48 +13,24 @@ const KEPT_OUT: i32 = libc::EAGAIN;
 /// The call timeout of the mount on which a wait must time out.
 const CALL: Duration = Duration::from_secs(3);
 
-/// A mount of a process namespace of its own.
-struct Inside {
-    unshare: Child,
-    point: PathBuf,
-}
-
-impl Inside {
-    fn start(cluster: &DevCluster, call_timeout: Duration) -> Self {
-        let point = cluster.outside().join(format!("inside-{}", call_timeout.as_secs()));
-        std::fs::create_dir(&point).expect("mkdir");
-        let unshare = Command::new("unshare")
-            .args(["--pid", "--fork", "--kill-child"])
-            .arg(program("cairn-mount"))
-            .arg("--config")
-            .arg(cluster.config("mount2"))
-            .args(["--metrics", "127.0.0.1:0", "--call-timeout-s", &call_timeout.as_secs().to_string()])
-            .arg(&point)
-            .spawn()
-            .expect("unshare starts");
-        let inside = Self { unshare, point };
-        wait_until("the mount", TIMEOUT, || !mounts_under(&inside.point).is_empty());
-        inside
-    }
-}
-
-impl Drop for Inside {
-    fn drop(&mut self) {
-        let id = self.unshare.id();
-        let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
-        for child in children.split_whitespace().filter_map(|word| Pid::from_raw(word.parse().ok()?)) {
-            let _ = kill_process(child, Signal::TERM);
-        }
-        let _ = self.unshare.wait();
-    }
+/// Starts a client in a process namespace of its own.
+fn mount_inside(cluster: &DevCluster, call_timeout: Duration) -> OwnMount {
+    let seconds = call_timeout.as_secs().to_string();
+    let point = cluster.outside().join(format!("inside-{seconds}"));
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--pid", "--fork", "--kill-child"]).arg(program("cairn-mount"));
+    unshare.args(["--metrics", "127.0.0.1:0", "--call-timeout-s", &seconds]);
+    unshare.arg("--config").arg(cluster.config("mount2")).arg(&point);
+    let log = point.with_extension("log");
+    OwnMount::start(point, log, unshare, |mut command| command.spawn().expect("unshare starts"))
 }
 
 #[test]
 fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
     let cluster = DevCluster::start();
     cluster.add_mount();
-    let inside = Inside::start(&cluster, CALL_TIMEOUT);
-    let (one, two) = (cluster.mount(1), &inside.point);
+    let inside = mount_inside(&cluster, CALL_TIMEOUT);
+    let (one, two) = (cluster.mount(1), inside.point());
     for (seen, unseen) in
         [("flock f ex", "posix f wr 0 0"), ("posix f wr 0 0", "flock f ex"), ("ofd f rd 7 1", "flock f ex")]
     {
@@ -80,8 +54,8 @@ fn whole_files_of_unseen_callers_exclude_every_kind_of_lock() {
     a.expect("posix f rd 9 1 try", "ok");
     // Such a wait cannot be interrupted, so it times out.
     drop(b);
-    let short = Inside::start(&cluster, CALL);
-    let (mut b, open) = (Locker::start(), format!("open f w {}", short.point.join("g").display()));
+    let short = mount_inside(&cluster, CALL);
+    let (mut b, open) = (Locker::start(), format!("open f w {}", short.point().join("g").display()));
     // On a slow machine, the open may time out too.
     wait_until("the open", TIMEOUT, || b.ask(&open) == "ok");
     let begun = Instant::now();

@@ -1,16 +1,23 @@
-//! Tests that start no cluster of processes: the client on an in-memory cluster, models, the simulation, fuzzing and
-//! checks of the sources.
+//! Tests that start no cluster of processes: the client on an in-memory cluster, models, fuzzing and checks
+//! of the sources.
 
 mod build_rules;
 mod command_lines;
 mod decoder_fuzz;
 mod delegated;
 mod documents;
+mod encryption;
 mod extreme_requests;
+mod failed_writeback;
+mod file_systems;
 mod filesystem;
 mod frozen_messages;
+mod generated_namespace;
 mod grants;
 mod house_rules;
+mod library;
+mod locks;
 mod models;
 mod snapshot_copies;
 mod snapshots;
+mod test_timeouts;

@@ -3,21 +3,23 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_client::cluster::{ChunkClient, ChunkClientSettings, ClientError, PutTerms, SpaceAllowance, TableSource};
+use cairn_client::cluster::{
+    ChunkClient, ChunkClientSettings, ClientError, Placed, PutTerms, SpaceAllowance, TableSource,
+};
+use cairn_net::transport::fake::{self, FakeTransport, Outcome};
 use cairn_net::transport::{Answer, Call, Transport, TransportError};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::{BlockTree, covering_groups, proof};
-use cairn_proto::codec;
 use cairn_proto::ids::{ChunkNodeId, DiskId, Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::{ServiceError, WireVersion};
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -40,6 +42,9 @@ enum Mood {
 /// What the servers give to new blocks.
 const NEWEST: Generation = Generation(5);
 
+/// The round-trip time of servers that are far away. The link to them carries 10 MB a second.
+const FAR: Duration = Duration::from_millis(20);
+
 /// Chunk servers 1..=4, each with the disk of its number, and the metadata group.
 struct Servers {
     moods: Mutex<HashMap<u16, Mood>>,
@@ -47,12 +52,10 @@ struct Servers {
     generations: Mutex<HashMap<(u16, BlockId), Generation>>,
     /// Bytes of puts.
     received: Mutex<usize>,
-    requests: Mutex<Vec<u16>>,
     damaged: Mutex<Vec<(BlockId, DiskId)>>,
     table: Mutex<Arc<PartitionTable>>,
     next_table: Mutex<Option<PartitionTable>>,
-    /// They are far away, and the link to them carries 10 MB a second.
-    is_thin: AtomicBool,
+    transport: Arc<FakeTransport>,
 }
 
 fn table(epoch: u64, owners: [u32; 3]) -> PartitionTable {
@@ -73,21 +76,38 @@ fn table(epoch: u64, owners: [u32; 3]) -> PartitionTable {
 
 impl Servers {
     fn new() -> Arc<Self> {
-        Arc::new(Self {
+        let servers = Arc::new_cyclic(|servers: &Weak<Self>| Self {
             moods: Mutex::default(),
             blocks: Mutex::default(),
             generations: Mutex::default(),
             received: Mutex::default(),
-            requests: Mutex::default(),
             damaged: Mutex::default(),
             table: Mutex::new(Arc::new(table(1, [1, 2, 3]))),
             next_table: Mutex::default(),
-            is_thin: AtomicBool::new(false),
-        })
+            transport: FakeTransport::new({
+                let servers = servers.clone();
+                move |to, call| servers.upgrade().expect("the client holds them").call(to, call)
+            }),
+        });
+        servers.set_round_trip(Duration::ZERO);
+        servers
+    }
+
+    fn with_client() -> (Arc<Self>, ChunkClient) {
+        let servers = Self::new();
+        (servers.clone(), servers.client())
+    }
+
+    fn set_round_trip(&self, time: Duration) {
+        *self.transport.round_trip.lock() = Some(time);
     }
 
     fn mood(&self, port: u16, mood: Mood) {
         self.moods.lock().insert(port, mood);
+    }
+
+    fn moods(&self, ports: &[u16], mood: Mood) {
+        ports.iter().for_each(|port| self.mood(*port, mood));
     }
 
     fn client(self: &Arc<Self>) -> ChunkClient {
@@ -99,7 +119,7 @@ impl Servers {
             hedge_after: Duration::from_millis(40),
             reads_local_files: false,
         };
-        ChunkClient::new(self.clone(), self.clone(), settings)
+        ChunkClient::new(self.transport.clone(), self.clone(), settings)
     }
 
     fn put(
@@ -180,28 +200,20 @@ impl Servers {
             other => panic!("{other:?}"),
         }
     }
-}
 
-#[async_trait]
-impl Transport for Servers {
-    fn round_trip(&self, _: SocketAddr) -> Option<Duration> {
-        Some(Duration::from_millis(if self.is_thin.load(Ordering::Relaxed) { 20 } else { 0 }))
-    }
-
-    async fn call(&self, to: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+    async fn call(self: Arc<Self>, to: SocketAddr, call: Call) -> Outcome {
         let port = to.port();
-        self.requests.lock().push(port);
         tokio::time::sleep(Duration::from_millis(2)).await;
-        if self.is_thin.load(Ordering::Relaxed) {
+        if self.transport.round_trip(to) == Some(FAR) {
             let bytes: usize = call.payload.iter().map(Bytes::len).sum();
             tokio::time::sleep(Duration::from_nanos(100 * bytes as u64)).await;
         }
         let mood = self.moods.lock().get(&port).copied().unwrap_or_default();
         match mood {
-            Mood::Dead => return Err(TransportError::Unreachable { address: to, reason: "told to be dead".into() }),
+            Mood::Dead => return Err(fake::unreachable(to)),
             Mood::Silent => {
                 tokio::time::sleep(call.timeout).await;
-                return Err(TransportError::NoAnswer { address: to, reason: "told to be silent".into() });
+                return Err(fake::no_answer(to));
             }
             Mood::Forbidding => {
                 let error = ServiceError::Forbidden { reason: "no grant".into() };
@@ -213,10 +225,8 @@ impl Transport for Servers {
             }
             _ => {}
         }
-        let message = codec::decode(&call.header).unwrap();
-        let (reply, payload) = self.answer(port, mood, message, call.payload.concat().into());
-        Answer::with_payload(&reply, vec![payload])
-            .map_err(|error: ServiceError| TransportError::Refused { address: to, error })
+        let (reply, payload) = self.answer(port, mood, fake::message(&call), call.payload.concat().into());
+        Ok(Answer::with_payload(&reply, vec![payload]).unwrap())
     }
 }
 
@@ -244,18 +254,28 @@ fn block(bytes: usize, seed: u8) -> (BlockId, Bytes) {
     (BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) }, bytes)
 }
 
+/// Puts a block on the usual terms.
+#[boxed]
+async fn store(client: &ChunkClient, block: BlockId, bytes: Bytes) -> Result<Placed, ClientError> {
+    client.put(RequestId::random(), block, bytes, PutTerms::default(), SpaceAllowance::Free).await
+}
+
+/// Puts a block, and returns the disks that lack it.
+async fn missed(client: &ChunkClient, block: BlockId, bytes: Bytes) -> Result<Vec<DiskId>, ClientError> {
+    store(client, block, bytes).await.map(|placed| placed.missed)
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_refusal_by_most_owners_ends_a_call_at_once_and_a_refusal_by_one_does_not() {
     let servers = Servers::new();
     let (client, (id, bytes)) = (servers.client(), block(1000, 1));
-    let put = || client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free);
+    let put = || store(&client, id, bytes.clone());
     let read = || client.read(RequestId::random(), id, 1000, 0, 1000);
     servers.mood(1, Mood::Forbidding);
     assert_eq!(put().await.map(|placed| placed.missed), Ok(vec![DiskId(1)]));
     assert_eq!(read().await.unwrap().bytes, bytes);
 
-    servers.mood(2, Mood::Dead);
-    servers.mood(3, Mood::Dead);
+    servers.moods(&[2, 3], Mood::Dead);
     for error in [put().await.unwrap_err(), read().await.unwrap_err()] {
         assert!(matches!(error, ClientError::TimedOut { .. }), "{error}");
     }
@@ -270,43 +290,28 @@ async fn a_refusal_by_most_owners_ends_a_call_at_once_and_a_refusal_by_one_does_
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_server_costs_one_grace_and_is_named() {
-    let servers = Servers::new();
+    let (servers, client) = Servers::with_client();
     servers.mood(2, Mood::Silent);
-    let client = servers.client();
     let (id, bytes) = block(100_000, 1);
     let begun = Instant::now();
-    assert_eq!(
-        client
-            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
-            .await
-            .map(|placed| placed.missed),
-        Ok(vec![DiskId(2)])
-    );
+    assert_eq!(missed(&client, id, bytes).await, Ok(vec![DiskId(2)]));
     assert!(begun.elapsed() < Duration::from_millis(700), "{:?}", begun.elapsed());
     let begun = Instant::now();
     for seed in 2..7 {
         let (id, bytes) = block(1000, seed);
-        assert_eq!(
-            client
-                .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
-                .await
-                .map(|placed| placed.missed),
-            Ok(vec![DiskId(2)])
-        );
+        assert_eq!(missed(&client, id, bytes).await, Ok(vec![DiskId(2)]));
     }
     assert!(begun.elapsed() < Duration::from_millis(90), "known to be silent: {:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_put_waits_until_there_is_one_or_the_time_is_over() {
-    let servers = Servers::new();
-    servers.mood(1, Mood::Dead);
-    servers.mood(2, Mood::Dead);
-    let client = servers.client();
+    let (servers, client) = Servers::with_client();
+    servers.moods(&[1, 2], Mood::Dead);
     let (id, bytes) = block(5000, 1);
     let put = tokio::spawn({
         let (client, bytes) = (client.clone(), bytes.clone());
-        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await }
+        async move { store(&client, id, bytes).await }
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!put.is_finished(), "one of three is no quorum");
@@ -315,27 +320,20 @@ async fn without_a_quorum_a_put_waits_until_there_is_one_or_the_time_is_over() {
     servers.mood(2, Mood::Dead);
     let (id, bytes) = block(5000, 2);
     let begun = Instant::now();
-    let failed = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
+    let failed = store(&client, id, bytes).await;
     assert!(matches!(failed, Err(ClientError::TimedOut { .. })), "{failed:?}");
     assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_full_disks_of_three_are_no_space() {
-    let servers = Servers::new();
+    let (servers, client) = Servers::with_client();
     servers.mood(1, Mood::Full);
-    let client = servers.client();
     let (id, bytes) = block(5000, 1);
-    assert_eq!(
-        client
-            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
-            .await
-            .map(|placed| placed.missed),
-        Ok(vec![DiskId(1)])
-    );
+    assert_eq!(missed(&client, id, bytes).await, Ok(vec![DiskId(1)]));
     servers.mood(3, Mood::Full);
     let (id, bytes) = block(5000, 2);
-    let full = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
+    let full = store(&client, id, bytes).await;
     assert!(matches!(full, Err(ClientError::NoSpace { .. })), "{full:?}");
     let (id, bytes) = block(5000, 2);
     let acknowledged = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Reserve).await;
@@ -349,7 +347,7 @@ async fn a_full_disk_and_a_dead_server_are_no_space_soon() {
     servers.mood(2, Mood::Dead);
     let (id, bytes) = block(5000, 1);
     let begun = Instant::now();
-    let full = servers.client().put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
+    let full = store(&servers.client(), id, bytes).await;
     assert!(matches!(full, Err(ClientError::NoSpace { .. })), "{full:?}");
     let took = begun.elapsed();
     assert!((1900..3500).contains(&took.as_millis()), "a server that is back soon costs no error: {took:?}");
@@ -358,18 +356,10 @@ async fn a_full_disk_and_a_dead_server_are_no_space_soon() {
 #[tokio::test(start_paused = true)]
 async fn a_moved_partition_is_found_in_the_next_table() {
     let servers = Servers::new();
-    servers.mood(1, Mood::NotOwner);
-    servers.mood(2, Mood::NotOwner);
+    servers.moods(&[1, 2], Mood::NotOwner);
     *servers.next_table.lock() = Some(table(2, [3, 4, 1]));
     let (id, bytes) = block(5000, 1);
-    assert_eq!(
-        servers
-            .client()
-            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
-            .await
-            .map(|placed| placed.missed),
-        Ok(vec![DiskId(1)])
-    );
+    assert_eq!(missed(&servers.client(), id, bytes).await, Ok(vec![DiskId(1)]));
     assert!(servers.blocks.lock().contains_key(&(4, id)));
 }
 
@@ -378,8 +368,7 @@ async fn after_a_refused_commit_a_newer_table_is_used() {
     let servers = Servers::new();
     *servers.next_table.lock() = Some(table(2, [3, 4, 1]));
     let (client, (id, bytes)) = (servers.client(), block(5000, 1));
-    let placed =
-        client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await.unwrap();
+    let placed = store(&client, id, bytes.clone()).await.unwrap();
     assert_eq!(placed.table, TableEpoch(1));
     let terms = PutTerms { newer_than: Some(placed.table), ..PutTerms::default() };
     let placed = client.put(RequestId::random(), id, bytes, terms, SpaceAllowance::Free).await.unwrap();
@@ -391,10 +380,7 @@ async fn after_a_refused_commit_a_newer_table_is_used() {
 async fn equal_data_is_not_sent_again() {
     let servers = Servers::new();
     let (id, bytes) = block(100_000, 1);
-    let put = |client: ChunkClient| {
-        let bytes = bytes.clone();
-        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap() }
-    };
+    let put = async |client: ChunkClient| store(&client, id, bytes.clone()).await.unwrap();
     put(servers.client()).await;
     assert_eq!(*servers.received.lock(), 300_000);
     servers.generations.lock().insert((2, id), Generation(3));
@@ -409,30 +395,25 @@ async fn equal_data_is_not_sent_again() {
 
 #[tokio::test(start_paused = true)]
 async fn behind_a_thin_link_a_block_is_sent_once() {
-    let servers = Servers::new();
-    let client = servers.client();
+    let (servers, client) = Servers::with_client();
     let put = async |seed| {
         let (id, bytes) = block(1 << 20, seed);
         let before = *servers.received.lock();
-        let placed = client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await;
+        let placed = store(&client, id, bytes).await;
         assert_eq!(placed.map(|placed| placed.missed), Ok(vec![]));
         assert!((1..=3).all(|port| servers.blocks.lock().contains_key(&(port, id))));
         (*servers.received.lock() - before) >> 20
     };
     assert_eq!(put(1).await, 3);
-    servers.is_thin.store(true, Ordering::Relaxed);
+    servers.set_round_trip(FAR);
     for seed in 10..20 {
         put(seed).await;
     }
     assert_eq!(put(2).await, 1);
-    for port in 1..=3 {
-        servers.mood(port, Mood::Old);
-    }
+    servers.moods(&[1, 2, 3], Mood::Old);
     assert_eq!(put(3).await, 3, "they pass nothing on");
-    for port in 1..=3 {
-        servers.mood(port, Mood::Well);
-    }
-    servers.is_thin.store(false, Ordering::Relaxed);
+    servers.moods(&[1, 2, 3], Mood::Well);
+    servers.set_round_trip(Duration::ZERO);
     assert_eq!(put(4).await, 3, "they are near");
 }
 
@@ -440,8 +421,7 @@ async fn behind_a_thin_link_a_block_is_sent_once() {
 async fn after_a_refused_commit_replicas_are_newer() {
     let servers = Servers::new();
     let (client, (id, bytes)) = (servers.client(), block(5000, 1));
-    let first =
-        client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await.unwrap();
+    let first = store(&client, id, bytes.clone()).await.unwrap();
     assert_eq!(first.generation, NEWEST);
     servers.generations.lock().remove(&(1, id));
     let terms = PutTerms { at_least: Generation(9), ..PutTerms::default() };
@@ -452,20 +432,15 @@ async fn after_a_refused_commit_replicas_are_newer() {
 
 #[tokio::test(start_paused = true)]
 async fn an_old_server_counts_as_new_as_was_known_before_the_put() {
-    let servers = Servers::new();
-    let client = servers.client();
+    let (servers, client) = Servers::with_client();
     let put = |seed| {
         let (client, (id, bytes)) = (client.clone(), block(5000, seed));
-        async move { client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap() }
+        async move { store(&client, id, bytes).await.unwrap() }
     };
-    for port in 1..=3 {
-        servers.mood(port, Mood::Old);
-    }
+    servers.moods(&[1, 2, 3], Mood::Old);
     let first = put(1).await;
     assert_eq!((first.missed, first.generation), (vec![], Generation(1)));
-    for port in [1, 3] {
-        servers.mood(port, Mood::Well);
-    }
+    servers.moods(&[1, 3], Mood::Well);
     put(2).await;
     assert_eq!(put(3).await.generation, NEWEST, "the other servers have told it");
 }
@@ -478,46 +453,36 @@ async fn during_a_move_both_rows_need_a_quorum() {
     *servers.table.lock() = Arc::new(moving);
     servers.mood(4, Mood::Dead);
     let (id, bytes) = block(5000, 1);
-    let failed =
-        servers.client().put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await;
+    let failed = store(&servers.client(), id, bytes.clone()).await;
     assert!(matches!(failed, Err(ClientError::TimedOut { .. })), "{failed:?}");
     servers.mood(4, Mood::Well);
-    assert_eq!(
-        servers
-            .client()
-            .put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free)
-            .await
-            .map(|placed| placed.missed),
-        Ok(Vec::new())
-    );
+    assert_eq!(missed(&servers.client(), id, bytes).await, Ok(Vec::new()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn small_blocks_share_requests() {
-    let servers = Servers::new();
-    let client = servers.client();
+    let (servers, client) = Servers::with_client();
     let puts: Vec<_> = (0..300_usize)
         .map(|n| {
             let client = client.clone();
             tokio::spawn(async move {
                 let (id, bytes) = block(100 + n, n as u8);
-                client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await
+                store(&client, id, bytes).await
             })
         })
         .collect();
     for put in puts {
         assert_eq!(put.await.unwrap().map(|placed| placed.missed), Ok(Vec::new()));
     }
-    let requests = servers.requests.lock().len();
+    let requests = servers.transport.sent().len();
     assert!(requests < 300, "{requests} requests for 300 blocks on three servers");
 }
 
 #[tokio::test(start_paused = true)]
 async fn wrong_and_missing_replicas_are_read_around_and_reported() {
-    let servers = Servers::new();
-    let client = servers.client();
+    let (servers, client) = Servers::with_client();
     let (id, bytes) = block(200_000, 9);
-    client.put(RequestId::random(), id, bytes.clone(), PutTerms::default(), SpaceAllowance::Free).await.unwrap();
+    store(&client, id, bytes.clone()).await.unwrap();
     servers.mood(1, Mood::Liar);
     servers.mood(2, Mood::Empty);
     for (offset, length) in [(0, 200_000), (20_000, 1), (199_999, 1), (16_384, 16_384)] {
@@ -539,32 +504,29 @@ async fn wrong_and_missing_replicas_are_read_around_and_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn a_block_of_another_length_than_its_extent_says_is_refused() {
-    let servers = Servers::new();
-    let client = servers.client();
+    let (_servers, client) = Servers::with_client();
     let (id, bytes) = block(50_000, 9);
-    client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap();
+    store(&client, id, bytes).await.unwrap();
     let failed = client.read(RequestId::random(), id, 60_000, 0, 60_000).await;
     assert!(failed.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_read_is_hedged_and_a_dead_server_is_remembered() {
-    let servers = Servers::new();
-    let client = servers.client();
+    let (servers, client) = Servers::with_client();
     let (id, bytes) = block(50_000, 3);
-    client.put(RequestId::random(), id, bytes, PutTerms::default(), SpaceAllowance::Free).await.unwrap();
+    store(&client, id, bytes).await.unwrap();
     servers.mood(1, Mood::Silent);
     let begun = Instant::now();
     for _ in 0..20 {
         client.read(RequestId::random(), id, 50_000, 100, 100).await.unwrap();
     }
     assert!(begun.elapsed() < Duration::from_millis(500), "20 reads took {:?}", begun.elapsed());
-    servers.mood(1, Mood::Dead);
-    servers.mood(2, Mood::Dead);
-    let asked = servers.requests.lock().len();
+    servers.moods(&[1, 2], Mood::Dead);
+    let asked = servers.transport.sent().len();
     for _ in 0..20 {
         client.read(RequestId::random(), id, 50_000, 100, 100).await.unwrap();
     }
-    let asked = servers.requests.lock().len() - asked;
+    let asked = servers.transport.sent().len() - asked;
     assert!(asked <= 24, "{asked} requests for 20 reads: the dead are asked again and again");
 }

@@ -6,12 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use cairn_client::cluster::{ClientError, ClientEvent, MetadataClient, MetadataClientSettings, NoCache};
-use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::fake::{self, FakeTransport, Outcome};
+use cairn_net::transport::{Call, TransportError};
 use cairn_proto::clock::{SystemClock, Timestamp};
-use cairn_proto::codec;
 use cairn_proto::ids::{
     CommitSequence, InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch,
 };
@@ -20,6 +18,7 @@ use cairn_proto::protocol::metadata::{
     SessionEvent, Statfs, wake_ticket,
 };
 use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -33,7 +32,6 @@ fn address(port: u16) -> SocketAddr {
 }
 
 /// Three servers with one replicated state, and a network that loses answers.
-#[derive(Default)]
 struct Group {
     state: Mutex<State>,
 }
@@ -119,16 +117,18 @@ impl State {
     }
 }
 
-#[async_trait]
-impl Transport for Group {
-    async fn call(&self, to: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+impl Group {
+    fn of(state: State) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::new(state) })
+    }
+
+    async fn call(self: Arc<Self>, to: SocketAddr, call: Call) -> Outcome {
         tokio::task::yield_now().await;
-        let message: MetadataRequest = codec::decode(&call.header).unwrap();
+        let message: MetadataRequest = fake::message(&call);
         if matches!(message, MetadataRequest::PollEvents { .. }) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let refused = |error| TransportError::Refused { address: to, error };
-        let lost = || TransportError::NoAnswer { address: to, reason: "lost".into() };
         let mut state = self.state.lock();
         if state.leader != Some(to.port()) {
             let leader = state.leader.map(address);
@@ -140,12 +140,13 @@ impl Transport for Group {
         if state.lose_every > 0 && calls.is_multiple_of(state.lose_every) {
             // The next leader may be another one.
             state.leader = Some(calls as u16 % 3 + 1);
-            return Err(lost());
+            return Err(fake::no_answer(to));
         }
-        Ok(Answer { header: Bytes::from(codec::encode(&reply).unwrap()), payload: Vec::new() })
+        fake::outcome(to, Ok(reply))
     }
 }
 
+#[boxed]
 async fn client_and_events(
     group: &Arc<Group>,
     call_timeout: Duration,
@@ -156,7 +157,9 @@ async fn client_and_events(
         ..MetadataClientSettings::new(vec![address(1), address(2), address(3)], "test".into())
     };
     let (events, received) = mpsc::unbounded_channel();
-    let client = MetadataClient::open(group.clone(), settings, Arc::new(SystemClock), events).await.expect("a session");
+    let group = group.clone();
+    let transport = FakeTransport::new(move |to, call| group.clone().call(to, call));
+    let client = MetadataClient::open(transport, settings, Arc::new(SystemClock), events).await.expect("a session");
     (client, received)
 }
 
@@ -166,14 +169,21 @@ async fn client(group: &Arc<Group>, call_timeout: Duration) -> MetadataClient {
     client
 }
 
+async fn until(what: &str, is_so: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < Duration::from_secs(5), "waited in vain until {what}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
 fn open(inode: u64) -> Mutation {
     Mutation::Open { inode: InodeId(inode), mode: OpenMode::Read, exclusive_lease: false }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_answers_and_new_leaders_change_nothing_twice() {
-    let group = Arc::new(Group::default());
-    group.state.lock().leader = Some(3);
+    let group = Group::of(State { leader: Some(3), ..State::default() });
     let client = client(&group, Duration::from_secs(60)).await;
     group.state.lock().lose_every = 4;
     let tasks: Vec<_> = (1..=60)
@@ -199,8 +209,7 @@ async fn lost_answers_and_new_leaders_change_nothing_twice() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_calls_end_in_time_and_the_change_is_settled_later() {
-    let group = Arc::new(Group::default());
-    group.state.lock().leader = Some(1);
+    let group = Group::of(State { leader: Some(1), ..State::default() });
     let client = client(&group, Duration::from_millis(400)).await;
     group.state.lock().leader = None;
     let begun = Instant::now();
@@ -210,11 +219,7 @@ async fn without_a_quorum_calls_end_in_time_and_the_change_is_settled_later() {
     assert!(matches!(change, Err(ClientError::TimedOut { .. })), "{change:?}");
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     group.state.lock().leader = Some(2);
-    let begun = Instant::now();
-    while group.state.lock().applied.is_empty() {
-        assert!(begun.elapsed() < Duration::from_secs(5), "the change is given up, its slot is lost");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the change is applied", || !group.state.lock().applied.is_empty()).await;
     for inode in 2..10 {
         client.mutate(RequestId::random(), open(inode), Arc::new(NoCache)).await.expect("the slots go on");
     }
@@ -223,23 +228,17 @@ async fn without_a_quorum_calls_end_in_time_and_the_change_is_settled_later() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_goes_on_when_its_caller_does_not_wait() {
-    let group = Arc::new(Group::default());
-    group.state.lock().leader = Some(1);
+    let group = Group::of(State { leader: Some(1), ..State::default() });
     let client = client(&group, Duration::from_secs(5)).await;
     for inode in 1..20 {
         drop(client.submit(RequestId::random(), open(inode), Arc::new(NoCache)));
     }
-    let begun = Instant::now();
-    while group.state.lock().applied.len() < 19 {
-        assert!(begun.elapsed() < Duration::from_secs(5), "dropped changes are lost");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("the dropped changes are applied", || group.state.lock().applied.len() >= 19).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fenced_session_is_dead() {
-    let group = Arc::new(Group::default());
-    group.state.lock().leader = Some(1);
+    let group = Group::of(State { leader: Some(1), ..State::default() });
     let client = client(&group, Duration::from_secs(5)).await;
     group.state.lock().fenced = true;
     let fenced = |result: &Result<_, ClientError>| matches!(result, Err(ClientError::SessionFenced { .. }));
@@ -252,17 +251,11 @@ async fn a_fenced_session_is_dead() {
 
 #[tokio::test(start_paused = true)]
 async fn leases_of_a_leader_count_after_the_check_in_and_end_with_the_next_leader() {
-    let group = Arc::new(Group::default());
-    group.state.lock().leader = Some(1);
+    let group = Group::of(State { leader: Some(1), ..State::default() });
     group.state.lock().generation = LeaseGeneration(5);
     let (client, mut events) = client_and_events(&group, Duration::from_secs(5)).await;
-    let wait_until_valid = async |valid: bool| {
-        let begun = Instant::now();
-        while client.leases().read().shared_valid() != valid {
-            assert!(begun.elapsed() < Duration::from_secs(5));
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
+    let wait_until_valid =
+        async |valid| until("the validity changes", || client.leases().read().shared_valid() == valid).await;
     assert_eq!(events.recv().await, Some(ClientEvent::NewGeneration(LeaseGeneration(5))));
     assert!(!client.leases().read().shared_valid());
     client.leases().adopt(LeaseGeneration(5));
@@ -288,8 +281,7 @@ async fn leases_of_a_leader_count_after_the_check_in_and_end_with_the_next_leade
 
 #[tokio::test(start_paused = true)]
 async fn changes_that_wait_for_another_client_hold_no_slot_and_happen_once() {
-    let group = Arc::new(Group::default());
-    *group.state.lock() = State { leader: Some(1), is_busy: true, ..State::default() };
+    let group = Group::of(State { leader: Some(1), is_busy: true, ..State::default() });
     let client = client(&group, Duration::from_secs(5)).await;
     let inodes = LEASED + 1..LEASED + 10;
     let waiting = Vec::from_iter(inodes.clone().map(|n| client.submit(RequestId(n), open(n), Arc::new(NoCache))));
@@ -306,8 +298,7 @@ async fn changes_that_wait_for_another_client_hold_no_slot_and_happen_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_change_that_an_earlier_attempt_applies_after_busy_is_not_sent_with_a_new_number() {
-    let group = Arc::new(Group::default());
-    *group.state.lock() = State { leader: Some(1), is_busy: true, has_late_attempts: true, ..State::default() };
+    let group = Group::of(State { leader: Some(1), is_busy: true, has_late_attempts: true, ..State::default() });
     let client = client(&group, Duration::from_secs(5)).await;
     let changed = client.mutate(RequestId::random(), open(LEASED + 1), Arc::new(NoCache)).await.unwrap();
     assert_eq!((changed.result, &group.state.lock().applied[..]), (Ok(MutationResult::Done), &[LEASED + 1][..]));
@@ -315,8 +306,7 @@ async fn a_change_that_an_earlier_attempt_applies_after_busy_is_not_sent_with_a_
 
 #[tokio::test(start_paused = true)]
 async fn a_query_that_waits_for_another_client_is_woken_or_times_out() {
-    let group = Arc::new(Group::default());
-    *group.state.lock() = State { leader: Some(1), is_busy: true, ..State::default() };
+    let group = Group::of(State { leader: Some(1), is_busy: true, ..State::default() });
     let client = client(&group, Duration::from_secs(5)).await;
     let begun = Instant::now();
     let read = client.query(RequestId(1), Query::Statfs, false).await;

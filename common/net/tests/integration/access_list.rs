@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use cairn_net::identity::{ACCESS_FILE, AccessList, Closed, Identity, NotAdmitted, ShownCertificate};
 use cairn_net::membership::follow_access_list;
+use cairn_net::transport::fake::{self, FakeTransport, Outcome};
 use cairn_net::transport::quic::{QuicServer, QuicTransport};
-use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::clock::Timestamp;
-use cairn_proto::codec;
 use cairn_proto::protocol::access_list::{AccessEntry, KeyRecord, RecordPolicy};
 use cairn_proto::protocol::chunk_control::ChunkControlReply;
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
@@ -20,7 +19,7 @@ use cairn_proto::protocol::revocation::Revocation;
 use cairn_proto::protocol::{Role, Service, ServiceError, WireVersion};
 use parking_lot::Mutex;
 
-use crate::support::{Cluster, Echo, call, eventually, local, tuning};
+use crate::support::{Cluster, Echo, assert_reason, call, eventually, local, tuning};
 
 fn shown(identity: &Identity) -> ShownCertificate {
     identity.known().own().unwrap()
@@ -58,7 +57,7 @@ async fn a_revoked_server_gets_no_further_request() {
     tokio::task::yield_now().await;
     for _ in 0..8 {
         let error = ask().await.expect_err("it is revoked");
-        assert!(matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("revoked")), "{error}");
+        assert_reason!(error, Unreachable, "revoked");
     }
     assert_eq!(echo.started.load(Ordering::SeqCst), 8);
 }
@@ -100,17 +99,20 @@ struct Servers(Mutex<HashMap<SocketAddr, Server>>);
 
 const PAGE: usize = 2;
 
-#[async_trait]
-impl Transport for Servers {
-    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
+impl Servers {
+    fn transport(self: Arc<Self>) -> Arc<FakeTransport> {
+        FakeTransport::new(move |address, call| self.clone().call(address, call))
+    }
+
+    async fn call(self: Arc<Self>, address: SocketAddr, call: Call) -> Outcome {
         let server = self.0.lock().get(&address).cloned();
         let (list, is_leader) = match server {
-            None => return Err(TransportError::Unreachable { address, reason: "it is down".into() }),
+            None => return Err(fake::unreachable(address)),
             Some(Server::Old(_)) if call.version > WireVersion::V2 => {
                 return Err(TransportError::TooOld { address, speaks: WireVersion::V2, needs: call.version });
             }
             Some(Server::Old(revoked)) => {
-                return Ok(Answer::message(&ChunkControlReply::Revocations { count: 1, revoked }).unwrap());
+                return fake::outcome(address, Ok(ChunkControlReply::Revocations { count: 1, revoked }));
             }
             Some(Server::Follower(list)) => (list, false),
             Some(Server::Leader(lists)) => {
@@ -118,7 +120,7 @@ impl Transport for Servers {
                 (lists[0].clone(), true)
             }
         };
-        let Ok(JoiningRequest::AccessList { known, from, wait_ms }) = codec::decode(&call.header) else { panic!() };
+        let JoiningRequest::AccessList { known, from, wait_ms } = fake::message(&call) else { panic!() };
         let page = if list.version() != known {
             Some(list.page(from as usize, PAGE, is_leader))
         } else if is_leader {
@@ -127,7 +129,7 @@ impl Transport for Servers {
         } else {
             return Err(TransportError::Refused { address, error: ServiceError::NotLeader { leader: None } });
         };
-        Ok(Answer::message(&JoiningReply::AccessList(page)).unwrap())
+        fake::outcome(address, Ok(JoiningReply::AccessList(page)))
     }
 }
 
@@ -140,7 +142,7 @@ async fn a_chunk_server_follows_the_newest_list() {
     let cluster = Cluster::new();
     let (chunk, mount) = (cluster.identity(Role::Chunk, "c"), shown(&cluster.identity(Role::Mount, "m")));
     let servers = Arc::new(Servers::default());
-    follow_access_list(&chunk, servers.clone(), || vec![local(1), local(2)], None);
+    follow_access_list(&chunk, servers.clone().transport(), || vec![local(1), local(2)], None);
     let in_force_with = async |server: Server| {
         servers.0.lock().insert(local(2), server);
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -174,12 +176,12 @@ async fn a_server_that_restarts_still_refuses_what_it_refused() {
     let cluster = Cluster::new();
     let (stolen, file) = (cluster.identity(Role::Metadata, "stolen"), cluster.folder.path().join(ACCESS_FILE));
     let leader = Server::Leader(vec![list(1, vec![record(&stolen, true)])]);
-    let servers = Arc::new(Servers(Mutex::new(HashMap::from([(local(1), leader)]))));
+    let servers = Arc::new(Servers(Mutex::new(HashMap::from([(local(1), leader)])))).transport();
     let first = follow_access_list(&cluster.identity(Role::Chunk, "c"), servers, || vec![local(1)], Some(file.clone()));
     eventually("the list is stored", || file.exists()).await;
     first.abort();
 
     let restarted = cluster.identity(Role::Chunk, "c");
-    follow_access_list(&restarted, Arc::new(Servers::default()), || vec![local(1)], Some(file));
+    follow_access_list(&restarted, FakeTransport::unreachable(), || vec![local(1)], Some(file));
     assert_eq!(restarted.gate().admit(&shown(&stolen)).await, Err(Closed::Refused(NotAdmitted::Revoked)));
 }

@@ -10,7 +10,7 @@ use cairn_proto::protocol::{Role, Service};
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use crate::support::{Cluster, Echo, call, eventually, local};
+use crate::support::{call, echoing, eventually, local};
 
 const DELAY: Duration = Duration::from_millis(200);
 
@@ -43,8 +43,7 @@ async fn relay(server: SocketAddr, is_slow: Arc<AtomicBool>) -> SocketAddr {
 /// QUIC's estimate is a moving average, which stays high if most round trips are delayed by load.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_fast_request_shows_that_a_server_is_near() {
-    let cluster = Cluster::new();
-    let server = cluster.serve(Role::Metadata, Arc::new(Echo::default()));
+    let (cluster, _, server) = echoing(Role::Metadata);
     let is_slow = Arc::new(AtomicBool::new(true));
     let address = relay(server.local_address(), is_slow.clone()).await;
     let transport = cluster.transport(Role::Mount);

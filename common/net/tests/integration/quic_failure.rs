@@ -15,10 +15,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::addresses::own_address;
-use crate::support::{Cluster, Echo, LIMIT, call, eventually, local, tuning};
+use crate::support::{Cluster, Echo, LIMIT, assert_reason, call, echoing, eventually, local, tuning};
 use cairn_net::identity::Identity;
 use cairn_net::transport::quic::{QuicServer, QuicTransport, Tuning};
-use cairn_net::transport::{Call, Transport, TransportError};
+use cairn_net::transport::{Call, Transport};
 use cairn_proto::protocol::{Role, Service};
 use cairn_runtime::config::IdentityFiles;
 use tokio::time::Instant;
@@ -111,10 +111,7 @@ async fn where_nobody_listens_calls_fail_at_once() {
     let free = own_address();
     for _ in 0..20 {
         let error = transport.call(free, call(Service::Metadata, "", vec![])).await.unwrap_err();
-        assert!(
-            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nothing is listening")),
-            "{error}"
-        );
+        assert_reason!(error, Unreachable, "nothing is listening");
     }
 }
 
@@ -134,10 +131,7 @@ async fn a_silent_address_fails_within_the_connect_timeout_and_then_at_once() {
         .collect();
     for call in calls {
         let error = call.await.unwrap().unwrap_err();
-        assert!(
-            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("handshake")),
-            "{error}"
-        );
+        assert_reason!(error, Unreachable, "handshake");
     }
     assert!(started.elapsed() < Duration::from_millis(1500), "one attempt was shared: {:?}", started.elapsed());
     let again = Instant::now();
@@ -160,17 +154,11 @@ async fn a_killed_server_fails_fast_and_a_restarted_one_serves_at_once() {
     server.kill();
     // The closed port gives it away, not its silence.
     let error = waiting.await.unwrap_err();
-    assert!(
-        matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("nothing is listening")),
-        "{error}"
-    );
+    assert_reason!(error, NoAnswer, "nothing is listening");
 
     for _ in 0..50 {
         let error = transport.call(address, call(Service::Metadata, "", vec![])).await.unwrap_err();
-        assert!(
-            matches!(&error, TransportError::Unreachable { reason, .. } if reason.contains("nothing is listening")),
-            "{error}"
-        );
+        assert_reason!(error, Unreachable, "nothing is listening");
         // The calls span several back-off periods.
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -211,7 +199,7 @@ async fn a_stopped_server_is_noticed_by_its_silence() {
     let stopped = Instant::now();
     let long = Call { timeout: 4 * LIMIT, ..call(Service::Metadata, "two", vec![]) };
     let error = transport.call(server.1, long).await.unwrap_err();
-    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("unresponsive")), "{error}");
+    assert_reason!(error, NoAnswer, "unresponsive");
     assert!(stopped.elapsed() < tuning().idle_timeout + Duration::from_secs(2), "{:?}", stopped.elapsed());
     tokio::time::resume();
     server.signal(rustix::process::Signal::CONT);
@@ -221,8 +209,7 @@ async fn a_stopped_server_is_noticed_by_its_silence() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_is_closed_as_unused_only_when_no_request_is_in_progress() {
     const UNUSED: Duration = Duration::from_secs(1);
-    let (cluster, echo) = (Cluster::new(), Arc::new(Echo::default()));
-    let server = cluster.serve(Role::Metadata, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Metadata);
     let tuning = Tuning { unused_timeout: UNUSED, ..tuning() };
     let transport = QuicTransport::with_tuning(&cluster.identity(Role::Mount, "client"), tuning).unwrap();
     let slow_response = async {

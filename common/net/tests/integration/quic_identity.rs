@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{Cluster, Echo, call, eventually, local, tuning};
+use crate::support::{Cluster, Echo, call, echoing, eventually, local, tuning};
 use async_trait::async_trait;
 use cairn_net::identity::{
     AccessList, ClusterAuthority, Identity, IdentityError, MemberKey, Validity, client_config_without_certificate,
@@ -66,9 +66,7 @@ fn identity_reason(result: Result<cairn_net::transport::Answer, TransportError>)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_of_another_cluster_is_not_talked_to() {
-    let (ours, theirs) = (Cluster::new(), Cluster::new());
-    let echo = Arc::new(Echo::default());
-    let server = theirs.serve(Role::Metadata, echo.clone());
+    let (ours, (_theirs, echo, server)) = (Cluster::new(), echoing(Role::Metadata));
     let transport = ours.transport(Role::Mount);
     let reason = identity_reason(transport.call(server.local_address(), call(Service::Metadata, "", vec![])).await);
     assert!(reason.contains("another cluster") && reason.contains("[identity]"), "{reason}");
@@ -78,12 +76,10 @@ async fn a_server_of_another_cluster_is_not_talked_to() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_of_another_cluster_is_refused_and_both_sides_say_why() {
     let log = Log::capture();
-    let (ours, theirs) = (Cluster::new(), Cluster::new());
-    let echo = Arc::new(Echo::default());
-    let server = ours.serve(Role::Metadata, echo.clone());
+    let ((ours, echo, server), theirs) = (echoing(Role::Metadata), Cluster::new());
     // It trusts our authority, as an attacker would, but its certificate is of another one that
     // claims to be of our cluster.
-    let forged = cairn_net::identity::ClusterAuthority::generate(ours.authority.cluster()).unwrap();
+    let forged = ClusterAuthority::generate(ours.authority.cluster()).unwrap();
     for (authority, name) in [(&theirs.authority, "foreign"), (&forged, "forged")] {
         let files = authority.issue_into(theirs.folder.path(), Role::Mount, name).unwrap();
         std::fs::write(&files.ca, ours.authority.certificate_pem()).unwrap();
@@ -108,9 +104,7 @@ async fn a_client_of_another_cluster_is_refused_and_both_sides_say_why() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_without_certificate_is_refused() {
     let log = Log::capture();
-    let cluster = Cluster::new();
-    let echo = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Metadata, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Metadata);
     let ca = CertificateDer::from_pem_slice(cluster.authority.certificate_pem().as_bytes()).unwrap();
     let tls = client_config_without_certificate(&ca).unwrap();
     let transport = QuicTransport::with_tls(cluster.authority.cluster(), tls, tuning()).unwrap();
@@ -125,9 +119,7 @@ async fn a_client_without_certificate_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_role_may_only_what_it_may() {
     let log = Log::capture();
-    let cluster = Cluster::new();
-    let echo = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Metadata, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Metadata);
     let transport = cluster.transport(Role::Mount);
     for service in [Service::Raft, Service::ChunkControl, Service::Admin] {
         // With data, which the server does not read.
@@ -161,9 +153,7 @@ async fn a_server_of_another_role_is_not_talked_to() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expired_certificate_is_refused() {
     let log = Log::capture();
-    let cluster = Cluster::new();
-    let echo = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Metadata, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Metadata);
     let files = cluster.authority.issue_into(cluster.folder.path(), Role::Mount, "old").unwrap();
     let validity = Validity { from_s: -7200, until_s: -3600 };
     let expired = cluster.authority.issue_for(Role::Mount, "old", validity).unwrap();
@@ -206,12 +196,11 @@ fn files_that_do_not_fit_are_refused_with_their_names() {
 
 #[test]
 fn an_authority_is_written_loaded_and_issues_again() {
-    use std::os::unix::fs::PermissionsExt;
     let cluster = Cluster::new();
     let (certificate, key) = (cluster.folder.path().join("ca.pem"), cluster.folder.path().join("ca.key"));
     cluster.authority.write(&certificate, &key).unwrap();
     assert_eq!(std::fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
-    let loaded = cairn_net::identity::ClusterAuthority::load(&certificate, &key).unwrap();
+    let loaded = ClusterAuthority::load(&certificate, &key).unwrap();
     assert_eq!(loaded.cluster(), cluster.authority.cluster());
     let files = loaded.issue_into(cluster.folder.path(), Role::Admin, "root").unwrap();
     let identity = Identity::load(&files).unwrap();
@@ -222,11 +211,11 @@ fn an_authority_is_written_loaded_and_issues_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_authority_of_the_cluster_is_trusted() {
     let cluster = Cluster::new();
-    let next = cairn_net::identity::ClusterAuthority::generate(cluster.authority.cluster()).unwrap();
+    let next = ClusterAuthority::generate(cluster.authority.cluster()).unwrap();
     let foreign = Cluster::new();
     let both =
         [foreign.authority.certificate_pem(), cluster.authority.certificate_pem(), next.certificate_pem()].concat();
-    let member = |authority: &cairn_net::identity::ClusterAuthority, role, name: &str| {
+    let member = |authority: &ClusterAuthority, role, name: &str| {
         let files = authority.issue_into(&cluster.folder.path().join(name), role, name).unwrap();
         std::fs::write(&files.ca, &both).unwrap();
         Identity::load(&files).unwrap()
@@ -257,12 +246,12 @@ async fn every_authority_of_the_cluster_is_trusted() {
 #[test]
 fn an_authority_is_found_by_its_key_among_others() {
     let cluster = Cluster::new();
-    let next = cairn_net::identity::ClusterAuthority::generate(cluster.authority.cluster()).unwrap();
+    let next = ClusterAuthority::generate(cluster.authority.cluster()).unwrap();
     let (certificate, key) = (cluster.folder.path().join("ca.pem"), cluster.folder.path().join("ca.key"));
     next.write(&certificate, &key).unwrap();
     let both = [cluster.authority.certificate_pem(), next.certificate_pem()].concat();
     std::fs::write(&certificate, &both).unwrap();
-    let loaded = cairn_net::identity::ClusterAuthority::load(&certificate, &key).unwrap();
+    let loaded = ClusterAuthority::load(&certificate, &key).unwrap();
     let files = loaded.issue_into(&cluster.folder.path().join("member"), Role::Admin, "root").unwrap();
     assert_eq!(std::fs::read_to_string(&files.ca).unwrap(), both, "a new member trusts both");
     // Signed by the one whose key it is: without the other, it is still the authority.
@@ -270,7 +259,7 @@ fn an_authority_is_found_by_its_key_among_others() {
     let identity = Identity::load(&files).unwrap();
     assert!(identity.ends().authority().is_some(), "its authority is known");
     std::fs::write(&certificate, cluster.authority.certificate_pem()).unwrap();
-    let error = cairn_net::identity::ClusterAuthority::load(&certificate, &key).err().unwrap().to_string();
+    let error = ClusterAuthority::load(&certificate, &key).err().unwrap().to_string();
     assert!(error.contains("ca.pem") && error.contains("ca.key"), "{error}");
 }
 
@@ -353,7 +342,7 @@ async fn members_of_a_delegated_authority_are_members() {
     let cluster = Cluster::new();
     let [certificate, key] = ["joining.pem", "joining.key"].map(|name| cluster.folder.path().join(name));
     cluster.authority.delegate().unwrap().write(&certificate, &key).unwrap();
-    let joining = cairn_net::identity::ClusterAuthority::load(&certificate, &key).unwrap();
+    let joining = ClusterAuthority::load(&certificate, &key).unwrap();
     // A server and a mount, each with a key that it has made itself.
     let identity = |role, name: &str| {
         // For `ca.pem`, and as the place of the files.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::{Cluster, Echo, LIMIT, call, eventually};
+use crate::support::{LIMIT, assert_reason, call, echoing, eventually};
 use bytes::Bytes;
 use cairn_net::transport::{Call, Transport, TransportError};
 use cairn_proto::limits::{MAX_HEADER_BYTES, MAX_PAYLOAD_BYTES};
@@ -18,8 +18,7 @@ fn pattern(bytes: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn payloads_of_every_size_come_back() {
-    let cluster = Cluster::new();
-    let server = cluster.serve(Role::Chunk, Arc::new(Echo::default()));
+    let (cluster, _, server) = echoing(Role::Chunk);
     let transport = cluster.transport(Role::Mount);
     for bytes in [0, 1, 23, 24, 1199, 1200, 6500, 65_536, 1 << 20, (4 << 20) + 1, 8 << 20, MAX_PAYLOAD_BYTES] {
         let data = Bytes::from(pattern(bytes));
@@ -35,9 +34,7 @@ async fn payloads_of_every_size_come_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_requests_at_once() {
-    let cluster = Cluster::new();
-    let echo = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Metadata, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Metadata);
     let transport = Arc::new(cluster.transport(Role::Mount));
     let tasks: Vec<_> = (0..1000)
         .map(|i| {
@@ -58,8 +55,7 @@ async fn a_thousand_requests_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_and_panics_are_answers() {
-    let cluster = Cluster::new();
-    let server = cluster.serve(Role::Chunk, Arc::new(Echo::default()));
+    let (cluster, _, server) = echoing(Role::Chunk);
     let transport = cluster.transport(Role::Mount);
     let address = server.local_address();
     let failed = transport.call(address, call(Service::Chunk, "fail", vec![])).await.unwrap_err();
@@ -74,25 +70,21 @@ async fn errors_and_panics_are_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_too_large_is_not_sent() {
-    let cluster = Cluster::new();
-    let echo = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Chunk, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Chunk);
     let transport = cluster.transport(Role::Mount);
     let payload = Bytes::from(vec![0; MAX_PAYLOAD_BYTES + 1]);
     let error = transport.call(server.local_address(), call(Service::Chunk, "", vec![payload])).await.unwrap_err();
-    assert!(matches!(&error, TransportError::Invalid { reason, .. } if reason.contains("payload")), "{error}");
+    assert_reason!(error, Invalid, "payload");
     let mut large = call(Service::Chunk, "", vec![]);
     large.header = vec![0; MAX_HEADER_BYTES + 1].into();
     let error = transport.call(server.local_address(), large).await.unwrap_err();
-    assert!(matches!(&error, TransportError::Invalid { reason, .. } if reason.contains("message")), "{error}");
+    assert_reason!(error, Invalid, "message");
     assert_eq!(echo.started.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
 async fn a_caller_waits_no_longer_than_it_said_and_the_handler_ends_all_the_same() {
-    let cluster = Cluster::new();
-    let echo = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Metadata, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Metadata);
     let transport = cluster.transport(Role::Mount);
     let counted = |counter: &AtomicUsize, count| counter.load(Ordering::SeqCst) == count;
     let (started, timeout) = (Instant::now(), Duration::from_secs(30));
@@ -102,7 +94,7 @@ async fn a_caller_waits_no_longer_than_it_said_and_the_handler_ends_all_the_same
         tokio::time::pause();
     });
     let error = result.unwrap_err();
-    assert!(matches!(&error, TransportError::NoAnswer { reason, .. } if reason.contains("30000 ms")), "{error}");
+    assert_reason!(error, NoAnswer, "30000 ms");
     assert!(started.elapsed() < timeout + Duration::from_millis(400), "{:?}", started.elapsed());
     tokio::time::sleep(Duration::from_millis(500)).await;
     tokio::time::resume();
@@ -123,9 +115,7 @@ async fn a_caller_waits_no_longer_than_it_said_and_the_handler_ends_all_the_same
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_lets_requests_end_and_refuses_new_ones_untouched() {
-    let cluster = Cluster::new();
-    let echo = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Metadata, echo.clone());
+    let (cluster, echo, server) = echoing(Role::Metadata);
     let transport = Arc::new(cluster.transport(Role::Mount));
     let address = server.local_address();
     let slow = {

@@ -1,10 +1,9 @@
 //! Wire versions: two programs speak the newest that both know, and a message that the other is too old for
 //! never leaves.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::support::{Cluster, Echo, call, tuning};
+use crate::support::{call, echoing, tuning};
 use cairn_net::identity::client_config;
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{Transport, TransportError};
@@ -12,9 +11,7 @@ use cairn_proto::protocol::{Role, Service, WireVersion};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_the_peer_is_too_old_for_is_not_sent() {
-    let cluster = Cluster::new();
-    let handler = Arc::new(Echo::default());
-    let server = cluster.serve(Role::Metadata, handler.clone());
+    let (cluster, handler, server) = echoing(Role::Metadata);
     let mut new = call(Service::Metadata, "new", vec![]);
     new.version = WireVersion::V2;
     cluster.transport(Role::Mount).call(server.local_address(), new.clone()).await.expect("both speak cairn/2");

@@ -1,9 +1,7 @@
 //! The metrics endpoint inside a running program: requests over QUIC show up in what Prometheus
 //! fetches over HTTP, with help and labels.
 
-use std::sync::Arc;
-
-use crate::support::{Cluster, Echo, LIMIT, call, local};
+use crate::support::{LIMIT, call, echoing, local};
 use cairn_net::transport::Transport;
 use cairn_proto::protocol::{Role, Service};
 use cairn_runtime::telemetry;
@@ -13,8 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 async fn requests_are_counted_and_served() {
     telemetry::init("cairn-test", "test1");
     telemetry::init("cairn-test", "again, which changes nothing");
-    let cluster = Cluster::new();
-    let server = cluster.serve(Role::Chunk, Arc::new(Echo::default()));
+    let (cluster, _, server) = echoing(Role::Chunk);
     let transport = cluster.transport(Role::Mount);
     for word in ["one", "two", "fail"] {
         let _ = transport.call(server.local_address(), call(Service::Chunk, word, vec![])).await;

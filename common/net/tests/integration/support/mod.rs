@@ -51,6 +51,22 @@ impl Cluster {
     }
 }
 
+/// Starts a cluster with an [`Echo`] server of this role.
+pub(crate) fn echoing(role: Role) -> (Cluster, Arc<Echo>, QuicServerHandle) {
+    let (cluster, echo) = (Cluster::new(), Arc::new(Echo::default()));
+    let server = cluster.serve(role, echo.clone());
+    (cluster, echo, server)
+}
+
+/// Checks that a call has failed with an error of this kind, whose reason contains these words.
+macro_rules! assert_reason {
+    ($error:expr, $kind:ident, $words:literal) => {
+        let cairn_net::transport::TransportError::$kind { reason, .. } = &$error else { panic!("{}", $error) };
+        assert!(reason.contains($words), "{}", $error);
+    };
+}
+pub(crate) use assert_reason;
+
 pub(crate) fn local(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }

@@ -20,6 +20,8 @@ pub mod file_disk;
 mod free_space;
 pub mod health;
 pub mod health_reports;
+#[cfg(feature = "in-memory")]
+pub mod in_memory;
 pub mod index;
 pub mod index_database;
 mod index_directory;

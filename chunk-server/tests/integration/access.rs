@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_net::identity::{AccessList, Gate};
 use cairn_net::short_circuit::LocalBlocks;
+use cairn_net::transport::fake::{self, FakeTransport, Outcome};
 use cairn_net::transport::local::LocalTransport;
 use cairn_net::transport::quic::QuicTransport;
-use cairn_net::transport::{AdmittedServer, Answer, Call, Transport, TransportError, request};
+use cairn_net::transport::{Call, Transport, TransportError, request};
 use cairn_proto::codec;
 use cairn_proto::ids::{Generation, InodeId, PartitionId, PoolId, RequestId, TableEpoch};
 use cairn_proto::protocol::access::Grant;
@@ -78,8 +78,7 @@ fn is_forbidden<T>(answer: &Result<T, TransportError>) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_role_and_grant_may_send_only_its_own_requests() {
     const WRITER: &str = "get put put-newer fetch has held attach";
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     install(&server.gate, [grants(), vec![AccessEntry::ChunkServer("registered".into())]].concat());
     let peers = [
         (Role::Mount, "all", WRITER),
@@ -109,28 +108,23 @@ async fn each_role_and_grant_may_send_only_its_own_requests() {
     server.server.stop().await;
 }
 
-/// Records what a client sends over the network.
+/// What a client has sent over the network.
+#[derive(Default)]
 struct Recorded {
-    network: Arc<QuicTransport>,
     /// The server's responses to attachments.
     attached: Mutex<Vec<bool>>,
     other_requests: Mutex<usize>,
 }
 
-#[async_trait]
-impl Transport for Recorded {
-    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-        let is_attachment = matches!(codec::decode(&call.header), Ok(ChunkRequest::AttachLocal(_)));
+impl Recorded {
+    async fn call(self: Arc<Self>, network: Arc<dyn Transport>, address: SocketAddr, call: Call) -> Outcome {
+        let is_attachment = matches!(fake::message(&call), ChunkRequest::AttachLocal(_));
         *self.other_requests.lock() += usize::from(!is_attachment);
-        let answer = self.network.call(address, call).await?;
+        let answer = network.call(address, call).await?;
         if let Ok(ChunkReply::Attached(is_attached)) = codec::decode(&answer.header) {
             self.attached.lock().push(is_attached);
         }
         Ok(answer)
-    }
-
-    fn admitted(&self, server: SocketAddr) -> Option<AdmittedServer> {
-        self.network.admitted(server)
     }
 }
 
@@ -149,9 +143,11 @@ impl<'a> LocalMount<'a> {
     async fn connect(network: &Arc<QuicTransport>, server: &'a Running, data: &'a Bytes) -> (Self, [bool; 2]) {
         let began = Instant::now();
         loop {
-            let (attached, other_requests) = Default::default();
-            let recorded = Arc::new(Recorded { network: network.clone(), attached, other_requests });
-            let (requests, files) = (LocalTransport::new(recorded.clone()), LocalBlocks::start(recorded.clone()));
+            let recorded = Arc::<Recorded>::default();
+            let record = recorded.clone();
+            let network =
+                FakeTransport::wrapping(network.clone(), move |inner, to, call| record.clone().call(inner, to, call));
+            let (requests, files) = (LocalTransport::new(network.clone()), LocalBlocks::start(network));
             let mount = Self { server, data, recorded, requests, files };
             let used = [mount.puts_locally().await, mount.gets_a_file().await];
             if *mount.recorded.attached.lock() == used {

@@ -32,8 +32,7 @@ async fn collect(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_deleted_for_the_leader_that_knows_this_start_of_the_server() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let (old, new) = (bytes(300_000, 1), bytes(300_000, 2));
     cluster.put(&server, 0, std::slice::from_ref(&old)).await;
     let deletes = |condemned, data| {
@@ -71,8 +70,7 @@ async fn replicas_are_deleted_for_the_leader_that_knows_this_start_of_the_server
 /// Replicas of a future generation would be spared by every delete.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_leader_introduces_generations() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let (old, new, table) = (bytes(100, 1), bytes(100, 2), TableEpoch(0));
     cluster.put(&server, 0, std::slice::from_ref(&old)).await;
     let (run, _) = collect(&cluster, &server, 0, 4, Vec::new()).await;
@@ -119,8 +117,7 @@ async fn only_the_leader_introduces_generations() {
 /// A mount must not be able to delete anything.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_metadata_servers_collect() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let collect = ChunkRequest::Collect { run: 0, newest: Generation(9), floor: Generation(9), deletes: Vec::new() };
     let inventory = ChunkRequest::Inventory { disk: server.disk, after: None, limit: 10 };
     for message in [collect, inventory] {

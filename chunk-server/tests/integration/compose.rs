@@ -54,8 +54,7 @@ async fn a_block_is_built_from_any_owner_and_stored_only_by_an_owner() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pieces_must_form_one_block() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let (full, most) = (bytes(MAX_BLOCK_BYTES, 1), MAX_BLOCK_BYTES as u64);
     cluster.put(&server, 1, std::slice::from_ref(&full)).await;
     let whole = cluster.command(&server, compose(1, vec![piece(0, &full, 0, most)])).await;

@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::Arc;
 
-use crate::support::faulty_disk::{FaultyDisk, Operation};
-use crate::support::{bytes, is_found, name_of, open, prepared, quiet, read_whole};
+use crate::support::{UUID, bytes, crash_seeds, is_found, name_of, open, prepared, quiet, read_whole};
 use bytes::Bytes;
+use cairn_chunk::block_store::in_memory::{FaultyDisk, Operation};
 use cairn_chunk::block_store::{DiskStore, ReadOutcome, StoreOptions};
 use cairn_proto::block::BlockId;
 use cairn_proto::protocol::chunk::PutOutcome;
@@ -121,11 +120,11 @@ impl Run {
         // A crash during recovery, now and then.
         if self.rng.random_bool(0.3) {
             self.disk.fail_power_after(self.rng.random_range(0..4));
-            let _ = DiskStore::open(Arc::new(self.disk.clone()), &self.index(), crate::support::UUID, options());
+            let _ = DiskStore::open(self.disk.open(), &self.index(), UUID, options());
             let loses = self.rng.random_bool(0.5);
             self.disk.restart(loses.then_some(&mut self.rng));
         }
-        let store = open(Arc::new(self.disk.clone()), &self.index(), options());
+        let store = open(self.disk.open(), &self.index(), options());
         self.check(&store, round);
         assert_eq!(store.report().damaged_blocks, 0, "round {round}: a crash is no damage");
         self.disk.fail_power_after(self.rng.random_range(0..24));
@@ -151,12 +150,12 @@ impl Run {
 
     /// Checks that an index rebuilt from the segments matches the existing index.
     fn check_rebuild(&self) {
-        let store = open(Arc::new(self.disk.clone()), &self.index(), options());
+        let store = open(self.disk.open(), &self.index(), options());
         let before = known(&store);
         let report = store.report();
         drop(store);
         std::fs::remove_dir_all(self.index()).unwrap();
-        let store = open(Arc::new(self.disk.clone()), &self.index(), options());
+        let store = open(self.disk.open(), &self.index(), options());
         let after = known(&store);
         let differs: Vec<_> = before.iter().filter(|(block, known)| after.get(block) != Some(known)).collect();
         let new: Vec<_> = after.iter().filter(|(block, _)| !before.contains_key(block)).collect();
@@ -166,13 +165,9 @@ impl Run {
     }
 }
 
-/// `CAIRN_CRASH_SEEDS=1000` runs as many seeds; the default fits into CI.
 #[test]
 fn acknowledged_blocks_survive_crashes_at_any_moment() {
-    let seeds = std::env::var("CAIRN_CRASH_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(12);
-    for seed in 0..seeds {
-        // Shown when the test fails.
-        eprintln!("seed {seed}");
+    for seed in crash_seeds(12) {
         let mut run = Run::new(seed);
         for round in 0..8 {
             run.round(round);
@@ -190,7 +185,7 @@ fn notices_a_missing(kind: Operation) {
             for round in 0..4 {
                 run.round(round);
             }
-            run.check(&open(Arc::new(run.disk.clone()), &run.index(), options()), 99);
+            run.check(&open(run.disk.open(), &run.index(), options()), 99);
         })
         .is_err()
     });
@@ -209,5 +204,5 @@ fn without_reading_past_the_cache_blocks_are_lost() {
 
 #[test]
 fn without_fsync_of_the_folder_blocks_are_lost() {
-    notices_a_missing(Operation::SyncFolder);
+    notices_a_missing(Operation::SyncDirectory);
 }

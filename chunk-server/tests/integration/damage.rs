@@ -1,11 +1,10 @@
 //! Corruption in every region of a record. A read returns the right bytes, `Damaged` or `Missing`, but never wrong
 //! bytes. The damage is found, reported and repaired.
 
-use std::sync::Arc;
-
-use crate::support::faulty_disk::FaultyDisk;
-use crate::support::{bytes, is_found, name_of, open, prepared, put, quiet, read, read_whole, wait_until};
-use cairn_chunk::block_store::disk::{Disk, SegmentId};
+use crate::support::{
+    UUID, bytes, empty_disk, is_found, name_of, open, prepared, put, quiet, read, read_whole, wait_until,
+};
+use cairn_chunk::block_store::disk::SegmentId;
 use cairn_chunk::block_store::health_reports::BlockHealth;
 use cairn_chunk::block_store::index_entry::IndexEntry;
 use cairn_chunk::block_store::record::{HEADER_BYTES, groups_bytes, record_bytes};
@@ -33,9 +32,8 @@ fn reports(store: &DiskStore) -> Vec<(cairn_proto::block::BlockId, BlockHealth)>
 
 #[tokio::test]
 async fn flipped_bits_never_become_wrong_bytes() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(Arc::new(disk.clone()), &directory.path().join("index"), quiet());
+    let (disk, index, _directory) = empty_disk();
+    let store = open(disk.open(), &index, quiet());
     for length in [1, 63, 64, 5000, 16 << 10, (16 << 10) + 1, 100_000] {
         let data = bytes(length, length as u64);
         assert_eq!(put(&store, &data).await, PutOutcome::Durable);
@@ -63,11 +61,9 @@ async fn flipped_bits_never_become_wrong_bytes() {
 
 #[tokio::test]
 async fn a_rebuild_over_flipped_bits_keeps_all_other_blocks() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
+    let (disk, index, _directory) = empty_disk();
     let blocks: Vec<_> = [5000, 40_000, 64, 20_000].iter().map(|length| bytes(*length, *length as u64)).collect();
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     for block in &blocks {
         assert_eq!(put(&store, block).await, PutOutcome::Durable);
     }
@@ -78,10 +74,10 @@ async fn a_rebuild_over_flipped_bits_keeps_all_other_blocks() {
     for (place, readable) in
         [(0, false), (70, false), (HEADER_BYTES - 1, false), (HEADER_BYTES + 5, true), (record - 500, true)]
     {
-        let disk = disk.fork();
-        disk.flip(FIRST, victim.offset as usize + place, 3);
-        std::fs::remove_dir_all(&index).unwrap();
-        let store = open(Arc::new(disk.clone()), &index, quiet());
+        let (copy, index, _directory) = empty_disk();
+        disk.copy_to(&copy);
+        copy.flip(FIRST, victim.offset as usize + place, 3);
+        let store = open(copy.open(), &index, quiet());
         for (number, block) in blocks.iter().enumerate() {
             assert_eq!(store.has(&name_of(block)), number != 1, "flip at {place}: block {number}");
             assert!(is_found(&read_whole(&store, block)) || number == 1, "flip at {place}: block {number}");
@@ -96,11 +92,9 @@ async fn a_rebuild_over_flipped_bits_keeps_all_other_blocks() {
 
 #[tokio::test]
 async fn a_damaged_block_is_written_anew_and_reported_as_repaired() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
+    let (disk, index, _directory) = empty_disk();
     let data = bytes(50_000, 1);
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     put(&store, &data).await;
     let before = entry_of(&store, &data);
     disk.flip(FIRST, 30_000, 0);
@@ -110,7 +104,7 @@ async fn a_damaged_block_is_written_anew_and_reported_as_repaired() {
     drop(store);
 
     // The mark survives the restart, and so does the report.
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     assert!(!store.has(&name_of(&data)));
     assert_eq!(reports(&store), [(name_of(&data), BlockHealth::Damaged)]);
     assert_eq!(put(&store, &data).await, PutOutcome::Durable);
@@ -126,10 +120,9 @@ async fn a_damaged_block_is_written_anew_and_reported_as_repaired() {
 #[tokio::test]
 async fn scrub_finds_rot_that_nobody_reads() {
     for (what, place) in [("payload", 300), ("header", 20), ("chaining value", HEADER_BYTES + 3)] {
-        let disk = FaultyDisk::default();
-        let directory = tempfile::tempdir().unwrap();
+        let (disk, index, _directory) = empty_disk();
         let options = StoreOptions { scrub_bytes_per_second: 1 << 30, ..quiet() };
-        let store = open(Arc::new(disk.clone()), &directory.path().join("index"), options);
+        let store = open(disk.open(), &index, options);
         let blocks: Vec<_> = (0..20).map(|seed| bytes(20_000, seed)).collect();
         for block in &blocks {
             put(&store, block).await;
@@ -146,15 +139,13 @@ async fn scrub_finds_rot_that_nobody_reads() {
 
 #[tokio::test]
 async fn a_segment_shorter_than_known_is_damage_and_new_blocks_go_elsewhere() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
+    let (disk, index, _directory) = empty_disk();
     let (old, new) = (bytes(50_000, 1), bytes(50_000, 2));
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     put(&store, &old).await;
     drop(store);
     disk.truncate(FIRST, 20_000);
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     assert!(!store.has(&name_of(&old)) && store.report().damaged_blocks == 1, "nobody needs to ask for it");
     assert_eq!(put(&store, &new).await, PutOutcome::Durable);
     assert_eq!(entry_of(&store, &new).segment, SegmentId(2));
@@ -167,35 +158,31 @@ async fn a_segment_shorter_than_known_is_damage_and_new_blocks_go_elsewhere() {
 /// Nobody needs to ask for a block to learn that its file was deleted.
 #[tokio::test]
 async fn blocks_of_a_missing_segment_are_damaged_at_once() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
+    let (disk, index, _directory) = empty_disk();
     let options = StoreOptions { segment_bytes: 60_000, ..quiet() };
     let blocks: Vec<_> = (0..6).map(|seed| bytes(25_000, seed)).collect();
-    let store = open(Arc::new(disk.clone()), &index, options);
+    let store = open(disk.open(), &index, options);
     for block in &blocks {
         put(&store, block).await;
     }
     drop(store);
-    disk.remove(SegmentId(2)).unwrap();
+    disk.open().remove(SegmentId(2)).unwrap();
     for _ in 0..2 {
-        let store = open(Arc::new(disk.clone()), &index, options);
+        let store = open(disk.open(), &index, options);
         let gone: Vec<bool> = blocks.iter().map(|block| !store.has(&name_of(block))).collect();
         assert_eq!(gone, [false, false, true, true, false, false]);
         assert_eq!(reports(&store).len(), 2);
     }
-    disk.remove(SegmentId(3)).unwrap();
-    let error = DiskStore::open(Arc::new(disk), &index, crate::support::UUID, options).err().expect("the end is gone");
+    disk.open().remove(SegmentId(3)).unwrap();
+    let error = DiskStore::open(disk.open(), &index, UUID, options).err().expect("the end is gone");
     assert!(error.to_string().contains("segment 0000000000000003 is missing"), "{error}");
 }
 
 /// A file of a user that looks like a segment must not become records when a header before it rots.
 #[tokio::test]
 async fn the_image_of_a_record_in_a_block_is_not_a_record() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let (disk, index, _directory) = empty_disk();
+    let store = open(disk.open(), &index, quiet());
     let inner = bytes(5000, 1);
     put(&store, &inner).await;
     let image: bytes::Bytes = disk.content(FIRST).into();
@@ -207,7 +194,7 @@ async fn the_image_of_a_record_in_a_block_is_not_a_record() {
     disk.flip(FIRST, 10, 1);
     disk.flip(FIRST, outer.offset as usize + 10, 1);
     std::fs::remove_dir_all(&index).unwrap();
-    let store = open(Arc::new(disk), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     assert_eq!(read_whole(&store, &inner), ReadOutcome::Missing, "its image in another block does not count");
     assert!(is_found(&read_whole(&store, &after)));
     assert_eq!(store.report().blocks, 1);
@@ -217,17 +204,15 @@ async fn the_image_of_a_record_in_a_block_is_not_a_record() {
 /// that its own was not the last.
 #[tokio::test]
 async fn a_torn_record_is_not_taken_for_damage_later() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
+    let (disk, index, _directory) = empty_disk();
     let (torn, whole, later) = (bytes(5000, 1), bytes(5000, 2), bytes(5000, 3));
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     store.put(vec![prepared(&torn), prepared(&whole)]).await;
     drop(store);
     disk.flip(FIRST, HEADER_BYTES + 10, 1);
     for _ in 0..2 {
         std::fs::remove_dir_all(&index).unwrap();
-        let store = open(Arc::new(disk.clone()), &index, quiet());
+        let store = open(disk.open(), &index, quiet());
         assert_eq!(read_whole(&store, &torn), ReadOutcome::Missing);
         assert!(is_found(&read_whole(&store, &whole)));
         assert_eq!(store.report().damaged_blocks, 0);

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::sync::Arc;
 
-use crate::support::faulty_disk::{FaultyDisk, Operation};
-use crate::support::forgetful_index::ForgetfulIndex;
-use crate::support::{bytes, is_found, name_of, prepared, quiet, read_whole};
+use crate::support::{
+    UUID, bytes, crash_seeds, is_found, name_of, open_in_memory, open_index, prepared, quiet, read_whole,
+};
 use bytes::Bytes;
+use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex, Operation};
 use cairn_chunk::block_store::options::Threads;
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
 use cairn_proto::block::BlockId;
@@ -24,7 +24,7 @@ fn options() -> StoreOptions {
 }
 
 fn open(disk: &FaultyDisk, index: &ForgetfulIndex) -> Option<DiskStore> {
-    DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options()).ok()
+    DiskStore::open_on(disk.open(), open_index(index), UUID, options()).ok()
 }
 
 fn put(store: &DiskStore, blocks: Vec<PreparedBlock>) -> Vec<(PutOutcome, Generation)> {
@@ -175,19 +175,15 @@ impl Run {
         store.delete(&all, self.newest).unwrap();
         store.reclaim();
         assert_eq!((store.report().blocks, store.usage().live_bytes), (0, 0));
-        assert!(self.disk.segments().len() <= 1, "{:?}", self.disk.segments());
+        assert!(self.disk.open().list().unwrap().len() <= 1, "{:?}", self.disk.open().list().unwrap());
         // What a killed process left in it goes with it, when it has grown.
         assert!(self.disk.taken_bytes() <= options().segment_bytes, "{} bytes are left", self.disk.taken_bytes());
     }
 }
 
-/// `CAIRN_CRASH_SEEDS=1000` runs as many seeds; the default fits into CI.
 #[test]
 fn deleted_blocks_stay_deleted_and_others_stay_over_crashes_at_any_moment() {
-    let seeds = std::env::var("CAIRN_CRASH_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(60);
-    for seed in 0..seeds {
-        // Shown when the test fails.
-        eprintln!("seed {seed}");
+    for seed in crash_seeds(60) {
         let mut run = Run::new(seed);
         if seed % 4 == 3 {
             run.disk.forbid_holes();
@@ -241,8 +237,7 @@ fn a_rebuilt_index_does_not_bring_deleted_blocks_back() {
 
 #[test]
 fn deletes_spare_what_is_as_new_as_they_are() {
-    let disk = FaultyDisk::default();
-    let index = ForgetfulIndex::default();
+    let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
     let store = open(&disk, &index).unwrap();
     let data = bytes(5000, 1);
     let name = name_of(&data);
@@ -324,7 +319,7 @@ fn freed_without_holes(deleted: usize, is_full: bool) -> u64 {
     let (segment_bytes, reserve) = (20 * record, 160 * record);
     let capacity_bytes = if is_full { 200 * record + reserve } else { 0 };
     let options = StoreOptions { segment_bytes, capacity_bytes, reserve_bytes: Some(reserve), ..options() };
-    let open = || DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let open = || open_in_memory(&disk, &index, options);
     let store = open();
     let blocks: Vec<Bytes> = (0..200).map(|seed| bytes(70_000, seed)).collect();
     put(&store, blocks.iter().map(prepared).collect());
@@ -356,7 +351,7 @@ fn a_restart_does_not_search_holes_for_dead_records() {
     let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
     disk.keep_space_of_holes();
     let options = StoreOptions { segment_bytes: 8 << 20, ..options() };
-    let open = || DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let open = || open_in_memory(&disk, &index, options);
     let store = open();
     let blocks: Vec<Bytes> = (0..8).map(|seed| bytes(1 << 20, seed)).collect();
     put(&store, blocks.iter().map(prepared).collect());
@@ -376,7 +371,7 @@ fn rewriting_borrows_from_the_reserve_for_one_segment_at_a_time() {
     disk.forbid_holes();
     let (segment_bytes, reserve_bytes) = (5 * record, Some(40 * record));
     let options = StoreOptions { segment_bytes, capacity_bytes: 90 * record, reserve_bytes, ..options() };
-    let store = DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let store = open_in_memory(&disk, &index, options);
     let blocks: Vec<Bytes> = (0..50).map(|seed| bytes(70_000, seed)).collect();
     put(&store, blocks.iter().map(prepared).collect());
     let gone: Vec<BlockId> = blocks.chunks(5).flat_map(|some| &some[..3]).map(|block| name_of(block)).collect();
@@ -394,10 +389,9 @@ fn rewriting_borrows_from_the_reserve_for_one_segment_at_a_time() {
 /// The process that deleted them had no time for their space.
 #[test]
 fn space_that_was_not_given_back_is_found_after_a_restart() {
-    let disk = FaultyDisk::default();
-    let index = ForgetfulIndex::default();
+    let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
     let options = StoreOptions { segment_bytes: 8 << 20, ..options() };
-    let open = || DiskStore::open_on(Arc::new(disk.clone()), index.open(), crate::support::UUID, options).unwrap();
+    let open = || open_in_memory(&disk, &index, options);
     let store = open();
     let blocks: Vec<Bytes> = (0..12).map(|seed| bytes(1 << 20, seed)).collect();
     put(&store, blocks.iter().map(prepared).collect());
@@ -406,7 +400,7 @@ fn space_that_was_not_given_back_is_found_after_a_restart() {
     store.delete(&[name_of(&blocks[1]), name_of(&blocks[3]), name_of(&blocks[4])], Generation(2)).unwrap();
     assert_eq!(disk.taken_bytes(), before);
     drop(store);
-    disk.heal();
+    disk.restart(None);
     let store = open();
     store.reclaim();
     assert!(disk.taken_bytes() < before - (5 << 19), "{} of {before}", disk.taken_bytes());

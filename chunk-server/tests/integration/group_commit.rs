@@ -4,12 +4,13 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::faulty_disk::{FaultyDisk, Operation};
-use crate::support::forgetful_index::ForgetfulIndex;
-use crate::support::{bytes, is_found, name_of, open, prepared, put, quiet, read, read_whole};
+use crate::support::{
+    UUID, bytes, empty_disk, is_found, name_of, open, open_in_memory, prepared, put, quiet, read, read_whole,
+};
 use bytes::Bytes;
 use cairn_chunk::block_store::disk::SegmentId;
 use cairn_chunk::block_store::file_disk::FileDisk;
+use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex, Operation};
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
 use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
 use futures::future::join_all;
@@ -18,15 +19,14 @@ use rand::rngs::StdRng;
 
 struct Fixture {
     disk: FaultyDisk,
-    store: cairn_chunk::block_store::DiskStore,
-    directory: tempfile::TempDir,
+    store: DiskStore,
+    index: std::path::PathBuf,
+    _directory: tempfile::TempDir,
 }
 
 fn fixture(options: StoreOptions) -> Fixture {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(Arc::new(disk.clone()), &directory.path().join("index"), options);
-    Fixture { disk, store, directory }
+    let (disk, index, _directory) = empty_disk();
+    Fixture { store: open(disk.open(), &index, options), disk, index, _directory }
 }
 
 #[tokio::test]
@@ -37,7 +37,7 @@ async fn concurrent_puts_share_fdatasyncs() {
     let outcomes = join_all(blocks.iter().map(|block| put(&f.store, block))).await;
     assert!(outcomes.iter().all(|outcome| *outcome == PutOutcome::Durable));
     assert!((1..=20).contains(&f.disk.syncs()), "{} fdatasyncs for 200 puts", f.disk.syncs());
-    assert_eq!(f.disk.folder_syncs(), 2, "at the start, and for the one new segment");
+    assert_eq!(f.disk.directory_syncs(), 2, "at the start, and for the one new segment");
     assert!(blocks.iter().all(|block| is_found(&read_whole(&f.store, block))));
 }
 
@@ -91,7 +91,7 @@ async fn a_full_disk_says_so_and_takes_blocks_again_later() {
 #[tokio::test]
 async fn an_index_without_room_is_a_full_disk_and_no_failed_one() {
     let (disk, database) = (FaultyDisk::default(), ForgetfulIndex::default());
-    let open = || DiskStore::open_on(Arc::new(disk.clone()), database.open(), crate::support::UUID, quiet()).unwrap();
+    let open = || open_in_memory(&disk, &database, quiet());
     let store = open();
     let (first, second) = (bytes(5000, 1), bytes(5000, 2));
     put(&store, &first).await;
@@ -120,7 +120,7 @@ async fn a_read_that_fails_for_want_of_means_is_no_damage() {
 /// A file that grows costs a commit of the file system with every sync.
 #[tokio::test]
 async fn small_blocks_do_not_make_the_segment_longer_one_by_one() {
-    let Fixture { disk, store, directory } = fixture(quiet());
+    let Fixture { disk, store, index, _directory } = fixture(quiet());
     let length = || disk.content(SegmentId(1)).len();
     put(&store, &bytes(4096, 0)).await;
     let first = length();
@@ -130,7 +130,7 @@ async fn small_blocks_do_not_make_the_segment_longer_one_by_one() {
     assert_eq!(length(), first);
     // What is behind them was no block.
     drop(store);
-    let store = open(Arc::new(disk.clone()), &directory.path().join("index"), quiet());
+    let store = open(disk.open(), &index, quiet());
     assert_eq!((store.recovered().torn, store.report().blocks), (0, 50));
     assert!(length() < first, "cut to what is there");
     assert!(is_found(&read_whole(&store, &bytes(4096, 49))));
@@ -173,7 +173,9 @@ async fn the_reserve_is_for_what_was_acknowledged() {
 
 #[tokio::test]
 async fn a_failed_fdatasync_is_never_retried_as_if_good() {
-    for (operation, directory) in [(Operation::Sync, false), (Operation::SyncFolder, true), (Operation::Write, false)] {
+    for (operation, directory) in
+        [(Operation::Sync, false), (Operation::SyncDirectory, true), (Operation::Write, false)]
+    {
         let f = fixture(quiet());
         let (old, new) = (bytes(5000, 1), bytes(5000, 2));
         if !directory {
@@ -189,10 +191,10 @@ async fn a_failed_fdatasync_is_never_retried_as_if_good() {
         if !directory {
             assert!(is_found(&read_whole(&f.store, &old)), "what was durable can be read");
         }
-        let (disk, index) = (f.disk.clone(), f.directory.path().join("index"));
+        let (disk, index) = (f.disk.clone(), f.index);
         drop(f.store);
         disk.restart(None);
-        let store = open(Arc::new(disk), &index, quiet());
+        let store = open(disk.open(), &index, quiet());
         assert_eq!(put(&store, &new).await, PutOutcome::Durable, "a new start reads what there is");
     }
 }
@@ -200,21 +202,20 @@ async fn a_failed_fdatasync_is_never_retried_as_if_good() {
 /// Only the program is started again: the page cache still shows what the disk never got.
 #[tokio::test]
 async fn what_a_failed_fdatasync_left_in_memory_is_not_taken_for_durable() {
-    let Fixture { disk, store, directory } = fixture(quiet());
-    let index = directory.path().join("index");
+    let Fixture { disk, store, index, _directory } = fixture(quiet());
     let (old, lost) = (bytes(5000, 1), bytes(50_000, 2));
     put(&store, &old).await;
     disk.fail(Operation::Sync, ErrorKind::Other, false);
     assert_eq!(put(&store, &lost).await, PutOutcome::NoDisk);
     drop(store);
     disk.restart(None);
-    let store = open(Arc::new(disk.clone()), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     assert!(!store.has(&name_of(&lost)), "it is in memory only");
     assert!(is_found(&read_whole(&store, &old)));
     assert_eq!(put(&store, &lost).await, PutOutcome::Durable);
     drop(store);
     disk.restart(Some(&mut StdRng::seed_from_u64(0)));
-    let store = open(Arc::new(disk), &index, quiet());
+    let store = open(disk.open(), &index, quiet());
     assert!([&old, &lost].iter().all(|block| is_found(&read_whole(&store, block))), "the power took nothing");
 }
 
@@ -223,17 +224,16 @@ async fn an_unreadable_disk_is_not_opened_and_not_changed() {
     let f = fixture(quiet());
     let block = bytes(5000, 1);
     put(&f.store, &block).await;
-    let (disk, index) = (f.disk.clone(), f.directory.path().join("index"));
+    let (disk, index) = (f.disk.clone(), f.index);
     drop(f.store);
     std::fs::remove_dir_all(&index).unwrap();
-    let before = disk.content(cairn_chunk::block_store::disk::SegmentId(1));
+    let before = disk.content(SegmentId(1));
     disk.fail(Operation::Read, ErrorKind::Other, true);
-    let opened =
-        cairn_chunk::block_store::DiskStore::open(Arc::new(disk.clone()), &index, crate::support::UUID, quiet());
+    let opened = DiskStore::open(disk.open(), &index, UUID, quiet());
     assert!(opened.is_err());
-    assert_eq!(disk.content(cairn_chunk::block_store::disk::SegmentId(1)), before);
-    disk.heal();
-    assert!(is_found(&read_whole(&open(Arc::new(disk), &index, quiet()), &block)));
+    assert_eq!(disk.content(SegmentId(1)), before);
+    disk.restart(None);
+    assert!(is_found(&read_whole(&open(disk.open(), &index, quiet()), &block)));
 }
 
 #[tokio::test]

@@ -1,21 +1,16 @@
 //! An index that cannot be opened is not deleted: nothing says that it is damaged. In a program of its own,
 //! as it takes the whole process's descriptors away.
 
-use std::sync::Arc;
-
-use crate::support::faulty_disk::FaultyDisk;
-use crate::support::{UUID, bytes, open, put, quiet};
+use crate::support::{UUID, bytes, empty_disk, open, put, quiet};
 use cairn_chunk::block_store::DiskStore;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 #[tokio::test]
 async fn an_index_without_descriptors_is_kept() {
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
+    let (disk, index, _directory) = empty_disk();
     // Several tables, so that it can fail at each.
     for seed in 0..3 {
-        let store = open(Arc::new(disk.clone()), &index, quiet());
+        let store = open(disk.open(), &index, quiet());
         put(&store, &bytes(5000, seed)).await;
     }
     let limit = getrlimit(Resource::Nofile);
@@ -23,7 +18,7 @@ async fn an_index_without_descriptors_is_kept() {
     let mut refused = 0;
     let store = (0..100).find_map(|more| {
         setrlimit(Resource::Nofile, Rlimit { current: Some(open_now + more), maximum: limit.maximum }).unwrap();
-        let opened = DiskStore::open(Arc::new(disk.clone()), &index, UUID, quiet());
+        let opened = DiskStore::open(disk.open(), &index, UUID, quiet());
         setrlimit(Resource::Nofile, limit).unwrap();
         match opened {
             Ok(store) => Some(store),

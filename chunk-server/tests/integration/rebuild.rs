@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::faulty_disk::FaultyDisk;
-use crate::support::forgetful_index::ForgetfulIndex;
-use crate::support::{UUID, bytes, is_found, name_of, open, prepared, quiet, read_whole};
+use crate::support::{UUID, bytes, empty_disk, is_found, name_of, open, open_index, prepared, quiet, read_whole};
 use bytes::Bytes;
+use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex};
 use cairn_chunk::block_store::{DiskStore, Progress, StoreError, StoreOptions};
 use cairn_proto::protocol::chunk::PutOutcome;
 use rand::rngs::StdRng;
@@ -20,7 +19,7 @@ fn options() -> StoreOptions {
 }
 
 async fn filled(disk: &FaultyDisk, index: &Path, rng: &mut StdRng) -> Vec<Bytes> {
-    let store = open(Arc::new(disk.clone()), index, options());
+    let store = open(disk.open(), index, options());
     let mut blocks = Vec::new();
     while blocks.len() < 120 {
         let batch: Vec<Bytes> =
@@ -38,17 +37,15 @@ async fn a_rebuild_that_is_killed_goes_on_where_it_was() {
     for seed in 0..6 {
         eprintln!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
-        let disk = FaultyDisk::default();
-        let directory = tempfile::tempdir().unwrap();
-        let blocks = filled(&disk, &directory.path().join("index"), &mut rng).await;
+        let (disk, index, _directory) = empty_disk();
+        let blocks = filled(&disk, &index, &mut rng).await;
         let whole: u64 = blocks.iter().map(|block| block.len() as u64).sum();
         let (database, before) = (ForgetfulIndex::default(), disk.read_bytes());
         let mut kills = 0;
         let store = loop {
             let progress = Arc::new(Progress::default());
             disk.stop_after(rng.random_range(whole / 10..whole / 5), progress.clone());
-            match DiskStore::open_on_with_progress(Arc::new(disk.clone()), database.open(), UUID, options(), &progress)
-            {
+            match DiskStore::open_on_with_progress(disk.open(), open_index(&database), UUID, options(), &progress) {
                 Ok(store) => break store,
                 Err(StoreError::Recovery(error)) => assert!(progress.is_stopped(), "{error}"),
                 Err(error) => panic!("{error}"),
@@ -76,10 +73,8 @@ fn largest_table(index: &Path) -> PathBuf {
 async fn a_damaged_index_is_replaced_and_kept_until_then() {
     let options = || StoreOptions { index_flush_interval: Duration::from_millis(50), ..options() };
     let mut rng = StdRng::seed_from_u64(1);
-    let disk = FaultyDisk::default();
-    let directory = tempfile::tempdir().unwrap();
-    let index = directory.path().join("index");
-    let aside = directory.path().join("index.damaged");
+    let (disk, index, _directory) = empty_disk();
+    let aside = index.with_extension("damaged");
     let blocks = filled(&disk, &index, &mut rng).await;
     for damage in ["cut", "gone", "rotten"] {
         let table = largest_table(&index);
@@ -97,7 +92,7 @@ async fn a_damaged_index_is_replaced_and_kept_until_then() {
         let store = loop {
             starts += 1;
             assert!(starts < 4, "{damage}: the index stays damaged");
-            let Ok(store) = DiskStore::open(Arc::new(disk.clone()), &index, UUID, options()) else { continue };
+            let Ok(store) = DiskStore::open(disk.open(), &index, UUID, options()) else { continue };
             if blocks.iter().all(|block| is_found(&read_whole(&store, block))) {
                 break store;
             }
@@ -110,9 +105,9 @@ async fn a_damaged_index_is_replaced_and_kept_until_then() {
     std::fs::write(index.join("CURRENT"), b"rubbish").unwrap();
     let progress = Arc::new(Progress::default());
     disk.stop_after(100_000, progress.clone());
-    assert!(DiskStore::open_with_progress(Arc::new(disk.clone()), &index, UUID, options(), &progress).is_err());
+    assert!(DiskStore::open_with_progress(disk.open(), &index, UUID, options(), &progress).is_err());
     assert_eq!(std::fs::read(aside.join("CURRENT")).unwrap(), b"rubbish");
-    let store = open(Arc::new(disk), &index, options());
+    let store = open(disk.open(), &index, options());
     assert!(store.recovered().added < blocks.len() as u64, "it went on");
     assert!(blocks.iter().all(|block| store.has(&name_of(block))));
     assert!(!aside.exists());

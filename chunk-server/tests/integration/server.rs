@@ -16,7 +16,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::block_tree::verify;
 use cairn_proto::ids::{DiskId, Generation, PartitionId, TableEpoch};
 use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::chunk_control::RepairTask;
 
 /// Rot in the payload of a record, in the file itself.
@@ -30,8 +30,7 @@ fn rot(cluster: &Cluster, server: &str, data: &Bytes) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blocks_are_put_read_looked_up_and_listed() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let blocks: Vec<Bytes> = [1, 5000, 16 << 10, 300_000, 4 << 20].map(|length| bytes(length, length as u64)).into();
     assert_eq!(cluster.put(&server, 1, &blocks).await, [PutOutcome::Durable; 5]);
     for data in &blocks {
@@ -65,17 +64,10 @@ async fn blocks_are_put_read_looked_up_and_listed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_requests_are_refused() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let data = bytes(5000, 1);
-    let block = |stored_bytes| PutBlock {
-        block: name_of(b"something else"),
-        disk: server.disk,
-        encoding: Encoding::Plain,
-        logical_bytes: stored_bytes,
-        stored_bytes,
-        reserve: false,
-    };
+    let misnamed = PutBlock { block: name_of(b"something else"), ..server.put_block(&data) };
+    let block = |stored_bytes| PutBlock { logical_bytes: stored_bytes, stored_bytes, ..misnamed.clone() };
     let put = |blocks| ChunkRequest::Put { table: TableEpoch(0), blocks };
     let (reply, _) = cluster.ask(&server, put(vec![block(5000)]), vec![data.clone()]).await.unwrap();
     assert_eq!(reply, ChunkReply::Put(vec![PutOutcome::HashMismatch]));
@@ -95,8 +87,7 @@ async fn wrong_requests_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_the_newest_table_gives_to_others_is_refused() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let (first, second) = (bytes(100, 1), bytes(100, 2));
     assert_eq!(cluster.put(&server, 1, std::slice::from_ref(&first)).await, [PutOutcome::Durable]);
     // A newer table than the server knows: it fetches that one first.
@@ -236,8 +227,7 @@ async fn a_restarted_server_keeps_its_numbers_and_blocks() {
 /// if nothing had happened. The leader decides who stays.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_looked_for_elsewhere_registers_again() {
-    let cluster = Cluster::start().await;
-    let server = cluster.chunk("chunk1").await;
+    let (cluster, server) = Cluster::with_server().await;
     let address = server.server.local_address();
     let elsewhere = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex, Operation};
 use cairn_chunk::block_store::index::Index;
 use cairn_chunk::block_store::options::Threads;
 use cairn_chunk::block_store::{DiskStore, StoreOptions};
@@ -21,12 +22,10 @@ use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::disk::SimDisk;
 use crate::invariants::old_copies::OldCopies;
 use crate::network::{Network, Node, address_of};
 use crate::planted::Planted;
 use crate::planted_collection::{self, PlantedCollection};
-use crate::sim_index::SimIndex;
 
 /// Segments are small, so that a run fills several.
 const SEGMENT_BYTES: u64 = 1 << 20;
@@ -39,8 +38,8 @@ pub(crate) struct ChunkHost {
     node: Node,
     /// The machine whose identity this one has. It differs from `node` only for a cloned machine.
     identity: Node,
-    pub(crate) disk: SimDisk,
-    pub(crate) index: SimIndex,
+    pub(crate) disk: FaultyDisk,
+    pub(crate) index: ForgetfulIndex,
     uuid: DiskUuid,
     /// Disks that the data directory lists but that are absent.
     missing: Vec<DiskUuid>,
@@ -57,17 +56,19 @@ pub(crate) struct ChunkHost {
 impl ChunkHost {
     /// Creates a machine with an empty disk and the identity of the machine `identity`.
     pub(crate) fn new(node: Node, identity: Node, dice: StdRng, planted: Option<Planted>) -> Self {
-        let disk = SimDisk::default();
+        let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
+        disk.set_free_bytes(DISK_BYTES / 2);
         match planted {
             Some(Planted::AckBeforeSync) => disk.sync_lazily(),
-            Some(Planted::DiskTrustsCache) => disk.trust_cache(),
+            Some(Planted::DiskTrustsCache) => disk.ignore(Operation::Settle),
+            Some(Planted::SpaceBeforeIndex) => index.flush_lazily(),
             _ => {}
         }
         Self {
             node,
             identity,
             disk,
-            index: SimIndex::new(planted == Some(Planted::SpaceBeforeIndex)),
+            index,
             uuid: DiskUuid(identity as u128 + 2001),
             missing: Vec::new(),
             is_unplugged: false,
@@ -130,12 +131,8 @@ impl ChunkHost {
         let disks = self.running.lock().take();
         drop(disks);
         self.disk.detach();
+        self.index.detach();
         self.index.crash();
-    }
-
-    /// Simulates a power loss after the process has ended.
-    pub(crate) fn lose_power(&self, dice: &mut StdRng) {
-        self.disk.lose_power(dice);
     }
 
     /// Returns the server's task, which runs until its runtime is dropped. The metadata servers are the machines

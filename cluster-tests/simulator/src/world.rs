@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_chunk::block_store::DiskStore;
+use cairn_chunk::block_store::in_memory::FaultyDisk;
 use cairn_cluster_tests::checker::{History, Life};
 use cairn_meta::service::ServiceTimings;
 use cairn_net::transport::PeerIdentity;
@@ -17,7 +18,6 @@ use rand::{Rng, SeedableRng};
 
 use crate::chunk_host::{self, ChunkHost};
 use crate::client_host::{self, Flaws};
-use crate::disk::SimDisk;
 use crate::faults::Fault;
 use crate::invariants::durable_blocks::DurableBlocks;
 use crate::invariants::durable_log::DurableLog;
@@ -201,7 +201,7 @@ impl World {
             host.detach();
             self.machines[node].kill(self.now);
             if power {
-                host.lose_power(&mut self.dice);
+                host.disk.lose_power(&mut self.dice);
             }
         } else {
             self.workload.life_ended(self.life(node));
@@ -232,7 +232,7 @@ impl World {
     }
 
     /// Returns the disks of all chunk servers except the clone.
-    pub(crate) fn disks(&self) -> Vec<SimDisk> {
+    pub(crate) fn disks(&self) -> Vec<FaultyDisk> {
         let count = self.layout.chunk - usize::from(self.layout.has_twin);
         self.chunks.iter().take(count).map(|host| host.disk.clone()).collect()
     }

@@ -20,6 +20,7 @@ use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RepairTask};
 use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_runtime::boxed;
 use cairn_runtime::config::IdentityFiles;
 use parking_lot::Mutex;
 
@@ -177,6 +178,14 @@ impl Cluster {
         Self { directory, authority, leader, leader_end, mount, meta, chunk }
     }
 
+    /// Starts a cluster with the chunk server `chunk1`.
+    #[boxed]
+    pub(crate) async fn with_server() -> (Self, Running) {
+        let cluster = Self::start().await;
+        let server = cluster.chunk("chunk1").await;
+        (cluster, server)
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -187,6 +196,7 @@ impl Cluster {
         (QuicTransport::with_tuning(&identity, tuning()).unwrap(), identity.gate().clone())
     }
 
+    #[boxed]
     pub(crate) async fn chunk(&self, name: &str) -> Running {
         self.chunk_on(name, |disks| DiskSet::open(disks, quiet())).await
     }
@@ -229,6 +239,7 @@ impl Cluster {
         send(&self.meta, to, message, Vec::new()).await.map(|(reply, _)| reply)
     }
 
+    #[boxed]
     pub(crate) async fn put(&self, to: &Running, table: u64, blocks: &[Bytes]) -> Vec<PutOutcome> {
         let put = |data: &Bytes| to.put_block(data);
         let message = ChunkRequest::Put { table: TableEpoch(table), blocks: blocks.iter().map(put).collect() };
@@ -238,6 +249,7 @@ impl Cluster {
         }
     }
 
+    #[boxed]
     pub(crate) async fn get(&self, from: &Running, block: BlockId, offset: u32, length: u32) -> (GotRange, Bytes) {
         let ranges = vec![GetRange { block, disk: from.disk, offset, length }];
         match self.ask(from, ChunkRequest::Get { ranges }, Vec::new()).await.unwrap() {
@@ -255,6 +267,7 @@ impl Cluster {
     }
 }
 
+#[boxed]
 pub(crate) async fn send(
     end: &QuicTransport,
     to: &Running,

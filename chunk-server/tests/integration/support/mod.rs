@@ -1,34 +1,29 @@
-//! What the tests of the chunk server share: a disk in memory that can lose power, and blocks.
+//! What the tests of the chunk server share: blocks, stores, and reads that check what they get.
 
 pub(crate) mod cluster;
-pub(crate) mod faulty_disk;
-pub(crate) mod forgetful_index;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_chunk::block_store::disk::Disk;
+use cairn_chunk::block_store::in_memory::{FaultyDisk, ForgetfulIndex};
+use cairn_chunk::block_store::index::Index;
 use cairn_chunk::block_store::{DiskStore, PreparedBlock, ReadOutcome, StoreOptions};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::verify;
 use cairn_proto::ids::{DiskUuid, PoolId};
 use cairn_proto::protocol::chunk::{Encoding, PutOutcome};
+use tempfile::TempDir;
 
 pub(crate) const UUID: DiskUuid = DiskUuid(0x1234_5678_9abc_def0_1122_3344_5566_7788);
 
 /// Bytes that differ from those of any other seed.
 pub(crate) fn bytes(length: usize, seed: u64) -> Bytes {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    (0..length)
-        .map(|_| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            (state >> 32) as u8
-        })
-        .collect()
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes.into()
 }
 
 pub(crate) fn name_of(data: &[u8]) -> BlockId {
@@ -51,6 +46,22 @@ pub(crate) fn quiet() -> StoreOptions {
 
 pub(crate) fn open(disk: Arc<dyn Disk>, index: &Path, options: StoreOptions) -> DiskStore {
     DiskStore::open(disk, index, UUID, options).expect("the disk opens")
+}
+
+/// Returns an empty disk, a path for its index, and the directory that contains that path.
+pub(crate) fn empty_disk() -> (FaultyDisk, PathBuf, TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    (FaultyDisk::default(), directory.path().join("index"), directory)
+}
+
+/// Opens an index in memory, as a new process does.
+pub(crate) fn open_index(database: &ForgetfulIndex) -> Index {
+    Index::open_on(database.open(), UUID).expect("an index in memory opens")
+}
+
+/// Opens a store whose index is in memory too.
+pub(crate) fn open_in_memory(disk: &FaultyDisk, index: &ForgetfulIndex, options: StoreOptions) -> DiskStore {
+    DiskStore::open_on(disk.open(), open_index(index), UUID, options).expect("the disk opens")
 }
 
 /// Stores one block and waits for it.
@@ -80,6 +91,12 @@ pub(crate) fn read(store: &DiskStore, block: &Bytes, offset: u32, length: u32) -
 
 pub(crate) fn is_found(outcome: &ReadOutcome) -> bool {
     matches!(outcome, ReadOutcome::Found { .. })
+}
+
+/// Returns `count` seeds, or `CAIRN_CRASH_SEEDS` of them. Each is printed, so that a failed test shows its seed.
+pub(crate) fn crash_seeds(count: u64) -> impl Iterator<Item = u64> {
+    let count = std::env::var("CAIRN_CRASH_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(count);
+    (0..count).inspect(|seed| eprintln!("seed {seed}"))
 }
 
 /// The longest wait for something that must happen. It only turns a hang into a failure.

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_chunk::block_store::DiskStore;
+use cairn_chunk::block_store::in_memory::FaultyDisk;
 use cairn_meta::namespace::{cluster, folder_pools, partition_blocks};
 use cairn_meta::storage::ReadView;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{PartitionId, PoolId};
-
-use crate::disk::SimDisk;
 
 /// The number of blocks listed at a time.
 const PAGE: usize = 1024;
@@ -38,7 +37,7 @@ fn referred(view: &dyn ReadView) -> Vec<BlockId> {
 /// Returns the referenced blocks with fewer durable replicas than `wanted`, and their replica counts.
 pub(crate) fn fewer_than(
     view: &dyn ReadView,
-    disks: &[SimDisk],
+    disks: &[FaultyDisk],
     wanted: fn(&BlockId) -> usize,
 ) -> BTreeMap<BlockId, usize> {
     let copies = |block: &BlockId| disks.iter().filter(|disk| disk.has_durably(block)).count();
@@ -73,7 +72,7 @@ pub(crate) fn surplus(view: &dyn ReadView, stores: &[Arc<DiskStore>]) -> BTreeMa
 }
 
 /// Returns a block that a server would count as one of its replicas, although its disk has no durable copy.
-pub(crate) fn only_indexed(store: &DiskStore, disk: &SimDisk) -> Option<BlockId> {
+pub(crate) fn only_indexed(store: &DiskStore, disk: &FaultyDisk) -> Option<BlockId> {
     let mut indexed = Vec::new();
     // An index that fails belongs to a disk that has failed.
     let _ = store.for_each(|block, _| {

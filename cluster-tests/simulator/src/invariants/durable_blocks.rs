@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_chunk::block_store::in_memory::FaultyDisk;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_proto::block::BlockId;
 use cairn_proto::extent::ExtentContent;
@@ -12,18 +13,17 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult};
 use parking_lot::Mutex;
 
 use crate::commits::singles;
-use crate::disk::SimDisk;
 use crate::layout::quorum;
 
 /// Checks commits against the disks.
 pub(crate) struct DurableBlocks {
-    disks: Vec<SimDisk>,
+    disks: Vec<FaultyDisk>,
     /// The mutations that have been applied. A retry gets the stored result and adds no references.
     made: Mutex<BTreeSet<(SessionId, SlotId, u64)>>,
 }
 
 impl DurableBlocks {
-    pub(crate) fn new(disks: Vec<SimDisk>) -> Self {
+    pub(crate) fn new(disks: Vec<FaultyDisk>) -> Self {
         Self { disks, made: Mutex::default() }
     }
 

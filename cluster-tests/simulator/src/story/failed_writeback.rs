@@ -2,6 +2,7 @@
 //! page cache until the power fails. A server that trusts the cache, before or after a restart, loses acknowledged
 //! data.
 
+use cairn_chunk::block_store::in_memory::Operation;
 use rand::Rng;
 
 use crate::run::{Over, Run, SECOND};
@@ -29,7 +30,7 @@ fn segment(run: &mut Run) -> Result<(), Over> {
     let layout = run.world.layout;
     let node = run.dice.random_range(layout.metadata..layout.servers());
     let disk = run.world.chunk(node).disk.clone();
-    disk.fail_next_sync();
+    disk.fail(Operation::Sync, std::io::ErrorKind::Other, false);
     let end = run.world.now + 10 * SECOND;
     while disk.is_about_to_fail() && run.world.now < end {
         run.step()?;

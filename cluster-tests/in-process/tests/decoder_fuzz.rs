@@ -3,7 +3,7 @@
 //! encodes to something that decodes to the same. Inputs are random bytes and mutations of inputs
 //! that decoded before, so that the interesting ones breed.
 
-use std::alloc::{GlobalAlloc, Layout, System};
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -12,6 +12,7 @@ use cairn_cluster_tests::harness::{Seed, size};
 use cairn_proto::codec;
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::protocol::{admin, chunk, chunk_control, metadata};
+use mimalloc::MiMalloc;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
 use serde::Serialize;
@@ -29,24 +30,25 @@ fn inputs() -> usize {
     size("CAIRN_FUZZ_INPUTS", (100_000, 1_500_000, 1_000_000_000))
 }
 
-/// Notes the largest single allocation of the thread.
+/// Notes the largest single allocation of the thread. All tests of this executable use it, and the models spend much of
+/// their time allocating, so it wraps the faster allocator.
 struct Watching;
 
 thread_local! {
     static LARGEST: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: hands everything to the system's allocator unchanged.
+// SAFETY: hands everything to mimalloc unchanged.
 unsafe impl GlobalAlloc for Watching {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let _ = LARGEST.try_with(|largest| largest.set(largest.get().max(layout.size())));
         // SAFETY: the caller's promises are passed on.
-        unsafe { System.alloc(layout) }
+        unsafe { MiMalloc.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         // SAFETY: the caller's promises are passed on.
-        unsafe { System.dealloc(pointer, layout) }
+        unsafe { MiMalloc.dealloc(pointer, layout) }
     }
 }
 

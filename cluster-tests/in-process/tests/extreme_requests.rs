@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{Kernel, MemoryCluster, mount};
+use cairn_in_process::memory_cluster::{Kernel, one_mount};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -215,8 +215,7 @@ fn note_panics() -> Arc<Mutex<Vec<String>>> {
 async fn every_request_is_answered_whatever_it_says() {
     let panics = note_panics();
     let seed = Seed::new("extreme_requests");
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
+    let (_cluster, filesystem) = one_mount().await;
     let kernel = Kernel::mount(filesystem.clone());
     let requests = size("CAIRN_REQUESTS", (20_000, 1_000_000));
     let asking = tokio::task::spawn_blocking(move || {

@@ -216,7 +216,7 @@ struct Series {
 
 impl Series {
     fn file(&self, number: u32) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("frozen/{}-{number}.json", self.prefix))
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../frozen/{}-{number}.json", self.prefix))
     }
 
     /// Returns the number that new things belong to.

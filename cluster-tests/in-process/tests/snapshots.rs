@@ -11,7 +11,8 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::{Access, Node, SnapshotEntry, SnapshotTree};
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, impatient, mount_as, name, read_write, sync, until, write,
+    MemoryCluster, caller, create, create_synced, create_written, impatient, mount_as, name, own_directory, read_write,
+    sync, write,
 };
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
@@ -80,9 +81,7 @@ impl Viewer {
     }
 
     async fn store(&self, text: &str, data: &[u8]) {
-        let (_, handle) = create(&self.core, text).await;
-        write(&self.core, handle, 0, data).await;
-        sync(&self.core, handle).await.expect("fsync");
+        let (_, handle) = create_synced(&self.core, text, data).await;
         self.core.release(handle);
     }
 }
@@ -93,8 +92,7 @@ async fn a_manual_snapshot_holds_what_a_client_had_only_buffered() {
     let settings = MountSettings { flush_interval: Duration::from_secs(3600), ..impatient(true) };
     let writer = mount_as(&cluster, settings).await.filesystem;
     let viewer = Viewer::new(&cluster).await;
-    let top = writer.make_node(caller(), ROOT, name("top"), NewNode::Directory, 0o755).await.expect("mkdir").inode;
-    until("the log is on", || writer.performs_mutations_locally()).await;
+    let top = own_directory(&writer, "top", 0o755).await;
     let held = writer.make_node(caller(), top, name("held"), NewNode::Directory, 0o755).await.expect("mkdir").inode;
     let files = [("closed", 10), ("open", 10), ("large and open", 100_000)];
     for (text, length) in files {
@@ -116,8 +114,7 @@ async fn a_manual_snapshot_does_not_wait_for_the_end_of_a_busy_writer() {
     let cluster = MemoryCluster::start().await;
     let writer = mount_as(&cluster, impatient(true)).await.filesystem;
     let viewer = Viewer::new(&cluster).await;
-    let (_, handle) = create(&writer, "log").await;
-    write(&writer, handle, 0, b"x").await;
+    let (_, handle) = create_written(&writer, "log", b"x").await;
     let busy = tokio::spawn(async move {
         for offset in 1..u64::MAX {
             write(&writer, handle, offset, b"x").await;
@@ -138,8 +135,7 @@ async fn a_scheduled_snapshot_neither_waits_for_an_unreachable_writer_nor_evicts
     let cluster = MemoryCluster::start().await;
     let settings = MountSettings { flush_interval: Duration::from_secs(3600), ..impatient(false) };
     let (writer, viewer) = (mount_as(&cluster, settings).await, Viewer::new(&cluster).await);
-    let (inode, handle) = create(&writer.filesystem, "file").await;
-    write(&writer.filesystem, handle, 0, b"buffered").await;
+    let (inode, handle) = create_written(&writer.filesystem, "file", b"buffered").await;
     cluster.cut_off(writer.session, true);
     let schedule = Some(Schedule { every_s: 1, keep_last: 1, hourly: 0, daily: 0, weekly: 0, monthly: 0 });
     let message = AdminRequest::Snapshot(SnapshotRequest::SetSchedule { path: b"/".to_vec(), schedule });

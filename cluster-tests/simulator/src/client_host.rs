@@ -13,17 +13,17 @@ use cairn_net::transport::Transport;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::counted_requests::CountedRequests;
+use crate::counted_requests::counted;
 use crate::handovers::Handovers;
 use crate::inode_locks::InodeLocks;
 use crate::network::address_of;
 use crate::planted::Planted;
-use crate::planted_log::PlantedLog;
+use crate::planted_log::planted_log;
 use crate::programs::Mount;
 use crate::reader::Reader;
 use crate::request_gate::RequestGate;
 use crate::sim_kernel::SimKernel;
-use crate::slow_commits::SlowCommits;
+use crate::slow_commits::slow_commits;
 use crate::snapshot_reader::SnapshotProgram;
 use crate::successor::Client;
 use crate::worker::Worker;
@@ -56,16 +56,13 @@ pub(crate) async fn run(
 ) {
     let chance = seeds.iter().fold(0_u64, |sum, seed| sum ^ seed);
     let commits_late = life.client < flaws.late_clients || (flaws.has_late_commits && chance.is_multiple_of(4));
-    let transport: Arc<dyn Transport> =
-        Arc::new(CountedRequests { inner: transport, life, workload: workload.clone() });
-    let transport: Arc<dyn Transport> = match commits_late {
-        true => Arc::new(SlowCommits::new(transport, chance)),
-        false => transport,
-    };
-    let transport: Arc<dyn Transport> = match planted.filter(|planted| planted.is_in_log()) {
-        Some(planted) => Arc::new(PlantedLog::new(transport, planted)),
-        None => transport,
-    };
+    let mut transport = counted(transport, life, workload.clone());
+    if commits_late {
+        transport = slow_commits(transport, chance);
+    }
+    if let Some(planted) = planted.filter(|planted| planted.is_in_log()) {
+        transport = planted_log(transport, planted);
+    }
     let settings =
         MountSettings { call_timeout: CALL_TIMEOUT, holds_eagerly: life.client % 2 == 1, ..MountSettings::default() };
     let servers: Vec<_> = (0..metadata).map(address_of).collect();

@@ -3,11 +3,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use async_trait::async_trait;
 use cairn_cluster_tests::checker::Life;
-use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::fake::{FakeTransport, Outcome};
+use cairn_net::transport::{Call, Transport};
 use cairn_proto::clock::Clock;
 use cairn_proto::codec;
 use cairn_proto::protocol::Service;
@@ -16,49 +15,46 @@ use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Query, Ses
 use crate::clock::MachineClock;
 use crate::workload::Workload;
 
-/// A transport that counts requests and passes them on.
-pub(crate) struct CountedRequests {
-    pub(crate) inner: Arc<dyn Transport>,
-    pub(crate) life: Life,
-    pub(crate) workload: Arc<Workload>,
+/// Returns a transport that counts requests and passes them on.
+pub(crate) fn counted(inner: Arc<dyn Transport>, life: Life, workload: Arc<Workload>) -> Arc<dyn Transport> {
+    FakeTransport::wrapping(inner, move |inner, address, call| count(life, workload.clone(), inner, address, call))
 }
 
-#[async_trait]
-impl Transport for CountedRequests {
-    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-        let (workload, client) = (&self.workload, self.life.client);
-        let acknowledge = |tickets: &[u64]| workload.recalls.sent(client, tickets, MachineClock.monotonic());
-        match (call.service == Service::Metadata).then(|| codec::decode(&call.header)) {
-            Some(Ok(MetadataRequest::Query { query: Query::Neighbors { .. }, .. })) => {
-                workload.reached("query for neighbors");
-            }
-            Some(Ok(MetadataRequest::RecallsDone { recalls, .. })) => {
-                workload.reached("shared acknowledgment");
-                acknowledge(&Vec::from_iter(recalls.iter().map(|(ticket, _)| *ticket)));
-            }
-            Some(Ok(MetadataRequest::RecallDone { ticket, .. })) => acknowledge(&[ticket]),
-            Some(Ok(MetadataRequest::KeepAlive { .. })) => acknowledge(&[]),
-            Some(Ok(MetadataRequest::ReportLosses { report, .. })) => {
-                workload.reached("report of losses");
-                workload.revocations.reported(self.life, report, &workload.history);
-            }
-            Some(Ok(MetadataRequest::PollEvents { .. })) => {
-                let answer = self.inner.call(address, call).await?;
-                if let Ok(MetadataReply::Events(events)) = codec::decode(&answer.header) {
-                    for SessionEvent::Recall { inode, ticket, .. } in events {
-                        if !is_wake_ticket(ticket) {
-                            workload.recalls.received(client, ticket, inode, MachineClock.monotonic());
-                        }
+async fn count(
+    life: Life,
+    workload: Arc<Workload>,
+    inner: Arc<dyn Transport>,
+    address: SocketAddr,
+    call: Call,
+) -> Outcome {
+    let client = life.client;
+    let acknowledge = |tickets: &[u64]| workload.recalls.sent(client, tickets, MachineClock.monotonic());
+    match (call.service == Service::Metadata).then(|| codec::decode(&call.header)) {
+        Some(Ok(MetadataRequest::Query { query: Query::Neighbors { .. }, .. })) => {
+            workload.reached("query for neighbors");
+        }
+        Some(Ok(MetadataRequest::RecallsDone { recalls, .. })) => {
+            workload.reached("shared acknowledgment");
+            acknowledge(&Vec::from_iter(recalls.iter().map(|(ticket, _)| *ticket)));
+        }
+        Some(Ok(MetadataRequest::RecallDone { ticket, .. })) => acknowledge(&[ticket]),
+        Some(Ok(MetadataRequest::KeepAlive { .. })) => acknowledge(&[]),
+        Some(Ok(MetadataRequest::ReportLosses { report, .. })) => {
+            workload.reached("report of losses");
+            workload.revocations.reported(life, report, &workload.history);
+        }
+        Some(Ok(MetadataRequest::PollEvents { .. })) => {
+            let answer = inner.call(address, call).await?;
+            if let Ok(MetadataReply::Events(events)) = codec::decode(&answer.header) {
+                for SessionEvent::Recall { inode, ticket, .. } in events {
+                    if !is_wake_ticket(ticket) {
+                        workload.recalls.received(client, ticket, inode, MachineClock.monotonic());
                     }
                 }
-                return Ok(answer);
             }
-            _ => {}
+            return Ok(answer);
         }
-        self.inner.call(address, call).await
+        _ => {}
     }
-
-    fn moving(&self, server: Option<SocketAddr>) -> Duration {
-        self.inner.moving(server)
-    }
+    inner.call(address, call).await
 }

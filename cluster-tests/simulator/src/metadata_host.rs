@@ -10,11 +10,12 @@ use cairn_meta::lease::LeaseRules;
 use cairn_meta::namespace::cluster;
 use cairn_meta::namespace::command::Action;
 use cairn_meta::namespace::feature_level::Feature;
-use cairn_meta::raft::memory_log::{Bug, LogDisk, MemoryLog};
+use cairn_meta::raft::memory_log::{Bug, LogDisk};
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup, StateMachineLogic};
-use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
+use cairn_meta::service::in_memory::{Disks, Server, member};
+use cairn_meta::service::{ServiceOptions, ServiceTimings};
 use cairn_net::transport::{RequestHandler, Transport};
-use cairn_proto::ids::{Incarnation, MetadataNodeId, RequestId};
+use cairn_proto::ids::RequestId;
 use cairn_proto::limits::{EXCLUSIVE_LEASE, SESSION_TIMEOUT};
 use cairn_proto::protocol::admin::MetadataMember;
 use parking_lot::Mutex;
@@ -25,7 +26,7 @@ use crate::clock::MachineClock;
 use crate::layout::{CLUSTER, PARTITIONS, REPLICAS};
 use crate::network::{Network, Node, address_of};
 use crate::planted::Planted;
-use crate::planted_past::Forgetful;
+use crate::planted_past::forgetful;
 use crate::planted_service::PlantedService;
 use crate::state_disk::StateDisk;
 
@@ -59,14 +60,7 @@ struct Running {
 
 /// Returns the members of the group, which are the machines `0..count`.
 pub(crate) fn members(count: usize) -> Vec<MetadataMember> {
-    (0..count)
-        .map(|node| MetadataMember {
-            node: MetadataNodeId(node as u64 + 1),
-            incarnation: Incarnation(node as u128 + 1001),
-            name: format!("meta{}", node + 1),
-            address: address_of(node),
-        })
-        .collect()
+    (0..count).map(|node| member(node as u64 + 1, address_of(node))).collect()
 }
 
 impl MetadataHost {
@@ -161,35 +155,26 @@ impl MetadataHost {
         life: u64,
         logic: Arc<dyn StateMachineLogic>,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let (node, data, state, disk) = (self.node, self.data.clone(), self.state.clone(), self.log.clone());
-        let (member, initial_members, servers) =
-            (self.member.clone(), self.first_members.clone(), self.servers.clone());
-        let (running, planted, timings) = (self.running.clone(), self.planted, self.timings.clone());
-        let count = servers.len();
+        let (node, running, planted) = (self.node, self.running.clone(), self.planted);
+        let group = GroupOptions {
+            data: self.data.clone(),
+            cluster: CLUSTER,
+            member: self.member.clone(),
+            initial_members: self.first_members.clone(),
+            servers: self.servers.clone(),
+            transport: match planted {
+                Some(Planted::PastForgotten) => forgetful(transport, members(self.servers.len())),
+                _ => transport,
+            },
+            clock: Arc::new(MachineClock),
+            logic,
+            timings: group_timings(planted),
+        };
+        let timings = self.timings.clone();
+        let service = ServiceOptions { cluster: CLUSTER, partitions: PARTITIONS, replicas: REPLICAS, timings };
+        let disks = Disks { log: self.log.clone(), state: self.state.opener() };
         let serve = async move {
-            let store = state.open(&data).map_err(|error| error.to_string())?;
-            let durable = store.clone();
-            let log = MemoryLog::open(disk, Arc::new(move || durable.engine().durable_index()));
-            let options = GroupOptions {
-                data,
-                cluster: CLUSTER,
-                member,
-                initial_members,
-                servers,
-                transport: match planted {
-                    Some(Planted::PastForgotten) => {
-                        Arc::new(Forgetful { transport: transport.clone(), members: members(count) })
-                    }
-                    _ => transport.clone(),
-                },
-                clock: Arc::new(MachineClock),
-                logic,
-                timings: group_timings(planted),
-            };
-            let group = MetadataGroup::start_on(options, store, log).await.map_err(|error| error.to_string())?;
-            let service_options =
-                ServiceOptions { cluster: CLUSTER, partitions: PARTITIONS, replicas: REPLICAS, timings };
-            let service = MetadataService::start(group.clone(), transport, Arc::new(MachineClock), service_options);
+            let Server { group, service } = disks.start(group, service).await.map_err(|error| error.to_string())?;
             *running.group.lock() = Some(group.clone());
             tokio::spawn(collect_blocks(group.clone()));
             let mut failure = group.failure();

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::fake::{FakeTransport, Outcome};
+use cairn_net::transport::{Answer, Call, Transport};
 use cairn_proto::codec;
 use cairn_proto::ids::{InodeId, RequestId, SlotId};
 use cairn_proto::protocol::Service;
@@ -23,8 +23,18 @@ const AGAIN_AFTER: Duration = Duration::from_millis(300);
 /// The size of a range of inode numbers that is handed out repeatedly.
 const FEW: u32 = 8;
 
-/// The transport of a mount with such a bug.
-pub(crate) struct PlantedLog {
+/// Returns the transport of a mount with such a bug.
+pub(crate) fn planted_log(transport: Arc<dyn Transport>, planted: Planted) -> Arc<dyn Transport> {
+    let log = Arc::new(PlantedLog {
+        transport: transport.clone(),
+        planted,
+        repeated: Mutex::default(),
+        first: Mutex::default(),
+    });
+    FakeTransport::wrapping(transport, move |_, address, call| log.clone().call(address, call))
+}
+
+struct PlantedLog {
     transport: Arc<dyn Transport>,
     planted: Planted,
     /// The number of repeated batches. They use the last slot, which a client with few programs never reaches.
@@ -34,10 +44,6 @@ pub(crate) struct PlantedLog {
 }
 
 impl PlantedLog {
-    pub(crate) fn new(transport: Arc<dyn Transport>, planted: Planted) -> Self {
-        Self { transport, planted, repeated: Mutex::default(), first: Mutex::default() }
-    }
-
     /// Alters a response to hand out the first inode numbers again. The range is small, so the client soon uses it up.
     fn given_again(&self, answer: &Answer) -> Option<Answer> {
         let mut reply = codec::decode(&answer.header).ok()?;
@@ -66,17 +72,8 @@ impl PlantedLog {
             let _ = transport.call(address, again).await;
         });
     }
-}
 
-/// Encodes a request with a batch that names no cached inodes.
-fn encoded(stamp: Stamp, mutation: Mutation) -> Bytes {
-    let request = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
-    codec::encode(&request).expect("it came with as many bytes").into()
-}
-
-#[async_trait]
-impl Transport for PlantedLog {
-    async fn call(&self, address: SocketAddr, mut call: Call) -> Result<Answer, TransportError> {
+    async fn call(self: Arc<Self>, address: SocketAddr, mut call: Call) -> Outcome {
         let request = match call.service {
             Service::Metadata => codec::decode(&call.header).ok(),
             _ => None,
@@ -104,8 +101,10 @@ impl Transport for PlantedLog {
             _ => self.transport.call(address, call).await,
         }
     }
+}
 
-    fn moving(&self, server: Option<SocketAddr>) -> Duration {
-        self.transport.moving(server)
-    }
+/// Encodes a request with a batch that names no cached inodes.
+fn encoded(stamp: Stamp, mutation: Mutation) -> Bytes {
+    let request = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
+    codec::encode(&request).expect("it came with as many bytes").into()
 }

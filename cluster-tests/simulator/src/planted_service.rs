@@ -10,10 +10,10 @@ use async_trait::async_trait;
 use cairn_meta::namespace::command::{Action, Outcome};
 use cairn_meta::namespace::{self, access, cluster, plan};
 use cairn_meta::raft::MetadataGroup;
+use cairn_meta::service::in_memory;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::codec;
-use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId, SessionId};
-use cairn_proto::protocol::WireVersion;
+use cairn_proto::ids::{CommitSequence, InodeId, LeaseGeneration, SessionId};
 use cairn_proto::protocol::metadata::{
     ChangeEffects, LeaseGrant, MetadataReply, MetadataRequest, Mutation, Query, QueryResult, Stamp,
 };
@@ -97,19 +97,7 @@ impl PlantedService {
         let owner = message.session().and_then(|session| access::session_owner(&*self.group.view(), session).ok()?);
         let name = owner.unwrap_or_else(|| "planted".to_owned());
         let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role: Role::Mount, name });
-        let header = codec::encode(message).unwrap_or_default().into();
-        let (service, request) = (Service::Metadata, RequestId::random());
-        let incoming = Incoming {
-            service,
-            request,
-            timeout: TIMEOUT,
-            from: None,
-            certificate: None,
-            version: WireVersion::ALL[0],
-            header,
-            payload: Default::default(),
-        };
-        let answer = self.service.handle(peer, incoming).await?;
+        let answer = self.service.handle(peer, in_memory::incoming(Service::Metadata, TIMEOUT, message)).await?;
         codec::decode(&answer.header).map_err(|error| ServiceError::Internal { reason: error.to_string() })
     }
 

@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_meta::service::in_memory::incoming;
+use cairn_net::transport::PeerIdentity;
 use cairn_proto::block::BlockId;
 use cairn_proto::codec;
-use cairn_proto::ids::RequestId;
-use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, ChunkStatus, ClusterStatus};
 use cairn_proto::protocol::{Role, Service};
 use rand::Rng;
@@ -167,19 +166,7 @@ impl Run {
             return Ok(None);
         };
         let peer = PeerIdentity { cluster: CLUSTER, role: Role::Admin, name: "admin".into() };
-        let header = codec::encode(message).expect("a message can be encoded").into();
-        let (service, request) = (Service::Admin, RequestId::random());
-        let incoming = Incoming {
-            service,
-            request,
-            timeout: ANSWER_BOUND,
-            from: None,
-            certificate: None,
-            version: WireVersion::ALL[0],
-            header,
-            payload: Default::default(),
-        };
-        let mut asked = self.world.network.ask_at(leader, peer, incoming);
+        let mut asked = self.world.network.ask_at(leader, peer, incoming(Service::Admin, ANSWER_BOUND, message));
         let end = self.world.now + ANSWER_BOUND.as_nanos() as u64;
         loop {
             self.step()?;

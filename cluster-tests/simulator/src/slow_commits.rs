@@ -1,12 +1,11 @@
 //! A client that commits late. Its blocks stay unreferenced on the disks for seconds while the cluster keeps running.
 //! The client's other messages are not delayed.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::fake::FakeTransport;
+use cairn_net::transport::{Call, Transport};
 use cairn_proto::codec;
 use cairn_proto::protocol::Service;
 use cairn_proto::protocol::metadata::MetadataRequest;
@@ -21,40 +20,22 @@ const LATE: f64 = 0.1;
 /// The maximum delay.
 const MOST_MS: u64 = 6_000;
 
-/// The transport of such a mount.
-pub(crate) struct SlowCommits {
-    transport: Arc<dyn Transport>,
-    dice: Mutex<StdRng>,
+/// Returns the transport of such a client.
+pub(crate) fn slow_commits(inner: Arc<dyn Transport>, seed: u64) -> Arc<dyn Transport> {
+    let dice = Mutex::new(StdRng::seed_from_u64(seed));
+    FakeTransport::wrapping(inner, move |inner, address, call| {
+        let mut dice = dice.lock();
+        let delay = (is_commit(&call) && dice.random_bool(LATE)).then(|| dice.random_range(0..MOST_MS));
+        async move {
+            if let Some(delay) = delay {
+                tokio::time::sleep(Duration::from_millis(delay)).await;
+            }
+            inner.call(address, call).await
+        }
+    })
 }
 
-impl SlowCommits {
-    pub(crate) fn new(transport: Arc<dyn Transport>, seed: u64) -> Self {
-        Self { transport, dice: Mutex::new(StdRng::seed_from_u64(seed)) }
-    }
-
-    fn delay(&self, call: &Call) -> Option<Duration> {
-        if call.service != Service::Metadata {
-            return None;
-        }
-        let Ok(MetadataRequest::Mutate { mutation, .. }) = codec::decode(&call.header) else { return None };
-        if !has_commits(&mutation) {
-            return None;
-        }
-        let mut dice = self.dice.lock();
-        dice.random_bool(LATE).then(|| Duration::from_millis(dice.random_range(0..MOST_MS)))
-    }
-}
-
-#[async_trait]
-impl Transport for SlowCommits {
-    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-        if let Some(delay) = self.delay(&call) {
-            tokio::time::sleep(delay).await;
-        }
-        self.transport.call(address, call).await
-    }
-
-    fn moving(&self, server: Option<SocketAddr>) -> Duration {
-        self.transport.moving(server)
-    }
+fn is_commit(call: &Call) -> bool {
+    call.service == Service::Metadata
+        && matches!(codec::decode(&call.header), Ok(MetadataRequest::Mutate { mutation, .. }) if has_commits(&mutation))
 }

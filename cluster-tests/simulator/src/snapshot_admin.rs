@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use cairn_net::transport::{Incoming, PeerIdentity};
+use cairn_meta::service::in_memory::incoming;
+use cairn_net::transport::PeerIdentity;
 use cairn_proto::codec;
-use cairn_proto::ids::{InodeId, RequestId, SnapshotUuid};
-use cairn_proto::protocol::WireVersion;
+use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
 use cairn_proto::protocol::{Role, Service};
@@ -80,18 +80,8 @@ impl SnapshotAdmin {
             let Some(leader) = world.leader() else { return };
             let request =
                 self.next.take().unwrap_or_else(|| if is_working { self.create(world) } else { directories() });
-            let incoming = Incoming {
-                service: Service::Admin,
-                request: RequestId::random(),
-                timeout: CALL_TIMEOUT,
-                from: None,
-                certificate: None,
-                version: WireVersion::ALL[0],
-                header: codec::encode(&request).expect("a message can be encoded").into(),
-                payload: Default::default(),
-            };
             let peer = PeerIdentity { cluster: CLUSTER, role: Role::Admin, name: "admin".into() };
-            let response = world.network.ask_at(leader, peer, incoming);
+            let response = world.network.ask_at(leader, peer, incoming(Service::Admin, CALL_TIMEOUT, &request));
             self.pending = Some(Pending { request, response, deadline: world.now + CALL_TIMEOUT.as_nanos() as u64 });
         }
     }

@@ -2,16 +2,14 @@
 //! a crash. A flush can fail. As with RocksDB, the engine then rejects all further writes.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use cairn_meta::raft::state_store::StateStore;
 use cairn_meta::storage::engine::Changes;
-use cairn_meta::storage::{Mark, MemoryEngine, ReadView, StorageEngine, StorageError};
+use cairn_meta::storage::{Mark, MemoryEngine, OpenEngine, ReadView, StorageEngine, StorageError};
 use parking_lot::Mutex;
 
 /// The key prefix of slots.
@@ -31,14 +29,14 @@ impl StateDisk {
         Self { forgets_slots, ..Self::default() }
     }
 
-    /// Opens the state in a data directory, or creates an empty state.
-    pub(crate) fn open(&self, data: &Path) -> io::Result<Arc<StateStore>> {
+    /// Returns a function that opens the state in a directory, or creates an empty state.
+    pub(crate) fn opener(&self) -> OpenEngine {
         let disk = self.clone();
         let open = move |folder: &Path| -> Result<Arc<dyn StorageEngine>, StorageError> {
             let engine = disk.engine(folder)?;
             Ok(Arc::new(Engine { engine, fails_once: disk.fails_once.clone(), is_broken: AtomicBool::new(false) }))
         };
-        StateStore::open(data, Arc::new(open)).map(Arc::new)
+        Arc::new(open)
     }
 
     fn engine(&self, folder: &Path) -> Result<Arc<MemoryEngine>, StorageError> {

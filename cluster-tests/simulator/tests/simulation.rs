@@ -26,37 +26,35 @@ fn a_fresh_batch_of_seeds_breaks_nothing() {
     assert!(said.contains("no violation"), "it says so");
 }
 
-/// A fresh batch rarely has this story, and it is the only one with folder pools.
-#[test]
-fn numbers_of_replicas_change_and_nothing_is_lost() {
-    let seeds = size("CAIRN_REPLICA_SEEDS", (3, 60, 60)).to_string();
-    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--story", "folder-replicas"]);
-    assert!(well && said.contains("no violation"), "see above");
-}
-
-#[test]
-fn files_are_defragmented_and_nothing_is_lost() {
-    let seeds = size("CAIRN_DEFRAG_SEEDS", (3, 60, 60)).to_string();
-    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--story", "defragmentation"]);
-    assert!(well && said.contains("no violation"), "see above");
-}
-
-#[test]
-fn sessions_are_handed_over_and_nothing_is_lost() {
-    let seeds = size("CAIRN_HANDOVER_SEEDS", (4, 60, 1000)).to_string();
-    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--story", "handovers"]);
-    assert!(well && said.contains("no violation"), "see above");
-    assert!(said.contains("handover that succeeded") && said.contains("handover that was refused"), "see above");
-}
-
-/// Plays a story, and checks that its seeds reach these paths.
-fn is_survived(story: &str, paths: &[&str]) {
-    let seeds = size("CAIRN_STORY_SEEDS", (3, 60, 1000)).to_string();
-    let (well, said) = simulate(&["run", "--first", "1", "--seeds", &seeds, "--twice", "0", "--story", story]);
+/// Plays a story, and checks that its seeds reach these paths. The first `twice` seeds must also be deterministic.
+fn plays(story: &str, seeds: usize, twice: &str, paths: &[&str]) {
+    let (well, said) =
+        simulate(&["run", "--first", "1", "--seeds", &seeds.to_string(), "--twice", twice, "--story", story]);
     assert!(well && said.contains("no violation"), "see above");
     for path in paths {
         assert!(said.contains(path), "no seed has reached this path: {path}");
     }
+}
+
+fn is_survived(story: &str, paths: &[&str]) {
+    plays(story, size("CAIRN_STORY_SEEDS", (3, 60, 1000)), "0", paths);
+}
+
+/// A fresh batch rarely has this story, and it is the only one with folder pools.
+#[test]
+fn numbers_of_replicas_change_and_nothing_is_lost() {
+    plays("folder-replicas", size("CAIRN_REPLICA_SEEDS", (3, 60, 60)), "1", &[]);
+}
+
+#[test]
+fn files_are_defragmented_and_nothing_is_lost() {
+    plays("defragmentation", size("CAIRN_DEFRAG_SEEDS", (3, 60, 60)), "1", &[]);
+}
+
+#[test]
+fn sessions_are_handed_over_and_nothing_is_lost() {
+    let paths = ["handover that succeeded", "handover that was refused"];
+    plays("handovers", size("CAIRN_HANDOVER_SEEDS", (4, 60, 1000)), "1", &paths);
 }
 
 #[test]
@@ -86,7 +84,7 @@ fn clients_that_swap_files_release_them_promptly() {
 
 #[test]
 fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
-    let (well, said) = simulate(&["run", "--first", "1", "--seeds", "12"]);
+    let (well, said) = simulate(&["run", "--first", "1", "--seeds", "12", "--twice", "0"]);
     assert!(well, "see above");
     let of_snapshots = ["repeated read of a snapshot", "unchanged file in a snapshot"];
     for path in ["query for neighbors", "local create under a default ACL", "shared acknowledgment"]
@@ -107,7 +105,12 @@ fn the_same_seed_leaves_the_same_trace() {
 
 /// A planted bug and the seeds within which it must be found.
 fn is_found(planted: &str, seeds: &str) {
-    let (found, said) = simulate(&["run", "--first", "1", "--seeds", seeds, "--planted", planted]);
+    let mut arguments = vec!["run", "--first", "1", "--seeds", seeds, "--planted", planted];
+    // A short search ends at one of its first seeds, so a parallel job would only run a seed that is not needed.
+    if seeds.parse().is_ok_and(|seeds: u32| seeds <= 10) {
+        arguments.extend(["--jobs", "1"]);
+    }
+    let (found, said) = simulate(&arguments);
     assert!(found && said.contains("found by seed"), "{planted} was not found within {seeds} seeds");
 }
 

@@ -16,6 +16,8 @@ mod folder_replicas;
 mod gateways;
 mod heartbeats;
 mod identities;
+#[cfg(feature = "in-memory")]
+pub mod in_memory;
 mod joining;
 mod lease_releases;
 mod lease_report;

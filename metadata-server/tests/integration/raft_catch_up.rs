@@ -22,9 +22,7 @@ fn short_log() -> GroupTimings {
 async fn outlast_snapshots(group: &MetadataGroup) {
     for _ in 0..3 {
         let before = group.status().last_log_index;
-        for number in 0..25 {
-            propose(group, &format!("{before}-{number}")).await.unwrap();
-        }
+        propose_many(group, &before.to_string(), 25).await;
         within("the flush before a snapshot", || (group.status().durable_index > before).then_some(())).await;
     }
 }
@@ -63,10 +61,7 @@ async fn purged_group(timings: GroupTimings) -> Cluster {
 
 /// Starts a second server. The task ends when that server has become a voter.
 async fn join(cluster: &mut Cluster) -> JoinHandle<()> {
-    let new = cluster.new_member(2);
-    let node = cluster.start_node(new.clone(), cluster.folder.path().join(&new.name), Vec::new()).await;
-    cluster.members.push(new.clone());
-    cluster.nodes.push(Some(node));
+    let new = cluster.add_node(2).await;
     let group = cluster.group(0).clone();
     tokio::spawn(async move {
         let added = async {
@@ -90,7 +85,7 @@ impl Throttle {
     fn install(cluster: &Cluster) -> Arc<Self> {
         let throttle = Arc::new(Self::default());
         let shared = throttle.clone();
-        *cluster.filter.lock() = Box::new(move |_, request| {
+        *cluster.faults.filter.lock() = Some(Box::new(move |_, request| {
             if matches!(request, RaftRequest::SnapshotPiece { .. }) {
                 shared.has_piece.store(true, Ordering::SeqCst);
                 return shared.is_open.load(Ordering::SeqCst).then_some(Ok(()));
@@ -99,7 +94,7 @@ impl Throttle {
                 shared.transfers.fetch_add(1, Ordering::SeqCst);
             }
             Some(Ok(()))
-        });
+        }));
         throttle
     }
 
@@ -174,11 +169,11 @@ async fn a_member_that_responds_too_slowly_does_not_hold_the_log_beyond_the_limi
     // The slow member gets one message with entries for each permit.
     let (slow, permits) = (cluster.members[(leader + 1) % 3].address, Arc::new(AtomicUsize::new(0)));
     let left = permits.clone();
-    *cluster.filter.lock() = Box::new(move |address, request| {
+    *cluster.faults.filter.lock() = Some(Box::new(move |address, request| {
         let is_limited = address == slow && matches!(request, RaftRequest::Append { entries: 1.., .. });
         let take = || left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
         (!is_limited || take()).then_some(Ok(()))
-    });
+    }));
     let begun = cluster.group(leader).status().last_log_index;
     outlast_snapshots(cluster.group(leader)).await;
     permits.store(1, Ordering::SeqCst);
@@ -193,7 +188,7 @@ async fn pieces_of_repeated_transfer(is_receiver_old: bool) -> usize {
     let mut cluster = purged_group(short_log()).await;
     let pieces = Arc::new(Mutex::new(0));
     let (counted, mut offered, mut interrupted) = (pieces.clone(), Vec::new(), Vec::new());
-    *cluster.filter.lock() = Box::new(move |address, request| {
+    *cluster.faults.filter.lock() = Some(Box::new(move |address, request| {
         match request {
             RaftRequest::SnapshotBegin { files, .. } => (offered, *counted.lock()) = (files.clone(), 0),
             RaftRequest::SnapshotPiece { .. } => *counted.lock() += 1,
@@ -207,7 +202,7 @@ async fn pieces_of_repeated_transfer(is_receiver_old: bool) -> usize {
             _ => {}
         }
         Some(Ok(()))
-    });
+    }));
     join(&mut cluster).await.await.unwrap();
     cluster.assert_equal(0).await;
     *pieces.lock()

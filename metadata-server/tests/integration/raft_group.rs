@@ -118,9 +118,7 @@ async fn a_follower_that_was_away_long_gets_a_snapshot() {
     propose(cluster.group(leader), "early").await.unwrap();
     cluster.assert_equal(leader).await;
     let data = cluster.stop(away).await;
-    for number in 0..300 {
-        propose(cluster.group(leader), &format!("later-{number}")).await.unwrap();
-    }
+    propose_many(cluster.group(leader), "later", 300).await;
     // The entries that it misses are purged: only a snapshot can help.
     within("the log to be purged", || (cluster.group(leader).status().purged_index > 20).then_some(())).await;
     propose(cluster.group(leader), "last").await.unwrap();
@@ -144,9 +142,7 @@ async fn a_follower_that_was_away_long_gets_a_snapshot() {
 async fn a_wiped_server_is_replaced_under_a_new_id_and_not_believed_under_the_old() {
     let mut cluster = Cluster::start(3, snapshot_timings()).await;
     let leader = cluster.leader().await;
-    for number in 0..200 {
-        propose(cluster.group(leader), &format!("file-{number}")).await.unwrap();
-    }
+    propose_many(cluster.group(leader), "file", 200).await;
     let lost = (0..3).find(|index| *index != leader).unwrap();
     std::fs::remove_dir_all(cluster.stop(lost).await).unwrap();
 
@@ -188,10 +184,7 @@ async fn a_wiped_server_is_replaced_under_a_new_id_and_not_believed_under_the_ol
     let refused = ask(stranger, MemberIncarnation::of(&to)).await;
     assert!(matches!(&refused, ServiceError::Forbidden { reason } if reason.contains("claims to be")), "{refused}");
 
-    let new = cluster.new_member(4);
-    let node = cluster.start_node(new.clone(), cluster.folder.path().join("meta4"), Vec::new()).await;
-    cluster.members.push(new.clone());
-    cluster.nodes.push(Some(node));
+    let new = cluster.add_node(4).await;
     let lost_id = cluster.members[lost].node;
     let group = cluster.group(leader).clone();
     assert!(matches!(
@@ -313,9 +306,7 @@ async fn reads_share_rounds_and_see_what_was_acknowledged() {
     }
     eprintln!("a read alone takes {:?}", start.elapsed() / 200);
     let start = Instant::now();
-    for number in 0..200 {
-        propose(&group, &format!("alone-{number}")).await.unwrap();
-    }
+    propose_many(&group, "alone", 200).await;
     eprintln!("a write alone takes {:?}", start.elapsed() / 200);
 }
 
@@ -324,7 +315,7 @@ async fn reads_share_rounds_and_see_what_was_acknowledged() {
 async fn leadership_moves_near_to_who_asks() {
     let cluster = Cluster::start(3, timings()).await;
     let way = Duration::from_millis(20);
-    *cluster.apart.lock() = Some(way);
+    cluster.nodes.iter().flatten().for_each(|node| *node.transport.round_trip.lock() = Some(way));
     let leader = cluster.leader().await;
     let near = (leader + 1) % 3;
     let report_to = |index: usize| {
@@ -366,10 +357,7 @@ async fn a_group_grows_to_five_and_shrinks_to_three() {
         propose(cluster.group(cluster.leader().await), &format!("file-{number}")).await.unwrap();
     }
     for number in 4..=5 {
-        let new = cluster.new_member(number);
-        let node = cluster.start_node(new.clone(), cluster.folder.path().join(&new.name), Vec::new()).await;
-        cluster.members.push(new.clone());
-        cluster.nodes.push(Some(node));
+        let new = cluster.add_node(number).await;
         let group = cluster.group(cluster.leader().await);
         group.add_member(new.clone()).await.unwrap();
         group.add_member(new).await.unwrap();

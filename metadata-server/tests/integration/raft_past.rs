@@ -42,9 +42,7 @@ async fn a_first_member_may_start_much_later_than_the_others() {
     assert!(alone.is_err(), "one of three is no majority");
     cluster.restart(1, cluster.data(1)).await;
     let leader = cluster.leader().await;
-    for number in 0..200 {
-        propose(cluster.group(leader), &format!("file-{number}")).await.unwrap();
-    }
+    propose_many(cluster.group(leader), "file", 200).await;
     cluster.restart(2, cluster.data(2)).await;
     cluster.assert_equal(leader).await;
     // It counts.
@@ -61,9 +59,7 @@ async fn an_older_copy_of_a_data_folder_is_found_out() {
     cluster.assert_equal(leader).await;
     let older = cluster.crash(restored).await;
     cluster.restart(restored, cluster.data(restored)).await;
-    for number in 0..20 {
-        propose(cluster.group(leader), &format!("later-{number}")).await.unwrap();
-    }
+    propose_many(cluster.group(leader), "later", 20).await;
     cluster.assert_equal(leader).await;
     cluster.stop(restored).await;
     cluster.restart(restored, older).await;

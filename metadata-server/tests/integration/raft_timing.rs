@@ -29,7 +29,7 @@ async fn until_it_serves(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_may_be_150_ms_apart() {
     let mut cluster = Cluster::prepare(3, timings());
-    *cluster.delay.lock() = Duration::from_millis(150);
+    *cluster.faults.delay.lock() = Duration::from_millis(150);
     for index in 0..3 {
         cluster.restart(index, cluster.data(index)).await;
     }
@@ -40,7 +40,7 @@ async fn members_may_be_150_ms_apart() {
 
     // Beyond the limit, reads fail instead of being answered without a majority.
     let leader = cluster.leader().await;
-    *cluster.delay.lock() = cluster.timings.heartbeat * 2;
+    *cluster.faults.delay.lock() = cluster.timings.heartbeat * 2;
     tokio::time::sleep(cluster.timings.election_max).await;
     assert!(cluster.group(leader).linearize().await.is_err());
 }

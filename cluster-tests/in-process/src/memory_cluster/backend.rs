@@ -7,19 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_client::backend::Backend;
-use cairn_client::cluster::{
-    Answer, Changed, ClientError, LeaseClock, MetadataClient, Placed, PutTerms, Reclaimed, SenderMemory,
-    SpaceAllowance, SpaceReservation, VerifiedRange,
-};
+use cairn_client::cluster::{Answer, ClientError, MetadataClient, Placed, PutTerms, SpaceAllowance, VerifiedRange};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::covering_groups;
 use cairn_proto::extent::ExtentContent;
-use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, RequestId, SessionId, SnapshotId, TableEpoch};
-use cairn_proto::name::Name;
-use cairn_proto::protocol::locks::{LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
-use cairn_proto::protocol::snapshots::VisibleSnapshot;
-use futures::future::BoxFuture;
+use cairn_proto::ids::{Generation, RequestId, SnapshotId, TableEpoch};
+use cairn_proto::protocol::metadata::{Query, QueryResult};
 
 use super::MemoryCluster;
 
@@ -50,15 +43,6 @@ impl Backend for MemoryBackend {
         self.metadata.query(request, query, lease).await
     }
 
-    async fn snapshots(
-        &self,
-        request: RequestId,
-        directory: InodeId,
-        name: Option<Name>,
-    ) -> Result<Vec<VisibleSnapshot>, ClientError> {
-        self.metadata.snapshots(request, directory, name).await
-    }
-
     async fn query_at(
         &self,
         request: RequestId,
@@ -76,49 +60,6 @@ impl Backend for MemoryBackend {
             }
         }
         Ok(result)
-    }
-
-    async fn ask(
-        &self,
-        request: RequestId,
-        what: &'static str,
-        message: MetadataRequest,
-    ) -> Result<MetadataReply, ClientError> {
-        self.metadata.ask(request, what, message).await
-    }
-
-    fn submit(
-        &self,
-        request: RequestId,
-        mutation: Mutation,
-        memory: Arc<dyn SenderMemory>,
-    ) -> BoxFuture<'static, Result<Changed, ClientError>> {
-        self.metadata.submit(request, mutation, memory)
-    }
-
-    async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
-        self.metadata.reclaim(request, inodes).await
-    }
-
-    async fn return_leases(
-        &self,
-        request: RequestId,
-        generation: LeaseGeneration,
-        inodes: Vec<InodeId>,
-    ) -> Result<(), ClientError> {
-        self.metadata.return_leases(request, generation, inodes).await
-    }
-
-    fn leases(&self) -> Arc<LeaseClock> {
-        self.metadata.leases().clone()
-    }
-
-    fn space_reservation(&self) -> Arc<SpaceReservation> {
-        self.metadata.space_reservation().clone()
-    }
-
-    fn check_in(&self, generation: LeaseGeneration) {
-        self.metadata.check_in(generation);
     }
 
     async fn put(
@@ -180,34 +121,8 @@ impl Backend for MemoryBackend {
         Ok(VerifiedRange { offset: range.start, bytes: bytes.slice(range.start as usize..range.end as usize) })
     }
 
-    async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
-        self.metadata.recall_done(ticket, open).await
-    }
-
-    async fn close(&self, bound: Duration) -> Result<(), ClientError> {
-        self.metadata.close(bound).await
-    }
-
-    async fn await_lock(
-        &self,
-        request: RequestId,
-        ticket: u64,
-        lock: LockRequest,
-        wait: Duration,
-    ) -> Result<LockWait, ClientError> {
-        self.metadata.await_lock(request, ticket, lock, wait).await
-    }
-
-    async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
-        self.metadata.leave_lock_queue(request, ticket).await
-    }
-
     fn metadata(&self) -> &MetadataClient {
         &self.metadata
-    }
-
-    fn session(&self) -> SessionId {
-        self.metadata.session()
     }
 
     fn is_fenced(&self) -> bool {

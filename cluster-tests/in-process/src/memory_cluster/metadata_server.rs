@@ -3,26 +3,22 @@
 //! test's runtime: a restart ends its service and its requests, and detaches its group from the log.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use cairn_meta::namespace;
-use cairn_meta::raft::memory_log::{LogDisk, MemoryLog};
-use cairn_meta::raft::state_store::StateStore;
-use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
-use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
-use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine, StorageError};
-use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
+use cairn_meta::raft::{GroupOptions, GroupTimings};
+use cairn_meta::service::in_memory::{Disks, Server, incoming, member};
+use cairn_meta::service::{ServiceOptions, ServiceTimings};
+use cairn_meta::storage::{MemoryEngine, ReadView, StorageEngine};
+use cairn_net::transport::fake::FakeTransport;
+use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::clock::Clock;
 use cairn_proto::codec;
-use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId};
-use cairn_proto::protocol::WireVersion;
-use cairn_proto::protocol::admin::MetadataMember;
+use cairn_proto::ids::ClusterId;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use cairn_proto::tunables::tunables;
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -41,7 +37,7 @@ const BOUND: Duration = Duration::from_secs(60);
 pub(super) struct MetadataServer {
     /// The directory for the Raft group's small files.
     data: TempDir,
-    log: Arc<LogDisk>,
+    disks: Disks,
     state: Arc<MemoryEngine>,
     clock: Arc<dyn Clock>,
     running: Mutex<Option<Running>>,
@@ -54,17 +50,18 @@ struct Running {
     handle: Handle,
     /// Requests end when this is dropped.
     alive: watch::Sender<()>,
-    group: Arc<MetadataGroup>,
-    service: Arc<MetadataService>,
+    server: Server,
 }
 
 impl MetadataServer {
     /// Starts a server with an empty state, and waits until it is the leader.
+    #[boxed]
     pub(super) async fn start() -> Self {
+        let state = Arc::new(MemoryEngine::new());
         let server = Self {
             data: tempfile::tempdir().expect("temporary folder"),
-            log: LogDisk::new(Arc::new(|| Duration::ZERO)),
-            state: Arc::new(MemoryEngine::new()),
+            disks: Disks::with_state(state.clone()),
+            state,
             clock: time::clock(),
             running: Mutex::new(None),
         };
@@ -73,12 +70,12 @@ impl MetadataServer {
     }
 
     /// Stops the server, and starts it again with its existing log and state.
+    #[boxed]
     pub(super) async fn restart(&self) {
-        let running = self.running.lock().take().expect("it runs");
-        running.service.shutdown().await;
-        self.log.detach();
-        let Running { runtime, alive, group, service, .. } = running;
-        drop((alive, group, service));
+        let Running { runtime, alive, server, .. } = self.running.lock().take().expect("it runs");
+        server.service.shutdown().await;
+        self.disks.log.detach();
+        drop((alive, server));
         match runtime {
             Some(runtime) => {
                 tokio::task::spawn_blocking(move || runtime.shutdown_timeout(BOUND)).await.expect("its threads end");
@@ -86,7 +83,7 @@ impl MetadataServer {
             // Paused time advances only when every task is idle, so the old group applies nothing after this.
             None => tokio::time::sleep(Duration::from_millis(1)).await,
         }
-        self.log.restart();
+        self.disks.log.restart();
         self.run().await;
     }
 
@@ -102,15 +99,34 @@ impl MetadataServer {
                 .expect("a runtime")
         });
         let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
-        let (data, log, state) = (self.data.path().to_owned(), self.log.clone(), self.state.clone());
-        let (group, service) = handle.spawn(start(data, log, state, self.clock())).await.expect("the server starts");
+        let service =
+            ServiceOptions { cluster: CLUSTER, partitions: 16, replicas: 1, timings: ServiceTimings::default() };
+        let starting = handle.spawn(self.disks.clone().start(self.group_options(), service));
+        let server = starting.await.expect("the task ends").expect("the server starts");
         let leads = async {
-            while !service.is_leading() {
+            while !server.service.is_leading() {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
         tokio::time::timeout(BOUND, leads).await.expect("it leads soon");
-        *self.running.lock() = Some(Running { runtime, handle, alive: watch::Sender::new(()), group, service });
+        *self.running.lock() = Some(Running { runtime, handle, alive: watch::Sender::new(()), server });
+    }
+
+    fn group_options(&self) -> GroupOptions {
+        // The timeouts are short because the group has no other members. The log is never compacted into a snapshot.
+        let [heartbeat, election_min, election_max] = [20, 60, 100].map(Duration::from_millis);
+        let (snapshot_entries, snapshot_bytes, usual) = (u64::MAX, u64::MAX, GroupTimings::default());
+        GroupOptions {
+            data: self.data.path().to_owned(),
+            cluster: CLUSTER,
+            member: member(1, ADDRESS),
+            initial_members: vec![member(1, ADDRESS)],
+            servers: vec![ADDRESS],
+            transport: FakeTransport::unreachable(),
+            clock: self.clock(),
+            logic: Arc::new(namespace::apply),
+            timings: GroupTimings { heartbeat, election_min, election_max, snapshot_entries, snapshot_bytes, ..usual },
+        }
     }
 
     /// Returns the clock of the server and its mounts.
@@ -120,13 +136,14 @@ impl MetadataServer {
 
     /// Handles a mount's request, even if the caller stops waiting. Returns `None` if the server is not running or
     /// stops during the request.
+    #[boxed]
     pub(super) async fn handle(&self, certificate: &str, incoming: Incoming) -> Option<Result<Answer, ServiceError>> {
         let role = if incoming.service == Service::Admin { Role::Admin } else { Role::Mount };
         let peer = Arc::new(PeerIdentity { cluster: CLUSTER, role, name: certificate.into() });
         let handling = {
             let running = self.running.lock();
             let running = running.as_ref()?;
-            let (service, mut alive) = (running.service.clone(), running.alive.subscribe());
+            let (service, mut alive) = (running.server.service.clone(), running.alive.subscribe());
             running.handle.spawn(async move {
                 tokio::select! {
                     answer = service.handle(peer, incoming) => Some(answer),
@@ -148,19 +165,7 @@ impl MetadataServer {
         service: Service,
         message: &impl Serialize,
     ) -> Result<R, ServiceError> {
-        let header = codec::encode(message).expect("a message").into();
-        let (request, payload) = (RequestId::random(), Bytes::new());
-        let incoming = Incoming {
-            service,
-            request,
-            timeout: BOUND,
-            from: None,
-            certificate: None,
-            version: WireVersion::ALL[0],
-            header,
-            payload,
-        };
-        let answer = self.handle(certificate, incoming).await.expect("the server runs")?;
+        let answer = self.handle(certificate, incoming(service, BOUND, message)).await.expect("the server runs")?;
         Ok(codec::decode(&answer.header).expect("a response"))
     }
 
@@ -175,59 +180,5 @@ impl Drop for MetadataServer {
         if let Some(runtime) = self.running.get_mut().take().and_then(|running| running.runtime) {
             runtime.shutdown_background();
         }
-    }
-}
-
-/// Starts the Raft group and the service on the caller's runtime.
-async fn start(
-    data: std::path::PathBuf,
-    log: Arc<LogDisk>,
-    state: Arc<MemoryEngine>,
-    clock: Arc<dyn Clock>,
-) -> (Arc<MetadataGroup>, Arc<MetadataService>) {
-    let member = MetadataMember {
-        node: MetadataNodeId(1),
-        incarnation: Incarnation(1001),
-        name: "meta1".into(),
-        address: ADDRESS,
-    };
-    let open = move |_: &Path| -> Result<Arc<dyn StorageEngine>, StorageError> { Ok(state.clone()) };
-    let store = Arc::new(StateStore::open(&data, Arc::new(open)).expect("the state opens"));
-    let durable = store.clone();
-    let log = MemoryLog::open(log, Arc::new(move || durable.engine().durable_index()));
-    // The timeouts are short because the group has no other members. The log is never compacted into a snapshot.
-    let [heartbeat, election_min, election_max] = [20, 60, 100].map(Duration::from_millis);
-    let timings = GroupTimings {
-        heartbeat,
-        election_min,
-        election_max,
-        snapshot_entries: u64::MAX,
-        snapshot_bytes: u64::MAX,
-        ..GroupTimings::default()
-    };
-    let options = GroupOptions {
-        data,
-        cluster: CLUSTER,
-        initial_members: vec![member.clone()],
-        member,
-        servers: vec![ADDRESS],
-        transport: Arc::new(Alone),
-        clock: clock.clone(),
-        logic: Arc::new(namespace::apply),
-        timings,
-    };
-    let group = MetadataGroup::start_on(options, store, log).await.expect("the group starts");
-    let options = ServiceOptions { cluster: CLUSTER, partitions: 16, replicas: 1, timings: ServiceTimings::default() };
-    let service = MetadataService::start(group.clone(), Arc::new(Alone), clock, options);
-    (group, service)
-}
-
-/// A transport that reaches no other server.
-struct Alone;
-
-#[async_trait]
-impl Transport for Alone {
-    async fn call(&self, address: SocketAddr, _: Call) -> Result<Answer, TransportError> {
-        Err(TransportError::Unreachable { address, reason: "there is no other server".into() })
     }
 }

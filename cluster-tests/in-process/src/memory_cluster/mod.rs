@@ -6,6 +6,7 @@
 //! time, so the speed of the machine does not matter. In real time, the server has its own threads.
 
 mod backend;
+mod calls;
 mod kernel;
 mod metadata_server;
 mod mount;
@@ -14,7 +15,7 @@ mod time;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,14 +28,13 @@ use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest, Query, QueryResult};
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest};
 use cairn_proto::protocol::{FsError, Service, ServiceError};
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
+pub use calls::*;
 pub use kernel::{Answer, Kernel};
 use metadata_server::MetadataServer;
-pub use mount::{
-    Mount, append, caller, create, impatient, mount, mount_as, mount_under, mount_with, name, read, read_only,
-    read_write, sync, sync_too_slow, until, write,
-};
+pub use mount::{Mount, impatient, mount, mount_as, mount_under, mount_with, one_mount, two_mounts, until};
 use network::Traffic;
 
 /// The cluster, and what a test tells it to do.
@@ -96,6 +96,7 @@ pub struct MemoryCluster {
 
 impl MemoryCluster {
     /// An empty cluster whose leader serves.
+    #[boxed]
     pub async fn start() -> Arc<Self> {
         Arc::new(Self {
             server: MetadataServer::start().await,
@@ -147,11 +148,13 @@ impl MemoryCluster {
     }
 
     /// Sends any request under the name of a certificate, as a modified client could.
+    #[boxed]
     pub async fn ask(&self, certificate: &str, message: &MetadataRequest) -> Result<MetadataReply, ServiceError> {
         self.server.ask(certificate, Service::Metadata, message).await
     }
 
     /// Sends any request as an administrator.
+    #[boxed]
     pub async fn administer(&self, message: &AdminRequest) -> Result<AdminReply, ServiceError> {
         self.server.ask("admin", Service::Admin, message).await
     }
@@ -182,27 +185,27 @@ impl MemoryCluster {
 
     /// Returns the number of requests that have arrived so far, except those that clients send periodically.
     pub fn requests(&self) -> u64 {
-        self.traffic.requests()
+        self.traffic.requests.load(Ordering::SeqCst)
     }
 
     /// Queries that have arrived so far.
     pub fn queries(&self) -> u64 {
-        self.traffic.queries()
+        self.traffic.queries.load(Ordering::SeqCst)
     }
 
     /// Returns the number of extents that the leader has read for queries so far.
     pub fn queried_extents(&self) -> u64 {
-        self.traffic.extents()
+        self.traffic.extents.load(Ordering::SeqCst)
     }
 
     /// Opens that mounts have registered so far.
     pub fn opens(&self) -> u64 {
-        self.traffic.opens()
+        self.traffic.opens.load(Ordering::SeqCst)
     }
 
     /// Changes of locks that were made so far, refused ones included.
     pub fn lock_changes(&self) -> u64 {
-        self.traffic.lock_changes()
+        self.traffic.lock_changes.load(Ordering::SeqCst)
     }
 
     /// Attributes as the cluster has them; None if the inode is gone.

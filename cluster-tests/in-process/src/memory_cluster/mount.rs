@@ -1,20 +1,17 @@
-//! Mounts of the cluster in memory, and calls on them as a program makes them.
+//! Mounts of the cluster in memory.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_client::cluster::{ClientError, LeaseClock, MetadataClient, MetadataClientSettings};
-use cairn_client::detached_call::{keep, run_detached};
-use cairn_client::filesystem::{Caller, Filesystem};
+use cairn_client::filesystem::Filesystem;
 use cairn_client::handover::{Record, Remains};
 use cairn_client::kernel_caches::KernelCaches;
-use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
-use cairn_proto::ids::{InodeId, RequestId, SessionId};
-use cairn_proto::name::Name;
+use cairn_proto::ids::SessionId;
+use cairn_runtime::boxed;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -42,11 +39,12 @@ impl Mount {
     }
 
     /// Starts a successor that resumes this mount's session if the cluster allows that. It has inherited nothing yet.
+    #[boxed]
     pub async fn reconnect(&self, former: &Remains) -> Self {
         let Network { cluster, certificate, .. } = &*self.network;
-        let (network, (events, received)) = (network(cluster, certificate), mpsc::unbounded_channel());
+        let (network, (events, received)) = (Network::new(cluster, certificate), mpsc::unbounded_channel());
         let metadata =
-            MetadataClient::reconnect(network.clone(), client_settings(), cluster.server.clock(), events, former);
+            MetadataClient::reconnect(network.transport(), client_settings(), cluster.server.clock(), events, former);
         let metadata = metadata.await.expect("a session");
         let (session, leases) = (metadata.session(), metadata.leases().clone());
         let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });
@@ -55,6 +53,7 @@ impl Mount {
     }
 
     /// Starts a successor that continues this mount's session from a record.
+    #[boxed]
     pub async fn resume(
         &self,
         record: &[u8],
@@ -62,10 +61,10 @@ impl Mount {
         snapshots: &SnapshotTree,
     ) -> Result<Self, ClientError> {
         let Network { cluster, certificate, .. } = &*self.network;
-        let (record, network) = (Record::decode(record).expect("a record"), network(cluster, certificate));
+        let (record, network) = (Record::decode(record).expect("a record"), Network::new(cluster, certificate));
         let (events, received) = mpsc::unbounded_channel();
         let clock = cluster.server.clock();
-        let metadata = MetadataClient::resume(network.clone(), client_settings(), clock, events, &record).await?;
+        let metadata = MetadataClient::resume(network.transport(), client_settings(), clock, events, &record).await?;
         let (session, leases) = (metadata.session(), metadata.leases().clone());
         let backend = Arc::new(MemoryBackend { cluster: cluster.clone(), metadata });
         let settings = self.filesystem.settings().clone();
@@ -74,10 +73,6 @@ impl Mount {
         filesystem.drop_leftovers(leftovers).await;
         Ok(Self { filesystem, session, leases, network })
     }
-}
-
-fn network(cluster: &Arc<MemoryCluster>, certificate: &'static str) -> Arc<Network> {
-    Arc::new(Network { cluster: cluster.clone(), certificate, is_dead: AtomicBool::new(false) })
 }
 
 fn client_settings() -> MetadataClientSettings {
@@ -93,6 +88,22 @@ fn client_settings() -> MetadataClientSettings {
 /// Returns a mount of the cluster whose leases are already valid.
 pub async fn mount(cluster: &Arc<MemoryCluster>) -> Mount {
     mount_with(cluster, true).await
+}
+
+/// Starts a cluster with one mount.
+#[boxed]
+pub async fn one_mount() -> (Arc<MemoryCluster>, Arc<Filesystem>) {
+    let cluster = MemoryCluster::start().await;
+    let filesystem = mount(&cluster).await.filesystem;
+    (cluster, filesystem)
+}
+
+/// Starts a cluster with two mounts.
+#[boxed]
+pub async fn two_mounts() -> (Arc<MemoryCluster>, Arc<Filesystem>, Arc<Filesystem>) {
+    let (cluster, first) = one_mount().await;
+    let second = mount(&cluster).await.filesystem;
+    (cluster, first, second)
 }
 
 /// Like [`mount`]. With `delays_names`, the mount may perform namespace operations locally.
@@ -121,10 +132,11 @@ pub async fn mount_as(cluster: &Arc<MemoryCluster>, settings: MountSettings) -> 
 }
 
 /// The same under the name of a certificate, with its grant.
+#[boxed]
 pub async fn mount_under(cluster: &Arc<MemoryCluster>, certificate: &'static str, settings: MountSettings) -> Mount {
     let (events, received) = mpsc::unbounded_channel();
-    let network = network(cluster, certificate);
-    let metadata = MetadataClient::open(network.clone(), client_settings(), cluster.server.clock(), events)
+    let network = Network::new(cluster, certificate);
+    let metadata = MetadataClient::open(network.transport(), client_settings(), cluster.server.clock(), events)
         .await
         .expect("a session");
     let (session, leases) = (metadata.session(), metadata.leases().clone());
@@ -142,59 +154,4 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
         assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-}
-
-/// Root calls.
-pub fn caller() -> Caller {
-    Caller { request: RequestId::random(), uid: 0, gid: 0, umask: 0, keeps_suid_sgid: true }
-}
-
-/// For reading.
-pub fn read_only() -> OpenOptions {
-    OpenOptions::default()
-}
-
-/// For reading and writing.
-pub fn read_write() -> OpenOptions {
-    OpenOptions { write: true, ..OpenOptions::default() }
-}
-
-/// For appending.
-pub fn append() -> OpenOptions {
-    OpenOptions { write: true, append: true, ..OpenOptions::default() }
-}
-
-/// A name.
-pub fn name(text: &str) -> Name {
-    Name::new(text.as_bytes().to_vec()).expect("a name")
-}
-
-/// Makes or opens a file in the root directory.
-pub async fn create(filesystem: &Arc<Filesystem>, text: &str) -> (InodeId, u64) {
-    let (attributes, handle) =
-        filesystem.create(caller(), InodeId::ROOT, name(text), 0o644, read_write()).await.expect("create");
-    (attributes.inode, handle)
-}
-
-/// Writes through a handle.
-pub async fn write(filesystem: &Arc<Filesystem>, handle: u64, offset: u64, data: &[u8]) {
-    let handle = filesystem.handle(handle).unwrap();
-    filesystem.write(caller(), &handle, offset, Bytes::copy_from_slice(data)).await.unwrap();
-}
-
-/// All bytes of a small file.
-pub async fn read(filesystem: &Arc<Filesystem>, handle: u64) -> Vec<u8> {
-    filesystem.read(RequestId::random(), &filesystem.handle(handle).unwrap(), 0, 1 << 20).await.unwrap()
-}
-
-/// fsync of a program that waits no longer than this. It is not done by then.
-pub async fn sync_too_slow(filesystem: &Arc<Filesystem>, handle: u64, bound: Duration) {
-    let syncing = filesystem.clone();
-    let result = run_detached(bound, "fsync", async move { sync(&syncing, handle).await }, keep).await;
-    assert!(matches!(result, Err(ClientError::TimedOut { .. })), "{result:?}");
-}
-
-/// fsync.
-pub async fn sync(filesystem: &Arc<Filesystem>, handle: u64) -> Result<(), ClientError> {
-    filesystem.sync(RequestId::random(), &filesystem.handle(handle).unwrap()).await
 }

@@ -7,19 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use cairn_net::transport::{Answer, Call, Incoming, Transport, TransportError};
+use cairn_net::transport::fake::{self, FakeTransport, Outcome};
+use cairn_net::transport::{Call, TransportError};
 use cairn_proto::codec;
 use cairn_proto::extent::{ExtentContent, NewExtent};
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::limits::INLINE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::WireVersion;
 use cairn_proto::protocol::metadata::{
     MetadataReply, MetadataRequest, Mutation, MutationResult, Query, QueryResult, SessionEvent,
 };
 use cairn_proto::protocol::write_reserve::ReserveShare;
-use cairn_proto::protocol::{Versioned, WireVersion};
 use parking_lot::Mutex;
 
 use super::MemoryCluster;
@@ -33,11 +32,11 @@ pub(super) struct Traffic {
     silent: Mutex<BTreeSet<SessionId>>,
     /// Files whose exclusive leases are recalled, by session and ticket.
     exclusive_recalls: Mutex<BTreeMap<(SessionId, u64), InodeId>>,
-    requests: AtomicU64,
-    queries: AtomicU64,
-    extents: AtomicU64,
-    opens: AtomicU64,
-    lock_changes: AtomicU64,
+    pub(super) requests: AtomicU64,
+    pub(super) queries: AtomicU64,
+    pub(super) extents: AtomicU64,
+    pub(super) opens: AtomicU64,
+    pub(super) lock_changes: AtomicU64,
 }
 
 impl Traffic {
@@ -48,26 +47,6 @@ impl Traffic {
         } else {
             all.remove(&session);
         }
-    }
-
-    pub(super) fn requests(&self) -> u64 {
-        self.requests.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn queries(&self) -> u64 {
-        self.queries.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn extents(&self) -> u64 {
-        self.extents.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn opens(&self) -> u64 {
-        self.opens.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn lock_changes(&self) -> u64 {
-        self.lock_changes.load(Ordering::SeqCst)
     }
 
     fn loses(&self, session: Option<SessionId>) -> bool {
@@ -84,12 +63,20 @@ pub(super) struct Network {
     pub(super) is_dead: AtomicBool,
 }
 
-#[async_trait]
-impl Transport for Network {
-    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-        let message: MetadataRequest = codec::decode(&call.header).expect("a message");
+impl Network {
+    pub(super) fn new(cluster: &Arc<MemoryCluster>, certificate: &'static str) -> Arc<Self> {
+        Arc::new(Self { cluster: cluster.clone(), certificate, is_dead: AtomicBool::new(false) })
+    }
+
+    pub(super) fn transport(self: &Arc<Self>) -> Arc<FakeTransport> {
+        let network = self.clone();
+        FakeTransport::unrecorded(move |address, call| network.clone().call(address, call))
+    }
+
+    async fn call(self: Arc<Self>, address: SocketAddr, call: Call) -> Outcome {
+        let message: MetadataRequest = fake::message(&call);
         let (cluster, certificate) = (self.cluster.clone(), self.certificate);
-        let (speaks, needs) = (WireVersion::V2, message.wire_version());
+        let (speaks, needs) = (WireVersion::V2, call.version);
         if needs > speaks && cluster.speaks_only_v2.load(Ordering::SeqCst) {
             return Err(TransportError::TooOld { address, speaks, needs });
         }
@@ -97,7 +84,7 @@ impl Transport for Network {
         cluster.delay().await;
         if cluster.traffic.loses(session) || self.is_dead.load(Ordering::SeqCst) {
             tokio::time::sleep(call.timeout).await;
-            return Err(TransportError::NoAnswer { address, reason: "cut off".into() });
+            return Err(fake::no_answer(address));
         }
         // A server finishes a request even if the client has stopped waiting.
         let served = tokio::spawn(async move {
@@ -105,8 +92,7 @@ impl Transport for Network {
             cluster.delay().await;
             reply
         });
-        let reply = served.await.expect("the test cluster")?;
-        Ok(Answer { header: codec::encode(&reply).expect("an answer").into(), payload: Vec::new() })
+        fake::outcome(address, Ok(served.await.expect("the test cluster")?))
     }
 }
 
@@ -151,21 +137,11 @@ impl MemoryCluster {
             .expect("a message")
             .into();
         let header = if in_turn && has_leases { call.header.clone() } else { header };
-        let (service, request, timeout) = (call.service, call.request, call.timeout);
-        let incoming = Incoming {
-            service,
-            request,
-            timeout,
-            from: None,
-            certificate: None,
-            version: WireVersion::ALL[0],
-            header,
-            payload: Bytes::new(),
-        };
-        let answer = match self.server.handle(certificate, incoming).await {
-            Some(answer) => answer.map_err(|error| TransportError::Refused { address, error })?,
-            None => return Err(TransportError::Unreachable { address, reason: "the server is restarting".into() }),
-        };
+        let incoming = fake::incoming(Call { header, ..call.clone() }, None, WireVersion::ALL[0]);
+        let answer = self.server.handle(certificate, incoming).await;
+        // There is no answer while the server restarts.
+        let answer = answer.ok_or_else(|| fake::unreachable(address))?;
+        let answer = answer.map_err(|error| TransportError::Refused { address, error })?;
         let mut reply: MetadataReply = codec::decode(&answer.header).expect("an answer");
         self.note(&message, &reply);
         self.change(&message, &mut reply, has_leases);

@@ -1,10 +1,10 @@
 //! The time of a cluster in memory: real time, or the paused time of the test's runtime.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_proto::clock::{Clock, SystemClock, Timestamp};
+use cairn_meta::service::in_memory::PausedClock;
+use cairn_proto::clock::{Clock, SystemClock};
 use tokio::time::Instant;
 
 /// Returns whether the time of the current runtime is paused.
@@ -21,27 +21,5 @@ pub(super) fn limit(in_paused_time: Duration) -> Duration {
 
 /// Returns a clock that follows the time of the current runtime.
 pub(super) fn clock() -> Arc<dyn Clock> {
-    if !is_paused() {
-        return Arc::new(SystemClock);
-    }
-    let (wall, monotonic) = (SystemClock.wall(), SystemClock.monotonic());
-    Arc::new(PausedClock { begun: Instant::now(), wall, monotonic, readings: AtomicU64::new(0) })
-}
-
-struct PausedClock {
-    begun: Instant,
-    wall: Timestamp,
-    monotonic: Duration,
-    /// Each reading of the wall clock adds a nanosecond, so that later events have later timestamps.
-    readings: AtomicU64,
-}
-
-impl Clock for PausedClock {
-    fn wall(&self) -> Timestamp {
-        self.wall.plus(self.begun.elapsed() + Duration::from_nanos(self.readings.fetch_add(1, Ordering::Relaxed)))
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.monotonic + self.begun.elapsed()
-    }
+    if is_paused() { Arc::new(PausedClock::default()) } else { Arc::new(SystemClock) }
 }

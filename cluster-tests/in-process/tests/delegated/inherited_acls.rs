@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::{Caller, CallerGroups, Filesystem};
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, mount_with, name, read_write, until, write};
+use cairn_in_process::memory_cluster::{MemoryCluster, caller, mount_with, name, own_directory, read_write, write};
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::FsError;
@@ -26,12 +26,6 @@ fn acl(permissions: [u8; 5], is_minimal: bool) -> Bytes {
 async fn set_default(client: &Filesystem, directory: InodeId, acl: Option<Bytes>) {
     let groups = std::future::ready(CallerGroups::default());
     client.set_acl(caller(), directory, AclKind::Default, acl, groups).await.expect("setfacl");
-}
-
-async fn own_directory(client: &Filesystem) -> InodeId {
-    let made = client.make_node(caller(), InodeId::ROOT, name("project"), NewNode::Directory, 0o2775).await;
-    until("inode numbers are reserved", || client.performs_mutations_locally()).await;
-    made.expect("mkdir").inode
 }
 
 /// Returns the mode, the group, the flags of the ACLs, and the ACLs.
@@ -57,7 +51,7 @@ async fn a_tree_under_a_default_acl_takes_as_few_requests_as_a_plain_tree() {
     for default in [None, Some(acl([7, 5, 7, 7, 5], false))] {
         let cluster = MemoryCluster::start().await;
         let client = mount_with(&cluster, true).await.filesystem;
-        let mut directory = own_directory(&client).await;
+        let mut directory = own_directory(&client, "project", 0o2775).await;
         set_default(&client, directory, default.clone()).await;
         let before = cluster.requests();
         for number in 0..files {
@@ -84,7 +78,8 @@ async fn the_leader_stores_what_the_client_has_computed() {
     let mut dice = Seed::new("inherited ACLs").rng(0);
     let cluster = MemoryCluster::start().await;
     let (client, other) = (mount_with(&cluster, true).await.filesystem, mount_with(&cluster, false).await.filesystem);
-    let (mut directories, mut shown, mut local) = (vec![own_directory(&client).await], Vec::new(), 0);
+    let (mut directories, mut shown, mut local) =
+        (vec![own_directory(&client, "project", 0o2775).await], Vec::new(), 0);
     for number in 0..size("CAIRN_ACL_STEPS", (1000, 5000, 50_000)) {
         let directory = directories[dice.random_range(directories.len().saturating_sub(2)..directories.len())];
         if number % 10 == 0 {

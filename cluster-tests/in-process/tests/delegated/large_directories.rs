@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
-use cairn_client::filesystem::directories::ListedEntry;
 use cairn_client::lease::CacheLimits;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, impatient, mount_as, name, until};
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, caller, impatient, list_all, look_up, mount_as, name, own_directory,
+};
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NewNode, RenameMode};
 use cairn_proto::tunables::{Tunables, tunables};
+use cairn_runtime::boxed;
 use rand::Rng;
 
 /// After this time, a client no longer avoids a directory that another client has used.
@@ -31,13 +33,13 @@ struct Setup {
 }
 
 impl Setup {
+    #[boxed]
     async fn new(settings: MountSettings) -> Self {
         let cluster = MemoryCluster::start().await;
         cluster.listed_at_once.store(u32::MAX, Ordering::SeqCst);
         let creator = mount_as(&cluster, settings).await.filesystem;
-        let made = creator.make_node(caller(), InodeId::ROOT, name("large"), NewNode::Directory, 0o755).await;
-        until("inode numbers are reserved", || creator.performs_mutations_locally()).await;
-        Self { cluster, creator, directory: made.expect("mkdir").inode }
+        let directory = own_directory(&creator, "large", 0o755).await;
+        Self { cluster, creator, directory }
     }
 
     async fn mount(&self) -> Arc<Filesystem> {
@@ -45,11 +47,7 @@ impl Setup {
     }
 
     async fn find(&self, client: &Filesystem, text: &str) -> Option<InodeId> {
-        match client.lookup(caller(), self.directory, name(text)).await {
-            Ok(found) => Some(found.inode),
-            Err(ClientError::Fs(FsError::NotFound)) => None,
-            Err(error) => panic!("{error}"),
-        }
+        look_up(client, self.directory, text).await
     }
 
     async fn make(&self, client: &Filesystem, text: &str) -> Result<InodeId, ClientError> {
@@ -57,6 +55,7 @@ impl Setup {
     }
 
     /// Looks up and creates each name, as the kernel does. Returns the number of requests.
+    #[boxed]
     async fn create(&self, numbers: Range<usize>, text: fn(usize) -> String) -> u64 {
         let before = self.cluster.requests();
         for text in numbers.map(text) {
@@ -68,22 +67,11 @@ impl Setup {
     }
 
     async fn list(&self, client: &Filesystem) -> Vec<(InodeId, String)> {
-        let (handle, mut entries) = (client.open_directory(self.directory), Vec::new());
-        let (mut offset, mut before) = (0, u64::MAX);
-        while offset != before {
-            before = offset;
-            let take = |entry: &ListedEntry<'_>| {
-                entries.push((entry.inode, String::from_utf8_lossy(entry.name).into_owned()));
-                offset = entry.cookie;
-                true
-            };
-            client.list(caller(), handle, before, false, take).await.expect("list");
-        }
-        client.release_directory(handle);
-        entries.split_off(2)
+        list_all(client, self.directory, false).await
     }
 
     /// Removes the directory as `rm -r` does, in the order of the inode numbers. Returns the number of requests.
+    #[boxed]
     async fn remove_all(&self, client: &Filesystem) -> u64 {
         let before = self.cluster.requests();
         let mut entries = self.list(client).await;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::settings::MountSettings;
-use cairn_in_process::memory_cluster::{MemoryCluster, create, impatient, mount_as, read, sync, until, write};
+use cairn_in_process::memory_cluster::{MemoryCluster, create_synced, impatient, mount_as, read, until};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::AccessRule;
 
@@ -19,9 +19,7 @@ fn strict() -> MountSettings {
 async fn a_busy_reader_sends_one_batch_per_delay() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount_as(&cluster, strict()).await.filesystem;
-    let (inode, handle) = create(&filesystem, "file").await;
-    write(&filesystem, handle, 0, b"bytes").await;
-    sync(&filesystem, handle).await.expect("fsync");
+    let (inode, handle) = create_synced(&filesystem, "file", b"bytes").await;
     // The file is read again while each batch is in flight.
     cluster.jitter_ms.store(50, Ordering::SeqCst);
     let (mut stored, begun) = (BTreeSet::from([cluster.attributes(inode).atime]), tokio::time::Instant::now());
@@ -42,9 +40,7 @@ async fn a_busy_reader_sends_one_batch_per_delay() {
 async fn an_older_cluster_applies_the_relative_rule_until_it_is_upgraded() {
     let cluster = MemoryCluster::start().await;
     let filesystem = mount_as(&cluster, strict()).await.filesystem;
-    let (inode, handle) = create(&filesystem, "file").await;
-    write(&filesystem, handle, 0, b"bytes").await;
-    sync(&filesystem, handle).await.expect("fsync");
+    let (inode, handle) = create_synced(&filesystem, "file", b"bytes").await;
     tokio::time::sleep(strict().access_time_delay).await;
     for (is_old, is_stored) in [(true, true), (true, false), (false, true)] {
         cluster.speaks_only_v2.store(is_old, Ordering::SeqCst);

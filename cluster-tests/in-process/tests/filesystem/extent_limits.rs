@@ -10,7 +10,8 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, impatient, mount, mount_as, read, read_only, read_write, sync, until, write,
+    MemoryCluster, caller, create, create_written, impatient, mount, mount_as, read, read_only, read_write, sync,
+    truncate, until, write,
 };
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
@@ -55,8 +56,7 @@ impl Step<'_> {
                 }
             }
             6 => {
-                let changes = AttributeChanges { size: Some(offset), ..AttributeChanges::default() };
-                filesystem.set_attributes(caller(), self.inode, changes).await.expect("truncate");
+                truncate(filesystem, self.inode, offset).await;
                 self.model.resize(offset as usize, 0);
             }
             7 => {
@@ -188,16 +188,14 @@ async fn a_read_beside_a_truncation_returns_no_zeros() {
     let cluster = MemoryCluster::start().await;
     cluster.no_leases.store(true, Ordering::SeqCst);
     let (writer, reader) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, written) = create(&writer, "file").await;
-    write(&writer, written, 0, &[1; 3000]).await;
+    let (inode, written) = create_written(&writer, "file", &[1; 3000]).await;
     let handle = reader.open(caller(), inode, read_only()).await.expect("open");
     // The extents that came with the open are out of date after this.
     write(&writer, written, 0, &[2; 3000]).await;
     let (answers, queries) = (cluster.answers.lock().await, cluster.queries());
     let reading = tokio::spawn(async move { read(&reader, handle).await });
     until("the reader asks for the length", || cluster.queries() > queries).await;
-    let changes = AttributeChanges { size: Some(10), ..AttributeChanges::default() };
-    writer.set_attributes(caller(), inode, changes).await.expect("truncate");
+    truncate(&writer, inode, 10).await;
     drop(answers);
     assert_eq!(reading.await.expect("the read ends"), [2; 10]);
 }
@@ -207,8 +205,7 @@ async fn a_read_returns_no_zeros_if_a_truncated_file_has_grown_again() {
     let cluster = MemoryCluster::start().await;
     cluster.no_leases.store(true, Ordering::SeqCst);
     let (writer, reader) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, written) = create(&writer, "file").await;
-    write(&writer, written, 0, &[1; 3000]).await;
+    let (inode, written) = create_written(&writer, "file", &[1; 3000]).await;
     let handle = reader.open(caller(), inode, read_only()).await.expect("open");
     write(&writer, written, 0, &[2; 3000]).await;
     // The slow read gets the length from before the truncation, and the extents from after it.
@@ -219,8 +216,7 @@ async fn a_read_returns_no_zeros_if_a_truncated_file_has_grown_again() {
             _ = &mut slow => panic!("the read ended without a response"),
             () = until(what, || cluster.queries() > queries) => {}
         }
-        let changes = AttributeChanges { size: Some(10), ..AttributeChanges::default() };
-        writer.set_attributes(caller(), inode, changes).await.expect("truncate");
+        truncate(&writer, inode, 10).await;
     }
     // Another read sees the new length before the slow read continues.
     write(&writer, written, 0, &[3; 3000]).await;

@@ -12,14 +12,21 @@ use rand::Rng;
 const KINDS: [LockKind; 3] = [LockKind::Posix, LockKind::Ofd, LockKind::Flock];
 /// Locks are on these bytes.
 const BYTES: u64 = 12;
+/// The model ignores the bytes beyond this offset.
+const MAX_OFFSET: u64 = 64;
 
-/// What a table of all locks says.
+/// What a table of all locks on one file says.
 #[derive(Default)]
-struct Model(Vec<HeldLock>);
+pub(super) struct Model(pub(super) Vec<HeldLock>);
 
 impl Model {
-    fn lock(&mut self, session: SessionId, lock: &LockRequest) -> bool {
-        if self.0.iter().any(|held| held.blocks(session, lock)) {
+    pub(super) fn conflict(&self, session: SessionId, lock: &LockRequest) -> Option<HeldLock> {
+        self.0.iter().copied().find(|held| held.blocks(session, lock))
+    }
+
+    /// Returns whether the lock is granted.
+    pub(super) fn lock(&mut self, session: SessionId, lock: &LockRequest) -> bool {
+        if self.conflict(session, lock).is_some() {
             if lock.owner.kind == LockKind::Flock {
                 self.unlock(session, lock.owner, LockRange::WHOLE);
             }
@@ -28,12 +35,13 @@ impl Model {
         self.unlock(session, lock.owner, lock.range);
         let LockRequest { owner, write, pid, .. } = *lock;
         // Byte by byte: nothing is split or merged.
-        let bytes = (lock.range.start..=lock.range.end.min(BYTES)).map(|byte| LockRange { start: byte, end: byte });
+        let bytes =
+            (lock.range.start..=lock.range.end.min(MAX_OFFSET)).map(|byte| LockRange { start: byte, end: byte });
         self.0.extend(bytes.map(|range| HeldLock { session, owner, range, write, pid }));
         true
     }
 
-    fn unlock(&mut self, session: SessionId, owner: LockOwner, range: LockRange) {
+    pub(super) fn unlock(&mut self, session: SessionId, owner: LockOwner, range: LockRange) {
         self.0.retain(|held| (held.session, held.owner) != (session, owner) || !held.range.overlaps(range));
     }
 }

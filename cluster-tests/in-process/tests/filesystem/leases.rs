@@ -16,7 +16,8 @@ use cairn_client::open_files::KernelPages;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, append, caller, create, mount, name, read, read_only, read_write, sync, until, write,
+    MemoryCluster, append, caller, chmod, create, create_synced, create_written, mount, name, one_mount, read,
+    read_only, read_write, sync, truncate, two_mounts, until, write,
 };
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
@@ -31,19 +32,13 @@ async fn size(filesystem: &Arc<Filesystem>, inode: InodeId) -> u64 {
     filesystem.attributes(RequestId::random(), inode).await.unwrap().size
 }
 
-async fn chmod(filesystem: &Arc<Filesystem>, inode: InodeId, mode: u32) {
-    let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-    filesystem.set_attributes(caller(), inode, changes).await.unwrap();
-}
-
 fn not_found<T>(result: Result<T, ClientError>) -> bool {
     matches!(result, Err(ClientError::Fs(FsError::NotFound)))
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_one_mount_uses_alone_costs_no_query() {
-    let cluster = MemoryCluster::start().await;
-    let a = mount(&cluster).await.filesystem;
+    let (cluster, a) = one_mount().await;
     let directory = a.make_node(caller(), InodeId::ROOT, name("d"), NewNode::Directory, 0o755).await.unwrap().inode;
     let target = NewNode::Symlink(Bytes::from_static(b"where"));
     let link = a.make_node(caller(), directory, name("link"), target, 0o777).await.unwrap().inode;
@@ -103,8 +98,7 @@ async fn names_behind(filesystem: &Arc<Filesystem>, listing: u64, mut after: u64
 
 #[tokio::test(start_paused = true)]
 async fn a_listing_that_began_from_memory_does_not_show_what_was_made_since() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     let mut last = InodeId::ROOT;
     for file in ["x", "y", "z"] {
         let (inode, handle) = create(&b, file).await;
@@ -128,8 +122,7 @@ async fn a_listing_that_began_from_memory_does_not_show_what_was_made_since() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_written_on_one_mount_is_seen_on_the_other_at_once() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, a, b) = two_mounts().await;
     let (inode, writer) = create(&a, "file").await;
     let (_, reader) = create(&b, "file").await;
     for round in 0..20_u8 {
@@ -147,8 +140,7 @@ async fn what_is_written_on_one_mount_is_seen_on_the_other_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn appends_of_one_mount_wait_in_memory_and_land_behind_those_of_the_other() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     let (inode, first) = create(&a, "log").await;
     let (one, two) =
         (a.open(caller(), inode, append()).await.unwrap(), b.open(caller(), inode, append()).await.unwrap());
@@ -167,12 +159,9 @@ async fn appends_of_one_mount_wait_in_memory_and_land_behind_those_of_the_other(
 
 #[tokio::test(start_paused = true)]
 async fn an_open_file_outlives_its_last_name_on_another_mount() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     for recalled_before in [false, true] {
-        let (inode, handle) = create(&a, "file").await;
-        write(&a, handle, 0, b"kept").await;
-        sync(&a, handle).await.unwrap();
+        let (inode, handle) = create_synced(&a, "file", b"kept").await;
         a.release(handle);
         let opens = cluster.opens();
         let handle = b.open(caller(), inode, read_only()).await.unwrap();
@@ -189,8 +178,7 @@ async fn an_open_file_outlives_its_last_name_on_another_mount() {
 
 #[tokio::test(start_paused = true)]
 async fn bytes_of_a_removed_file_stay_for_a_mount_that_has_it_open() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     let (inode, handle) = create(&a, "file").await;
     let reader = b.open(caller(), inode, read_only()).await.unwrap();
     write(&a, handle, 0, b"new").await;
@@ -199,8 +187,7 @@ async fn bytes_of_a_removed_file_stay_for_a_mount_that_has_it_open() {
     assert_eq!(read(&b, reader).await, b"new");
     b.release(reader);
     // What nobody else can have opened goes without a flush.
-    let (_, handle) = create(&a, "own").await;
-    write(&a, handle, 0, &[1; 70_000]).await;
+    let (_, handle) = create_written(&a, "own", &[1; 70_000]).await;
     a.release(handle);
     let puts = cluster.puts.load(Ordering::SeqCst);
     a.unlink(caller(), InodeId::ROOT, name("own")).await.unwrap();
@@ -209,12 +196,9 @@ async fn bytes_of_a_removed_file_stay_for_a_mount_that_has_it_open() {
 
 #[tokio::test(start_paused = true)]
 async fn a_program_reads_on_when_its_own_mount_removes_the_file() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     for knows_the_name in [true, false] {
-        let (inode, handle) = create(&b, "file").await;
-        write(&b, handle, 0, b"kept").await;
-        sync(&b, handle).await.unwrap();
+        let (inode, handle) = create_synced(&b, "file", b"kept").await;
         b.release(handle);
         until("nobody is registered", || cluster.all_open_files() == 0).await;
         if knows_the_name {
@@ -232,8 +216,7 @@ async fn a_program_reads_on_when_its_own_mount_removes_the_file() {
 
 #[tokio::test(start_paused = true)]
 async fn an_own_change_without_an_answer_is_not_hidden_by_the_exclusive_lease() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     for knows_the_name in [true, false] {
         let (inode, handle) = create(&a, "one").await;
         b.link(caller(), inode, InodeId::ROOT, name("two")).await.unwrap();
@@ -265,8 +248,7 @@ async fn an_own_change_without_an_answer_is_not_hidden_by_the_exclusive_lease() 
 
 #[tokio::test(start_paused = true)]
 async fn a_rename_onto_another_name_of_the_same_file_leaves_both() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, a, b) = two_mounts().await;
     let directory = a.make_node(caller(), InodeId::ROOT, name("d"), NewNode::Directory, 0o755).await.unwrap().inode;
     let (inode, _) = create(&a, "one").await;
     b.link(caller(), inode, directory, name("two")).await.unwrap();
@@ -304,9 +286,7 @@ async fn a_mount_that_is_cut_off_tells_nothing_from_memory_and_holds_nobody_up_f
 async fn a_new_leader_finds_open_files_reclaimed_and_nothing_old_is_told() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount(&cluster).await, mount(&cluster).await);
-    let (inode, writer) = create(&b.filesystem, "file").await;
-    write(&b.filesystem, writer, 0, b"kept").await;
-    sync(&b.filesystem, writer).await.unwrap();
+    let (inode, writer) = create_synced(&b.filesystem, "file", b"kept").await;
     b.filesystem.release(writer);
     let handle = a.filesystem.open(caller(), inode, read_only()).await.unwrap();
     let generation = a.leases.read().generation;
@@ -326,8 +306,7 @@ async fn a_new_leader_finds_open_files_reclaimed_and_nothing_old_is_told() {
 async fn a_fenced_mount_tells_nothing_and_reports_what_it_could_not_write() {
     let cluster = MemoryCluster::start().await;
     let a = mount(&cluster).await;
-    let (inode, handle) = create(&a.filesystem, "file").await;
-    write(&a.filesystem, handle, 0, b"lost").await;
+    let (inode, handle) = create_written(&a.filesystem, "file", b"lost").await;
     cluster.end(a.session).await;
     until("it knows", || !a.leases.read().exclusive_valid()).await;
     assert!(a.filesystem.try_attributes(inode).is_none());
@@ -344,10 +323,8 @@ async fn a_fenced_mount_tells_nothing_and_reports_what_it_could_not_write() {
 
 #[tokio::test(start_paused = true)]
 async fn attributes_wait_under_the_exclusive_lease_and_are_the_last_word() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, handle) = create(&a, "unpacked").await;
-    write(&a, handle, 0, b"bytes").await;
+    let (cluster, a, b) = two_mounts().await;
+    let (inode, handle) = create_written(&a, "unpacked", b"bytes").await;
     let old = Timestamp { seconds: 1000, nanos: 5 };
     let at = Some(TimeChange::At(old));
     let changes = AttributeChanges { atime: at, mtime: at, ..AttributeChanges::default() };
@@ -370,10 +347,8 @@ async fn attributes_wait_under_the_exclusive_lease_and_are_the_last_word() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_takes_suid_from_a_mode_that_waits() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, handle) = create(&a, "program").await;
-    write(&a, handle, 0, b"before").await;
+    let (_cluster, a, b) = two_mounts().await;
+    let (inode, handle) = create_written(&a, "program", b"before").await;
     for (keeps_suid_sgid, left) in [(true, 0o6755), (false, 0o755)] {
         chmod(&a, inode, 0o6755).await;
         let writer = Caller { keeps_suid_sgid, ..caller() };
@@ -389,11 +364,8 @@ async fn a_write_takes_suid_from_a_mode_that_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_is_shown_here_at_once_and_told_to_the_cluster_later() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, handle) = create(&a, "read").await;
-    write(&a, handle, 0, b"bytes").await;
-    sync(&a, handle).await.unwrap();
+    let (cluster, a, b) = two_mounts().await;
+    let (inode, _) = create_synced(&a, "read", b"bytes").await;
     let written = a.attributes(RequestId::random(), inode).await.unwrap();
     let sneaking = OpenOptions { no_atime: true, ..read_only() };
     let sneaking = b.open(caller(), inode, sneaking).await.unwrap();
@@ -414,9 +386,7 @@ async fn a_read_is_shown_here_at_once_and_told_to_the_cluster_later() {
     until("the cluster knows", || cluster.attributes(inode).atime == shown.atime).await;
 
     // What a program sets is not overtaken by a read of before.
-    let (other, handle) = create(&b, "set").await;
-    write(&b, handle, 0, b"bytes").await;
-    sync(&b, handle).await.unwrap();
+    let (other, handle) = create_synced(&b, "set", b"bytes").await;
     assert_eq!(read(&b, handle).await, b"bytes");
     let old = Timestamp { seconds: 1000, nanos: 5 };
     let changes = AttributeChanges { atime: Some(TimeChange::At(old)), ..AttributeChanges::default() };
@@ -463,8 +433,7 @@ impl KernelCaches for FakeKernel {
 
 #[tokio::test(start_paused = true)]
 async fn the_kernel_forgets_before_another_mount_changes_what_it_was_told() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, a, b) = two_mounts().await;
     let kernel = Arc::new(FakeKernel::default());
     a.set_kernel(kernel.clone());
     let (inode, handle) = create(&b, "file").await;
@@ -496,8 +465,7 @@ async fn the_kernel_forgets_before_another_mount_changes_what_it_was_told() {
 /// It knows the names of its requests, not what they stand for in the cluster.
 #[tokio::test(start_paused = true)]
 async fn the_kernel_hears_of_everything_that_an_own_change_wrote() {
-    let cluster = MemoryCluster::start().await;
-    let a = mount(&cluster).await.filesystem;
+    let (_cluster, a) = one_mount().await;
     let kernel = Arc::new(FakeKernel::default());
     a.set_kernel(kernel.clone());
     let take = || std::mem::take(&mut *kernel.0.lock());
@@ -515,8 +483,7 @@ async fn the_kernel_hears_of_everything_that_an_own_change_wrote() {
 
 #[tokio::test(start_paused = true)]
 async fn the_kernel_keeps_no_pages_for_a_writer_who_is_not_alone() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, a, b) = two_mounts().await;
     let (inode, handle) = create(&a, "file").await;
     assert_ne!(a.handle(handle).unwrap().pages, KernelPages::Bypass, "nobody else has it");
     // A mount that has just released the lease gets it again only after a pause.
@@ -540,8 +507,7 @@ async fn no_look_is_older_than_what_was_done_before_it() {
         for length in (1..).take_while(|length| *length <= 300 || looks_of_b.load(Ordering::SeqCst) <= 100) {
             begun_by_a.store(length, Ordering::SeqCst);
             if length % 3 == 0 {
-                let changes = AttributeChanges { size: Some(length), ..AttributeChanges::default() };
-                a.set_attributes(caller(), inode, changes).await.unwrap();
+                truncate(&a, inode, length).await;
             } else {
                 write(&a, handle, length - 1, b"x").await;
             }
@@ -630,8 +596,7 @@ async fn access_list(filesystem: &Arc<Filesystem>, inode: InodeId) -> Option<Byt
 
 #[tokio::test(start_paused = true)]
 async fn who_has_no_list_is_not_asked_about() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     let (inode, handle) = create(&b, "file").await;
     b.release(handle);
     a.lookup(caller(), InodeId::ROOT, name("file")).await.unwrap();
@@ -656,8 +621,7 @@ fn not_found_attribute<T>(result: Result<T, ClientError>) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_list_that_the_kernel_keeps_is_forgotten_however_late_it_changes() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     let kernel = Arc::new(FakeKernel::default());
     a.set_kernel(kernel.clone());
     let take = || std::mem::take(&mut *kernel.0.lock());
@@ -696,8 +660,7 @@ async fn a_list_that_the_kernel_keeps_is_forgotten_however_late_it_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn setgid_stays_for_members_of_the_group() {
-    let cluster = MemoryCluster::start().await;
-    let a = mount(&cluster).await.filesystem;
+    let (_cluster, a) = one_mount().await;
     let (inode, handle) = create(&a, "file").await;
     a.release(handle);
     let changes = AttributeChanges { gid: Some(7), ..AttributeChanges::default() };
@@ -723,10 +686,8 @@ async fn setgid_stays_for_members_of_the_group() {
 /// data, not the older state that the cluster had.
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_a_removal_overtakes_shows_what_was_written() {
-    let cluster = MemoryCluster::start().await;
-    let a = mount(&cluster).await.filesystem;
-    let (inode, handle) = create(&a, "file").await;
-    write(&a, handle, 0, b"bytes").await;
+    let (cluster, a) = one_mount().await;
+    let (inode, handle) = create_written(&a, "file", b"bytes").await;
     a.release(handle);
     let (to_come, late) = (cluster.removals_to_come.lock().await, cluster.answers.lock().await);
     let removing = tokio::spawn({
@@ -751,10 +712,8 @@ async fn an_answer_that_a_removal_overtakes_shows_what_was_written() {
 /// comes the open of the first.
 #[tokio::test(start_paused = true)]
 async fn a_file_whose_bytes_went_with_its_name_is_not_opened_without_them() {
-    let cluster = MemoryCluster::start().await;
-    let a = mount(&cluster).await.filesystem;
-    let (inode, handle) = create(&a, "file").await;
-    write(&a, handle, 0, b"bytes").await;
+    let (_cluster, a) = one_mount().await;
+    let (inode, handle) = create_written(&a, "file", b"bytes").await;
     a.release(handle);
     a.unlink(caller(), InodeId::ROOT, name("file")).await.unwrap();
     for options in [read_only(), append()] {

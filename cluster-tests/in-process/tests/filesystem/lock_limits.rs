@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use cairn_client::cluster::ClientError;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_in_process::memory_cluster::{MemoryCluster, Mount, caller, create, mount, read_only, until, write};
-use cairn_proto::ids::{InodeId, RequestId, SessionId};
+use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{HeldLock, LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::tunables::Tunables;
 use rand::Rng;
+
+use super::kept_locks::Model;
 
 const CLIENTS: usize = 3;
 /// The files that each client creates. It holds their exclusive leases until another client locks them.
@@ -19,38 +21,19 @@ const FILES: usize = 4;
 const BYTES: u64 = 64;
 const STEPS: usize = 200;
 
-/// The locks that applications were granted, one entry for each byte.
-#[derive(Default)]
-struct Model(BTreeMap<InodeId, Vec<HeldLock>>);
-
-impl Model {
-    fn conflict(&self, session: SessionId, lock: &LockRequest) -> Option<HeldLock> {
-        self.0.get(&lock.inode)?.iter().copied().find(|held| held.blocks(session, lock))
-    }
-
-    fn unlock(&mut self, session: SessionId, lock: &LockRequest) {
-        let is_unlocked =
-            |held: &HeldLock| (held.session, held.owner) == (session, lock.owner) && held.range.overlaps(lock.range);
-        self.0.entry(lock.inode).or_default().retain(|held| !is_unlocked(held));
-    }
-
-    fn lock(&mut self, session: SessionId, lock: &LockRequest) {
-        self.unlock(session, lock);
-        let LockRequest { inode, owner, range, write, pid } = *lock;
-        let bytes = (range.start..=range.end).map(|byte| LockRange { start: byte, end: byte });
-        self.0.entry(inode).or_default().extend(bytes.map(|range| HeldLock { session, owner, range, write, pid }));
-    }
-}
+/// The locks that applications were granted, by file.
+type Files = BTreeMap<InodeId, Model>;
 
 /// Makes one request and compares its result with the model. Returns whether it failed with ENOLCK.
-async fn change(model: &mut Model, client: &Mount, lock: LockRequest, unlocks: bool) -> bool {
+async fn change(files: &mut Files, client: &Mount, lock: LockRequest, unlocks: bool) -> bool {
     let (Mount { filesystem, session, .. }, request) = (client, RequestId::random());
     let result = match unlocks {
         true => filesystem.unlock(request, lock.inode, lock.owner, lock.range).await,
         false => filesystem.lock(request, 0, lock).await,
     };
+    let model = files.entry(lock.inode).or_default();
     match result {
-        Ok(()) if unlocks => model.unlock(*session, &lock),
+        Ok(()) if unlocks => model.unlock(*session, lock.owner, lock.range),
         Ok(()) => {
             assert_eq!(model.conflict(*session, &lock), None, "session {session} was granted {lock:?}");
             model.lock(*session, &lock);
@@ -78,7 +61,7 @@ async fn run(seed: Seed) -> usize {
         }
         clients.push(client);
     }
-    let mut model = Model::default();
+    let mut model = Files::new();
     // A client grants locks locally only once it knows that the servers support that, and its first lock finds out.
     for (client, inode) in clients.iter().zip(files.iter().step_by(FILES)) {
         let owner = LockOwner { kind: LockKind::Posix, id: 1 };
@@ -99,7 +82,7 @@ async fn run(seed: Seed) -> usize {
     }
     // A further client, which has room for a lock, tries to take every locked byte.
     let last = mount(&cluster).await;
-    for (inode, held) in model.0.clone() {
+    for (inode, held) in Vec::from_iter(model.iter().map(|(inode, held)| (*inode, held.0.clone()))) {
         last.filesystem.open(caller(), inode, read_only()).await.expect("the file exists");
         for HeldLock { owner, range, .. } in held {
             change(&mut model, &last, LockRequest { inode, owner, range, write: true, pid: 1 }, false).await;

@@ -11,7 +11,9 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_cluster_tests::harness::{Seed, size};
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, create, mount, name, read_write, sync, write};
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, caller, create, mount, name, read_write, sync, two_mounts, write,
+};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
 use futures::future::join_all;
@@ -144,8 +146,7 @@ async fn writers_with_locked_pages_do_not_deadlock() {
 /// Makes two recalls of an exclusive lease overlap, and lets their invalidations take these numbers of milliseconds.
 /// Returns how long the second recall takes.
 async fn second_of_two_recalls(first_ms: u64, second_ms: u64) -> Duration {
-    let cluster = MemoryCluster::start().await;
-    let (holder, other) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, holder, other) = two_mounts().await;
     let (inode, handle) = create(&holder, "file").await;
     other.lookup(caller(), InodeId::ROOT, name("file")).await.expect("lookup");
     holder.release(handle);

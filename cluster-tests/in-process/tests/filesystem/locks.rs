@@ -26,15 +26,6 @@ fn request() -> RequestId {
     RequestId::random()
 }
 
-fn held(cluster: &MemoryCluster, inode: InodeId) -> usize {
-    cluster.held_locks(inode)
-}
-
-/// Changes of locks that were sent so far.
-fn sent(cluster: &MemoryCluster) -> u64 {
-    cluster.lock_changes()
-}
-
 async fn two_mounts() -> (Arc<MemoryCluster>, Mount, Mount, InodeId, u64) {
     let cluster = MemoryCluster::start().await;
     let (one, two) = (mount(&cluster).await, mount(&cluster).await);
@@ -52,14 +43,14 @@ async fn what_is_not_held_costs_nothing() {
     let filesystem = &one.filesystem;
     filesystem.close_locks(request(), inode, PROCESS).await;
     filesystem.unlock(request(), inode, process(PROCESS), LockRange::WHOLE).await.unwrap();
-    assert_eq!(sent(&cluster), 0);
+    assert_eq!(cluster.lock_changes(), 0);
     take(filesystem, handle, lock(inode, process(PROCESS), 0, 9)).await;
     assert!(filesystem.closes_locks(inode, PROCESS) && !filesystem.closes_locks(inode, PROCESS + 1));
     filesystem.unlock(request(), inode, process(PROCESS), LockRange { start: 10, end: 99 }).await.unwrap();
     filesystem.close_locks(request(), inode, PROCESS + 1).await;
-    assert_eq!((sent(&cluster), held(&cluster, inode)), (1, 1));
+    assert_eq!((cluster.lock_changes(), cluster.held_locks(inode)), (1, 1));
     filesystem.close_locks(request(), inode, PROCESS).await;
-    assert_eq!((sent(&cluster), held(&cluster, inode)), (2, 0));
+    assert_eq!((cluster.lock_changes(), cluster.held_locks(inode)), (2, 0));
     assert!(!filesystem.concerns_locks(inode));
 }
 
@@ -71,11 +62,11 @@ async fn an_open_file_takes_its_own_locks_along() {
         let through = id;
         take(&one.filesystem, through, lock(inode, LockOwner { kind, id }, at, at + 9)).await;
     }
-    assert_eq!(held(&cluster, inode), 3);
+    assert_eq!(cluster.held_locks(inode), 3);
     one.filesystem.release(handle);
-    until("they are gone", || held(&cluster, inode) == 1).await;
+    until("they are gone", || cluster.held_locks(inode) == 1).await;
     one.filesystem.release(other);
-    until("all are gone", || held(&cluster, inode) == 0).await;
+    until("all are gone", || cluster.held_locks(inode) == 0).await;
 }
 
 /// The unlock is still in flight when the next request comes, from the same client or from another one.
@@ -119,8 +110,8 @@ async fn a_lock_that_comes_too_late_is_given_back() {
     let answer = tokio::time::timeout(Duration::from_millis(100), asked).await;
     assert!(answer.is_err(), "the cluster cannot be reached");
     cluster.cut_off(one.session, false);
-    until("it was carried out", || sent(&cluster) == 2).await;
-    assert_eq!(held(&cluster, inode), 0);
+    until("it was carried out", || cluster.lock_changes() == 2).await;
+    assert_eq!(cluster.held_locks(inode), 0);
     until("nothing is remembered", || !one.filesystem.concerns_locks(inode)).await;
     take(&two.filesystem, 0, lock(inode, process(PROCESS), 0, 9)).await;
 }

@@ -9,7 +9,8 @@ use cairn_client::filesystem::{Caller, Filesystem};
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::{Seed, size};
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, caller, impatient, mount_as, mount_with, name, read_only, read_write, until, write,
+    MemoryCluster, Mount, caller, chmod, create_in, impatient, mount_as, mount_with, name, own_directory, read_only,
+    read_write, sync, until, write,
 };
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
@@ -22,13 +23,6 @@ use tokio::time::Instant;
 const NAMES: u32 = 12;
 /// Names that are made further apart do not count together.
 const TOGETHER: Duration = Duration::from_secs(1);
-
-/// Creates a directory in which the mount performs mutations locally.
-async fn own_directory(mount: &Mount, text: &str) -> InodeId {
-    let made = mount.filesystem.make_node(caller(), InodeId::ROOT, name(text), NewNode::Directory, 0o755).await;
-    until("inode numbers are reserved", || mount.filesystem.performs_mutations_locally()).await;
-    made.expect("mkdir").inode
-}
 
 async fn make(
     filesystem: &Arc<Filesystem>,
@@ -128,7 +122,7 @@ async fn the_cluster_comes_to_what_programs_have_seen() {
             take_existing(&mount, &cluster, old).await;
             directories.push(old);
         }
-        let root = own_directory(&mount, "work").await;
+        let root = own_directory(&mount.filesystem, "work", 0o755).await;
         directories.push(root);
         inodes.extend(&directories);
         let mut unsent = 0;
@@ -173,7 +167,7 @@ async fn take_existing(mount: &Mount, cluster: &MemoryCluster, directory: InodeI
 async fn names_that_another_mount_has_made_can_be_removed_at_once() {
     let cluster = MemoryCluster::start().await;
     let (maker, other) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await.filesystem);
-    let root = own_directory(&maker, "work").await;
+    let root = own_directory(&maker.filesystem, "work", 0o755).await;
     for number in 0..20 {
         let text = format!("folder{number}");
         make(&maker.filesystem, root, &text, NewNode::Directory).await.expect("mkdir");
@@ -187,7 +181,7 @@ async fn names_that_another_mount_has_made_can_be_removed_at_once() {
 async fn another_mount_sees_at_once_what_was_made_here() {
     let cluster = MemoryCluster::start().await;
     let (maker, looker) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await.filesystem);
-    let root = own_directory(&maker, "work").await;
+    let root = own_directory(&maker.filesystem, "work", 0o755).await;
     let mut parent = root;
     for depth in 0..300 {
         let made = make(&maker.filesystem, parent, "file", NewNode::File).await.expect("create");
@@ -214,7 +208,7 @@ async fn another_mount_sees_at_once_what_was_made_here() {
 async fn names_that_a_file_gets_while_it_is_flushed_count() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
-    let root = own_directory(&mount, "work").await;
+    let root = own_directory(&mount.filesystem, "work", 0o755).await;
     let filesystem = mount.filesystem;
     let (made, handle) = filesystem.create(caller(), root, name("file"), 0o644, read_write()).await.expect("create");
     let written = tokio::spawn({
@@ -222,8 +216,7 @@ async fn names_that_a_file_gets_while_it_is_flushed_count() {
         async move {
             for number in 0..1000 {
                 write(&filesystem, handle, number % 4000, b"x").await;
-                let file = filesystem.handle(handle).expect("it is open");
-                filesystem.sync(caller().request, &file).await.expect("fsync");
+                sync(&filesystem, handle).await.expect("fsync");
             }
         }
     });
@@ -245,7 +238,7 @@ async fn names_that_a_file_gets_while_it_is_flushed_count() {
 async fn files_that_get_their_names_when_they_are_written_need_no_cluster() {
     let cluster = MemoryCluster::start().await;
     let (mount, looker) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await.filesystem);
-    let (root, filesystem) = (own_directory(&mount, "work").await, mount.filesystem);
+    let (root, filesystem) = (own_directory(&mount.filesystem, "work", 0o755).await, mount.filesystem);
     let (mut told, mut made) = (0, Vec::new());
     for number in 0..40 {
         let (file, handle) =
@@ -276,11 +269,10 @@ async fn files_that_get_their_names_when_they_are_written_need_no_cluster() {
 async fn a_mode_that_was_set_between_two_writes_changes_no_time_when_it_is_stored() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
-    let (root, filesystem) = (own_directory(&mount, "work").await, mount.filesystem);
+    let (root, filesystem) = (own_directory(&mount.filesystem, "work", 0o755).await, mount.filesystem);
     let (file, handle) = filesystem.create(caller(), root, name("file"), 0o600, read_write()).await.expect("create");
     write(&filesystem, handle, 0, b"bytes").await;
-    let changes = AttributeChanges { mode: Some(0o644), ..AttributeChanges::default() };
-    filesystem.set_attributes(caller(), file.inode, changes).await.expect("chmod");
+    chmod(&filesystem, file.inode, 0o644).await;
     write(&filesystem, handle, 5, b"more").await;
     let seen = shown(&filesystem, file.inode).await.expect("it has a name");
     filesystem.sync_directory(caller()).await.expect("fsync");
@@ -293,9 +285,9 @@ async fn many_names_that_were_there_before_are_changed_here() {
     const FILES: usize = 200;
     let cluster = MemoryCluster::start().await;
     let (other, mount) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await);
-    let root = own_directory(&other, "theirs").await;
+    let root = own_directory(&other.filesystem, "theirs", 0o755).await;
     let (other, filesystem) = (other.filesystem.clone(), mount.filesystem.clone());
-    own_directory(&mount, "ours").await;
+    own_directory(&mount.filesystem, "ours", 0o755).await;
     let mut made = Vec::new();
     for number in 0..FILES {
         let text = format!("file{number}");
@@ -342,7 +334,7 @@ async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
     let cluster = MemoryCluster::start().await;
     let other = mount_with(&cluster, false).await;
     let mount = mount_as(&cluster, MountSettings { holds_eagerly: true, ..impatient(true) }).await;
-    own_directory(&mount, "ours").await;
+    own_directory(&mount.filesystem, "ours", 0o755).await;
     let (theirs, filesystem) = (other.filesystem.clone(), &mount.filesystem);
     let folder = make(&theirs, InodeId::ROOT, "theirs", NewNode::Directory).await.expect("mkdir").inode;
     make(&theirs, folder, "first", NewNode::File).await.expect("create");
@@ -365,7 +357,7 @@ async fn a_lease_that_is_going_back_is_not_used_by_an_open() {
 async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
     let cluster = MemoryCluster::start().await;
     let (mount, other) = (mount_with(&cluster, true).await, mount_with(&cluster, true).await);
-    let (own, filesystem) = (own_directory(&mount, "own").await, &mount.filesystem);
+    let (own, filesystem) = (own_directory(&mount.filesystem, "own", 0o755).await, &mount.filesystem);
     for text in ["moved", "linked"] {
         let file = make(filesystem, own, text, NewNode::File).await.expect("create").inode;
         let (from, to) = ((own, name(text)), (InodeId::ROOT, name(text)));
@@ -375,8 +367,7 @@ async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
         }
         let mode = async || other.filesystem.lookup(caller(), InodeId::ROOT, name(text)).await.expect("lookup").mode;
         assert_ne!(mode().await, 0o600);
-        let private = AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() };
-        filesystem.set_attributes(caller(), file, private).await.expect("chmod");
+        chmod(filesystem, file, 0o600).await;
         assert_eq!(mode().await, 0o600, "{text}");
     }
 }
@@ -385,9 +376,9 @@ async fn a_file_that_has_left_a_held_directory_is_changed_for_all_to_see() {
 async fn fsync_stores_a_new_file_without_bytes() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
-    let (own, filesystem) = (own_directory(&mount, "own").await, &mount.filesystem);
+    let (own, filesystem) = (own_directory(&mount.filesystem, "own", 0o755).await, &mount.filesystem);
     let (made, handle) = filesystem.create(caller(), own, name("done"), 0o644, read_write()).await.expect("create");
-    filesystem.sync(caller().request, &filesystem.handle(handle).expect("it is open")).await.expect("fsync");
+    sync(filesystem, handle).await.expect("fsync");
     assert!(cluster.find(made.inode).is_some());
 }
 
@@ -396,7 +387,7 @@ async fn fsync_stores_a_new_file_without_bytes() {
 async fn a_rename_reaches_the_cluster_behind_the_bytes_of_its_file() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_with(&cluster, true).await;
-    let (own, filesystem) = (own_directory(&mount, "own").await, &mount.filesystem);
+    let (own, filesystem) = (own_directory(&mount.filesystem, "own", 0o755).await, &mount.filesystem);
     for length in [100, 4096, 4097, 16_384, 16_385, 300_000] {
         let (file, handle) = filesystem.create(caller(), own, name("new"), 0o644, read_write()).await.expect("create");
         write(filesystem, handle, 0, &vec![7; length]).await;
@@ -405,9 +396,8 @@ async fn a_rename_reaches_the_cluster_behind_the_bytes_of_its_file() {
             .await
             .expect("rename");
         // That stores the log up to here, and no other file's bytes.
-        let (_, other) =
-            filesystem.create(caller(), own, name(&length.to_string()), 0o644, read_write()).await.expect("create");
-        filesystem.sync(caller().request, &filesystem.handle(other).expect("it is open")).await.expect("fsync");
+        let (_, other) = create_in(filesystem, own, &length.to_string(), 0o644).await;
+        sync(filesystem, other).await.expect("fsync");
         assert!(cluster.contents(file.inode) == vec![7; length], "the name is there without its {length} bytes");
         filesystem.release(handle);
     }
@@ -417,9 +407,9 @@ async fn a_rename_reaches_the_cluster_behind_the_bytes_of_its_file() {
 async fn a_name_that_the_cluster_makes_waits_for_earlier_names_and_not_for_other_files() {
     let cluster = MemoryCluster::start().await;
     let mount = mount_as(&cluster, MountSettings { flush_interval: Duration::from_secs(600), ..impatient(true) }).await;
-    let (own, filesystem) = (own_directory(&mount, "own").await, &mount.filesystem);
+    let (own, filesystem) = (own_directory(&mount.filesystem, "own", 0o755).await, &mount.filesystem);
     let (_, handle) = filesystem.create(caller(), own, name("closed"), 0o644, read_write()).await.expect("create");
-    filesystem.sync(caller().request, &filesystem.handle(handle).expect("it is open")).await.expect("fsync");
+    sync(filesystem, handle).await.expect("fsync");
     filesystem.release(handle);
     until("its release is in the log", || filesystem.unsent_operations() == 1).await;
     make(filesystem, InodeId::ROOT, "first", NewNode::File).await.expect("create");

@@ -9,7 +9,7 @@ use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, impatient, mount_as, name, read, read_only, read_write, sync, until, write,
+    MemoryCluster, caller, impatient, mount_as, name, own_directory, read, read_only, read_write, sync, write,
 };
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
@@ -66,8 +66,7 @@ async fn a_buffered_write_ends_the_label_and_violates_the_condition() {
 #[tokio::test(start_paused = true)]
 async fn logged_names_and_buffered_sizes_count_at_once() {
     let (_cluster, gateway, mount) = start().await;
-    mount.make_node(caller(), ROOT, name("first"), NewNode::Directory, 0o755).await.unwrap();
-    until("the log is on", || mount.performs_mutations_locally()).await;
+    own_directory(&mount, "first", 0o755).await;
     for text in ["published", "listed", "removed"] {
         let parent = mount.make_node(caller(), ROOT, name(text), NewNode::Directory, 0o755).await.unwrap().inode;
         let (_, handle) = mount.create(caller(), parent, name("a"), 0o644, read_write()).await.unwrap();

@@ -10,8 +10,8 @@ use cairn_client::detached_call::run_detached;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, impatient, mount, mount_as, mount_with, name, read, read_only, read_write, sync,
-    until, write,
+    MemoryCluster, caller, create, create_synced, create_written, impatient, mount, mount_as, mount_with, name, read,
+    read_only, read_write, sync, two_mounts, until, write,
 };
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
@@ -22,10 +22,8 @@ const ROOT: InodeId = InodeId::ROOT;
 
 #[tokio::test(start_paused = true)]
 async fn what_another_mount_removes_goes_with_the_close_of_its_writer() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, handle) = create(&a, "log").await;
-    write(&a, handle, 0, b"line").await;
+    let (cluster, a, b) = two_mounts().await;
+    let (inode, handle) = create_written(&a, "log", b"line").await;
     b.unlink(caller(), ROOT, name("log")).await.unwrap();
     write(&a, handle, 4, b"line").await;
     assert_eq!(read(&a, handle).await, b"lineline");
@@ -39,8 +37,7 @@ async fn what_was_removed_while_a_mount_was_silent_goes_when_it_answers_again() 
     let (a, b) = (mount(&cluster).await, mount(&cluster).await);
     let mut files = Vec::new();
     for text in ["unused", "open"] {
-        let (inode, handle) = create(&b.filesystem, text).await;
-        write(&b.filesystem, handle, 0, b"bytes").await;
+        let (inode, handle) = create_written(&b.filesystem, text, b"bytes").await;
         b.filesystem.release(handle);
         a.filesystem.lookup(caller(), ROOT, name(text)).await.unwrap();
         files.push(inode);
@@ -86,8 +83,7 @@ async fn a_file_that_is_opened_under_the_exclusive_lease_stays_when_that_ends() 
 async fn an_open_file_survives_its_unlink_after_another_mount_failed_to_replace_it() {
     let cluster = MemoryCluster::start().await;
     let (a, b) = (mount_with(&cluster, false).await.filesystem, mount_with(&cluster, false).await.filesystem);
-    let (inode, writer) = create(&b, "file").await;
-    write(&b, writer, 0, b"bytes").await;
+    let (inode, writer) = create_written(&b, "file", b"bytes").await;
     b.release(writer);
     b.release(create(&b, "other").await.1);
     until("the writers are released", || cluster.all_open_files() == 0).await;
@@ -113,9 +109,7 @@ async fn a_removed_file_that_was_opened_under_the_exclusive_lease_stays_after_a_
     for text in others {
         b.make_node(caller(), ROOT, name(text), NewNode::Fifo, 0o644).await.unwrap();
     }
-    let (inode, writer) = create(&a, "file").await;
-    write(&a, writer, 0, b"bytes").await;
-    sync(&a, writer).await.unwrap();
+    let (inode, writer) = create_synced(&a, "file", b"bytes").await;
     a.release(writer);
     // The other inodes evict the file from the cache. The kernel's TTL delays the return of the lease until the recall.
     assert!(!a.attribute_ttl(inode).is_zero());
@@ -142,8 +136,7 @@ async fn a_file_that_is_opened_again_after_a_failed_removal_and_a_failover_survi
     let cluster = MemoryCluster::start().await;
     let settings = MountSettings { read_release_delay: Duration::from_secs(8), ..impatient(false) };
     let (a, b) = (mount_as(&cluster, settings).await, mount_with(&cluster, false).await.filesystem);
-    let (inode, writer) = create(&b, "file").await;
-    write(&b, writer, 0, b"bytes").await;
+    let (inode, writer) = create_written(&b, "file", b"bytes").await;
     b.release(writer);
     b.release(create(&b, "other").await.1);
     until("the writers are released", || cluster.all_open_files() == 0).await;
@@ -163,11 +156,9 @@ async fn a_file_that_is_opened_again_after_a_failed_removal_and_a_failover_survi
 /// The removal registers the reader, and the second open registers the reader once more.
 #[tokio::test(start_paused = true)]
 async fn a_removed_file_that_is_opened_again_goes_with_its_last_close() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     for remover in [&a, &b] {
-        let (inode, writer) = create(&b, "file").await;
-        write(&b, writer, 0, b"bytes").await;
+        let (inode, writer) = create_written(&b, "file", b"bytes").await;
         b.release(writer);
         until("the writer is released", || cluster.all_open_files() == 0 && cluster.attributes(inode).size > 0).await;
         let first = a.open(caller(), inode, read_only()).await.unwrap();
@@ -183,8 +174,7 @@ async fn a_removed_file_that_is_opened_again_goes_with_its_last_close() {
 // On one thread: no answer can be there before the open waits for it.
 #[tokio::test(start_paused = true)]
 async fn an_open_whose_program_has_given_up_is_given_back() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     let (inode, handle) = create(&a, "file").await;
     sync(&a, handle).await.unwrap();
     a.release(handle);
@@ -201,10 +191,8 @@ async fn an_open_whose_program_has_given_up_is_given_back() {
 /// Linux drops O_TRUNC when it is told that it has made the file.
 #[tokio::test(start_paused = true)]
 async fn a_create_that_finds_a_file_truncates_it() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, handle) = create(&a, "file").await;
-    write(&a, handle, 0, b"of the other mount").await;
+    let (_cluster, a, b) = two_mounts().await;
+    let (inode, handle) = create_written(&a, "file", b"of the other mount").await;
     let options = OpenOptions { truncate: true, ..read_write() };
     let (found, number) = b.create(caller(), ROOT, name("file"), 0o644, options).await.unwrap();
     assert_eq!((found.inode, found.size), (inode, 0));
@@ -217,8 +205,7 @@ async fn a_create_that_finds_a_file_truncates_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_capability_that_was_set_before_the_lease_is_told_under_it() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (cluster, a, b) = two_mounts().await;
     let capability = Bytes::from_static(b"security.capability");
     let (inode, handle) = create(&b, "program").await;
     sync(&b, handle).await.unwrap();

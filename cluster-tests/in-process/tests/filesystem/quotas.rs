@@ -11,7 +11,8 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::lease::MAX_LOCALLY_MOVED_BYTES;
 use cairn_cluster_tests::harness::Seed;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, impatient, mount_under, mount_with, name, read, read_write, sync, until, write,
+    MemoryCluster, caller, create_in, impatient, make_directory, mount_under, mount_with, name, own_directory, read,
+    read_write, sync, try_write, until, write,
 };
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -43,24 +44,15 @@ async fn usage(cluster: &MemoryCluster, path: &str) -> DirectoryUsage {
 /// Returns a client that performs namespace operations locally where it can.
 async fn client(cluster: &Arc<MemoryCluster>) -> Arc<Filesystem> {
     let client = mount_with(cluster, true).await.filesystem;
-    directory(&client, ROOT, &format!("first-{}", cluster.requests())).await;
-    until("inode numbers are reserved", || client.performs_mutations_locally()).await;
+    own_directory(&client, &format!("first-{}", cluster.requests()), 0o755).await;
     client
-}
-
-async fn directory(client: &Filesystem, parent: InodeId, text: &str) -> InodeId {
-    client.make_node(caller(), parent, name(text), NewNode::Directory, 0o755).await.expect("mkdir").inode
 }
 
 /// Creates a file with this many bytes, and returns its inode and its open handle.
 async fn file(client: &Arc<Filesystem>, parent: InodeId, text: &str, bytes: usize) -> (InodeId, u64) {
-    let (made, handle) = client.create(caller(), parent, name(text), 0o644, read_write()).await.expect("create");
+    let (inode, handle) = create_in(client, parent, text, 0o644).await;
     write(client, handle, 0, &vec![1; bytes]).await;
-    (made.inode, handle)
-}
-
-async fn try_write(client: &Filesystem, handle: u64, offset: usize, data: Vec<u8>) -> Option<ClientError> {
-    client.write(caller(), &client.handle(handle).expect("a handle"), offset as u64, data.into()).await.err()
+    (inode, handle)
 }
 
 async fn try_move(client: &Filesystem, from: InodeId, to: InodeId, text: &str) -> Option<ClientError> {
@@ -85,7 +77,7 @@ impl Full {
         let cluster = MemoryCluster::start().await;
         cluster.granted.store(1 << 20, Ordering::SeqCst);
         let client = client(&cluster).await;
-        let directory = directory(&client, ROOT, "q").await;
+        let directory = make_directory(&client, ROOT, "q", 0o755).await;
         let (inode, handle) = file(&client, directory, "file", PIECE).await;
         store_all(&client).await;
         set_quota(&cluster, "/q", Some(PIECE), inodes).await;
@@ -99,10 +91,10 @@ impl Full {
 async fn logged_names_and_buffered_bytes_are_stored_beyond_the_quota() {
     let cluster = MemoryCluster::start().await;
     let client = client(&cluster).await;
-    let top = directory(&client, ROOT, "q").await;
+    let top = make_directory(&client, ROOT, "q", 0o755).await;
     store_all(&client).await;
     set_quota(&cluster, "/q", Some(PIECE), Some(3)).await;
-    let inner = directory(&client, top, "inner").await;
+    let inner = make_directory(&client, top, "inner", 0o755).await;
     let (batches, commits) = (cluster.batches.lock().await, cluster.commits.lock().await);
     let mut files = Vec::new();
     for number in 0..10 {
@@ -128,15 +120,15 @@ async fn a_refused_write_fails_alone_and_leaves_nothing_behind() {
     let Full { cluster, client, inode, handle, .. } = Full::new(None).await;
     // Together, these writes are larger than the space reservation.
     for byte in 0..40 {
-        assert_eq!(try_write(&client, handle, PIECE / 2, vec![byte; PIECE]).await, EXCEEDED);
+        assert_eq!(try_write(&client, handle, PIECE as u64 / 2, &[byte; PIECE]).await.err(), EXCEEDED);
     }
-    assert_eq!(try_write(&client, handle, PIECE, vec![2]).await, EXCEEDED);
+    assert_eq!(try_write(&client, handle, PIECE as u64, &[2]).await.err(), EXCEEDED);
     assert_eq!(client.attributes(caller().request, inode).await.expect("stat").size, PIECE as u64);
     assert!(read(&client, handle).await == [1; PIECE] && client.dirty_bytes() == 0);
     sync(&client, handle).await.expect("the error is not reported again");
     until("the blocks are reported as garbage", || cluster.discards.load(Ordering::SeqCst) == 41).await;
 
-    assert_eq!(try_write(&client, handle, 0, vec![3; PIECE]).await, None, "an overwrite needs no room");
+    assert_eq!(try_write(&client, handle, 0, &[3; PIECE]).await.err(), None, "an overwrite needs no room");
     assert!(cluster.contents(inode) == [3; PIECE]);
     set_quota(&cluster, "/q", None, None).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -198,11 +190,12 @@ async fn a_client_does_not_keep_asking_for_leases_that_are_denied() {
 async fn only_small_files_move_between_delegated_directories_without_the_leader() {
     let cluster = MemoryCluster::start().await;
     let client = client(&cluster).await;
-    let limited = directory(&client, ROOT, "q").await;
+    let limited = make_directory(&client, ROOT, "q", 0o755).await;
     store_all(&client).await;
     set_quota(&cluster, "/q", Some(PIECE), None).await;
-    let (from, to) = (directory(&client, ROOT, "from").await, directory(&client, limited, "to").await);
-    let (tree, largest) = (directory(&client, from, "tree").await, MAX_LOCALLY_MOVED_BYTES as usize);
+    let (from, to) =
+        (make_directory(&client, ROOT, "from", 0o755).await, make_directory(&client, limited, "to", 0o755).await);
+    let (tree, largest) = (make_directory(&client, from, "tree", 0o755).await, MAX_LOCALLY_MOVED_BYTES as usize);
     file(&client, tree, "inner", 2 * PIECE).await;
     let (small, _) = file(&client, from, "small", largest).await;
     file(&client, from, "large", largest + 1).await;
@@ -222,7 +215,7 @@ async fn only_small_files_move_between_delegated_directories_without_the_leader(
 
 /// Appends to files in a directory until the quota has refused 20 calls. Returns each file with its acknowledged bytes.
 async fn fill(client: &Arc<Filesystem>, top: InodeId, own: &str, mut dice: StdRng) -> Vec<(InodeId, Vec<u8>)> {
-    let (own, mut files, mut refusals) = (directory(client, top, own).await, Vec::new(), 0);
+    let (own, mut files, mut refusals) = (make_directory(client, top, own, 0o755).await, Vec::new(), 0);
     for step in 0.. {
         assert!(step < 3000, "the quota is not enforced");
         let error = if files.is_empty() || dice.random_bool(0.15) {
@@ -233,7 +226,7 @@ async fn fill(client: &Arc<Filesystem>, top: InodeId, own: &str, mut dice: StdRn
             let chosen = dice.random_range(0..files.len());
             let (_, handle, bytes) = &mut files[chosen];
             let data = vec![dice.random(); dice.random_range(1..PIECE)];
-            let error = try_write(client, *handle, bytes.len(), data.clone()).await;
+            let error = try_write(client, *handle, bytes.len() as u64, &data).await.err();
             bytes.extend(if error.is_none() { data } else { Vec::new() });
             if dice.random_bool(0.1) {
                 sync(client, *handle).await.expect("fsync");
@@ -259,7 +252,7 @@ async fn two_clients_that_fill_a_quota_lose_no_acknowledged_byte() {
     let (a, b) = (client(&cluster).await, client(&cluster).await);
     cluster.jitter_ms.store(3, Ordering::SeqCst);
     for (round, inodes) in [(0, None), (2, Some(10))] {
-        let (top, path) = (directory(&a, ROOT, &format!("q{round}")).await, format!("/q{round}"));
+        let (top, path) = (make_directory(&a, ROOT, &format!("q{round}"), 0o755).await, format!("/q{round}"));
         store_all(&a).await;
         set_quota(&cluster, &path, Some(40 * PIECE), inodes).await;
         let filled = tokio::join!(fill(&a, top, "a", seed.rng(round)), fill(&b, top, "b", seed.rng(round + 1)));
@@ -277,8 +270,8 @@ async fn two_clients_that_fill_a_quota_lose_no_acknowledged_byte() {
 async fn statfs_shows_the_tightest_limits_and_attributes_show_the_usage() {
     let cluster = MemoryCluster::start().await;
     let client = client(&cluster).await;
-    let outer = directory(&client, ROOT, "outer").await;
-    let inner = directory(&client, outer, "inner").await;
+    let outer = make_directory(&client, ROOT, "outer", 0o755).await;
+    let inner = make_directory(&client, outer, "inner", 0o755).await;
     let (inode, _) = file(&client, inner, "file", PIECE).await;
     store_all(&client).await;
     set_quota(&cluster, "/outer", Some(3 * PIECE), Some(100)).await;
@@ -300,8 +293,8 @@ async fn statfs_shows_the_tightest_limits_and_attributes_show_the_usage() {
     let set = client.set_xattr(caller(), outer, "cairn.rbytes".into(), "0".into(), XattrMode::Create).await;
     assert_eq!(set, Err(FsError::NotSupported.into()));
 
-    let held = directory(&client, inner, "held").await;
-    let logged = directory(&client, held, "logged").await;
+    let held = make_directory(&client, inner, "held", 0o755).await;
+    let logged = make_directory(&client, held, "logged", 0o755).await;
     assert!(cluster.find(logged).is_none());
     assert_eq!(shown(logged).await, [3 * size, 2 * size, 10, 7]);
     client.remove_directory(caller(), held, name("logged")).await.expect("rmdir");
@@ -330,8 +323,9 @@ async fn manage(
 async fn a_manager_controls_only_what_lies_below_its_directory() {
     let cluster = MemoryCluster::start().await;
     let owner = mount_with(&cluster, false).await.filesystem;
-    let (volumes, other) = (directory(&owner, ROOT, "volumes").await, directory(&owner, ROOT, "other").await);
-    let volume = directory(&owner, volumes, "one").await;
+    let (volumes, other) =
+        (make_directory(&owner, ROOT, "volumes", 0o755).await, make_directory(&owner, ROOT, "other", 0o755).await);
+    let volume = make_directory(&owner, volumes, "one", 0o755).await;
     let of_administrator = cluster.create_snapshot("/volumes/one", "administrator").await;
     let quota = Quota { bytes: Some(1 << 20), inodes: None };
     let set = |directory| ManageRequest::SetQuota { directory, quota };

@@ -12,11 +12,11 @@ use cairn_client::filesystem::kernel_writes::KernelWrite;
 use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::release_task::as_release;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, mount, name, read_only, read_write, sync, until, write,
+    MemoryCluster, caller, chmod, create, create_written, make_directory, mount, one_mount, read_only, read_write,
+    sync, two_mounts, until, write,
 };
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -104,17 +104,10 @@ async fn milliseconds_of(work: impl Future<Output = ()>) -> u128 {
     begun.elapsed().as_millis()
 }
 
-async fn chmod(filesystem: &Filesystem, inode: InodeId) {
-    let changes = AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() };
-    filesystem.set_attributes(caller(), inode, changes).await.expect("chmod");
-}
-
 /// Returns how long a `stat` waits for the holder of the exclusive lease, and whether pages remained unleased.
 async fn exclusive_recall(delay: Duration) -> (u128, bool) {
-    let cluster = MemoryCluster::start().await;
-    let (holder, other) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, handle) = create(&holder, "file").await;
-    write(&holder, handle, 0, b"buffered").await;
+    let (cluster, holder, other) = two_mounts().await;
+    let (inode, handle) = create_written(&holder, "file", b"buffered").await;
     let kernel = SlowKernel::of(&holder, delay);
     let stat = async { assert_eq!(other.attributes(RequestId::random(), inode).await.expect("stat").size, 8) };
     let took = milliseconds_of(stat).await;
@@ -142,7 +135,7 @@ async fn shared_recall(delay: Duration) -> (u128, bool) {
     reader.filesystem.open(caller(), inode, read_only()).await.expect("open");
     SlowKernel::of(&reader.filesystem, delay);
     let epoch = reader.leases.read().generation;
-    let took = milliseconds_of(chmod(&other, inode)).await;
+    let took = milliseconds_of(chmod(&other, inode, 0o600)).await;
     sleep(Duration::from_secs(3)).await;
     assert_eq!(reader.leases.read().generation, epoch, "the reader keeps its other leases");
     (took, reader.filesystem.answer_drops_pages(inode))
@@ -158,11 +151,10 @@ async fn a_shared_recall_stops_waiting_for_the_kernel_before_the_leases_expire()
 
 #[tokio::test(start_paused = true)]
 async fn every_read_drops_the_pages_until_the_invalidation_has_finished() {
-    let cluster = MemoryCluster::start().await;
-    let (holder, other) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, holder, other) = two_mounts().await;
     let (inode, _handle) = create(&holder, "file").await;
     SlowKernel::of(&holder, Duration::from_secs(5));
-    chmod(&other, inode).await;
+    chmod(&other, inode, 0o600).await;
     sleep(Duration::from_secs(1)).await;
     holder.attributes(RequestId::random(), inode).await.expect("stat");
     assert_eq!([(); 4].map(|()| holder.answer_drops_pages(inode)), [true; 4]);
@@ -205,8 +197,7 @@ async fn clients_swap_their_files_although_no_invalidation_finishes() {
     let mut files = Vec::new();
     for (number, client) in clients.iter().enumerate() {
         // A client uses its operation log once it has created a directory.
-        let own = name(&format!("own{number}"));
-        client.make_node(caller(), InodeId::ROOT, own, NewNode::Directory, 0o755).await.expect("mkdir");
+        make_directory(client, InodeId::ROOT, &format!("own{number}"), 0o755).await;
         let (inode, handle) = create(client, &number.to_string()).await;
         files.push((inode, handle));
     }
@@ -234,8 +225,7 @@ async fn clients_swap_their_files_although_no_invalidation_finishes() {
 #[tokio::test(start_paused = true)]
 async fn a_release_that_waits_like_an_applications_call_is_reported() {
     let (forbidden, _watching) = ForbiddenWaits::watch();
-    let cluster = MemoryCluster::start().await;
-    let (client, other) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, client, other) = two_mounts().await;
     let (own, handle) = create(&client, "own").await;
     let (foreign, _) = create(&other, "foreign").await;
     write(&client, handle, 0, b"buffered").await;
@@ -247,8 +237,7 @@ async fn a_release_that_waits_like_an_applications_call_is_reported() {
     as_release(client.open(caller(), foreign, read_write())).await.expect("open");
     let waits = forbidden.take();
     assert!(waits.contains("the registration of a file") && waits.contains("an unreserved request slot"), "{waits}");
-    let (_, handle) = create(&client, "synced").await;
-    write(&client, handle, 0, b"buffered").await;
+    let (_, handle) = create_written(&client, "synced", b"buffered").await;
     as_release(sync(&client, handle)).await.expect("fsync");
     assert!(forbidden.take().contains("the order of a file's changes"));
 }
@@ -256,8 +245,7 @@ async fn a_release_that_waits_like_an_applications_call_is_reported() {
 /// A child process closes its copy of a descriptor without looking at the result.
 #[tokio::test(start_paused = true)]
 async fn every_close_reports_a_rejected_writeback_until_an_fsync_has() {
-    let cluster = MemoryCluster::start().await;
-    let client = mount(&cluster).await.filesystem;
+    let (_cluster, client) = one_mount().await;
     let (inode, number) = create(&client, "mapped").await;
     let handle = client.handle(number).expect("a handle");
     let beyond_the_limit = KernelWrite { offset: u64::MAX - 1, ..mapped_write(inode, number) };

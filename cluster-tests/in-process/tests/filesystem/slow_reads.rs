@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, create, mount, read, read_only, sync, write};
+use cairn_in_process::memory_cluster::{caller, create_synced, read, read_only, sync, two_mounts, write};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// This is too much data for an inline commit.
@@ -12,11 +12,8 @@ static NEW: [u8; FILE_BYTES] = [2; FILE_BYTES];
 
 /// Returns the result of a read for which no block arrives before `delay` has passed.
 async fn read_during_an_overwrite(delay: Duration) -> Vec<u8> {
-    let cluster = MemoryCluster::start().await;
-    let (writer, reader) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
-    let (inode, written) = create(&writer, "file").await;
-    write(&writer, written, 0, &OLD).await;
-    sync(&writer, written).await.expect("fsync");
+    let (cluster, writer, reader) = two_mounts().await;
+    let (inode, written) = create_synced(&writer, "file", &OLD).await;
     let stalled = cluster.block_reads.lock().await;
     let handle = reader.open(caller(), inode, read_only()).await.expect("open");
     let end = Instant::now() + delay;

@@ -6,10 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::filesystem::Filesystem;
-use cairn_in_process::memory_cluster::{MemoryCluster, caller, create, mount, read_write, sync, write};
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, caller, create, mount, one_mount, read_write, sync, truncate, write,
+};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::limits::ATTEMPT_TIMEOUT;
-use cairn_proto::protocol::metadata::AttributeChanges;
 use cairn_proto::tunables::Tunables;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -35,8 +36,7 @@ impl SharedFile {
         let block_bytes = (BLOCK_PIECES * PIECE_BYTES) as u64;
         Tunables { block_bytes, pack_below_bytes: block_bytes / 16, inline_bytes: 16, ..Tunables::PRODUCTION }
             .install();
-        let cluster = MemoryCluster::start().await;
-        let first = mount(&cluster).await.filesystem;
+        let (cluster, first) = one_mount().await;
         let (inode, handle) = create(&first, "checkpoint").await;
         let mut writers = vec![(first, handle)];
         for _ in 1..clients {
@@ -86,9 +86,7 @@ async fn streaming_writers_buffer_whole_blocks() {
     for (clients, is_preallocated) in [(2, false), (2, true), (4, false)] {
         let file = SharedFile::new(clients, 64 * BLOCK_PIECES).await;
         if is_preallocated {
-            let size = Some((file.writes() * PIECE_BYTES) as u64);
-            let changes = AttributeChanges { size, ..AttributeChanges::default() };
-            file.writers[0].0.set_attributes(caller(), file.inode, changes).await.expect("truncate");
+            truncate(&file.writers[0].0, file.inode, (file.writes() * PIECE_BYTES) as u64).await;
         }
         let (commits, longest) = file.write_all(8).await;
         assert!(commits < file.writes() / 16, "{commits} commits");

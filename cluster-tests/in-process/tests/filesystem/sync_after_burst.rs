@@ -8,10 +8,9 @@ use std::time::Duration;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, impatient, mount_as, name, read_write, sync, until, write,
+    MemoryCluster, create_in, impatient, mount_as, own_directory, sync, until, write,
 };
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::tunables::Tunables;
 
 /// The time after which the background flush has found every dirty file.
@@ -30,20 +29,18 @@ impl Client {
         Tunables { batch_bytes: 18 << 10, operations_per_batch: 8, ..Tunables::PRODUCTION }.install();
         let cluster = MemoryCluster::start().await;
         let filesystem = mount_as(&cluster, MountSettings { uploads_at_once: 1, ..impatient(true) }).await.filesystem;
-        let made = filesystem.make_node(caller(), InodeId::ROOT, name("own"), NewNode::Directory, 0o755).await;
-        until("inode numbers are reserved", || filesystem.performs_mutations_locally()).await;
-        Self { cluster, filesystem, directory: made.expect("mkdir").inode }
+        let directory = own_directory(&filesystem, "own", 0o755).await;
+        Self { cluster, filesystem, directory }
     }
 
     /// Creates files with this content, and leaves them open.
     async fn create(&self, prefix: &str, count: usize, content: &[u8]) -> Vec<(InodeId, u64)> {
         let mut files = Vec::new();
         for number in 0..count {
-            let text = name(&format!("{prefix}{number}"));
-            let created = self.filesystem.create(caller(), self.directory, text, 0o644, read_write()).await;
-            let (attributes, handle) = created.expect("create");
+            let (inode, handle) =
+                create_in(&self.filesystem, self.directory, &format!("{prefix}{number}"), 0o644).await;
             write(&self.filesystem, handle, 0, content).await;
-            files.push((attributes.inode, handle));
+            files.push((inode, handle));
         }
         files
     }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_cluster_tests::harness::size;
-use cairn_in_process::memory_cluster::{MemoryCluster, append, caller, mount, name, read_only, read_write, write};
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, append, caller, chmod, list_all, look_up, mount, name, read, read_only, read_write, truncate, write,
+};
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode};
+use cairn_proto::protocol::metadata::RenameMode;
 use cairn_proto::tunables::Tunables;
 use proptest::prelude::*;
 
@@ -59,14 +59,6 @@ fn name_of(file: u8) -> String {
     format!("file{file}")
 }
 
-async fn look_up(filesystem: &Arc<Filesystem>, file: u8) -> Option<InodeId> {
-    match filesystem.lookup(caller(), InodeId::ROOT, name(&name_of(file))).await {
-        Ok(attributes) => Some(attributes.inode),
-        Err(ClientError::Fs(FsError::NotFound)) => None,
-        Err(error) => panic!("{error}"),
-    }
-}
-
 async fn run(steps: Vec<(bool, Step)>) {
     let cluster = MemoryCluster::start().await;
     let mounts = [mount(&cluster).await.filesystem, mount(&cluster).await.filesystem];
@@ -109,18 +101,17 @@ async fn apply(
             model.get_mut(&file).expect("made above").bytes.extend(vec![byte; length]);
         }
         Step::Read { file } => {
-            let found = look_up(filesystem, file).await;
+            let found = look_up(filesystem, InodeId::ROOT, &name_of(file)).await;
             assert_eq!(found.is_some(), model.contains_key(&file), "{at}");
             if let Some(inode) = found {
                 let handle = filesystem.open(caller(), inode, read_only()).await.expect("open");
-                let opened = filesystem.handle(handle).expect("open");
-                let bytes = filesystem.read(RequestId::random(), &opened, 0, 1 << 20).await.expect("read");
+                let bytes = read(filesystem, handle).await;
                 filesystem.release(handle);
                 assert!(bytes == model[&file].bytes, "{at}: the bytes differ");
             }
         }
         Step::Stat { file } => {
-            let found = look_up(filesystem, file).await;
+            let found = look_up(filesystem, InodeId::ROOT, &name_of(file)).await;
             assert_eq!(found.is_some(), model.contains_key(&file), "{at}");
             if let Some(inode) = found {
                 let attributes = filesystem.attributes(RequestId::random(), inode).await.expect("stat");
@@ -129,16 +120,14 @@ async fn apply(
             }
         }
         Step::Truncate { file, size } => {
-            if let Some(inode) = look_up(filesystem, file).await {
-                let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-                filesystem.set_attributes(caller(), inode, changes).await.expect("truncate");
+            if let Some(inode) = look_up(filesystem, InodeId::ROOT, &name_of(file)).await {
+                truncate(filesystem, inode, size).await;
                 model.get_mut(&file).expect("it is there").bytes.resize(size as usize, 0);
             }
         }
         Step::Chmod { file, mode } => {
-            if let Some(inode) = look_up(filesystem, file).await {
-                let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-                filesystem.set_attributes(caller(), inode, changes).await.expect("chmod");
+            if let Some(inode) = look_up(filesystem, InodeId::ROOT, &name_of(file)).await {
+                chmod(filesystem, inode, mode).await;
                 model.get_mut(&file).expect("it is there").mode = mode;
             }
         }
@@ -156,7 +145,12 @@ async fn apply(
             }
         }
         Step::Rename { .. } => {}
-        Step::List => assert_eq!(list(filesystem).await, model.keys().map(|f| name_of(*f)).collect::<Vec<_>>(), "{at}"),
+        Step::List => {
+            let mut names =
+                Vec::from_iter(list_all(filesystem, InodeId::ROOT, true).await.into_iter().map(|(_, name)| name));
+            names.sort();
+            assert_eq!(names, Vec::from_iter(model.keys().copied().map(name_of)), "{at}");
+        }
         Step::NewLeader => cluster.change_leader().await,
     }
 }
@@ -168,7 +162,7 @@ async fn open_or_create(
     append_only: bool,
 ) -> u64 {
     let options = if append_only { append() } else { read_write() };
-    match look_up(filesystem, file).await {
+    match look_up(filesystem, InodeId::ROOT, &name_of(file)).await {
         Some(inode) => filesystem.open(caller(), inode, options).await.expect("open"),
         None => {
             assert!(model.insert(file, Model { bytes: Vec::new(), mode: 0o644 }).is_none(), "{file} is there");
@@ -182,28 +176,6 @@ async fn close(filesystem: &Arc<Filesystem>, handle: u64) {
     let opened = filesystem.handle(handle).expect("open");
     filesystem.flush(RequestId::random(), &opened).await.expect("close");
     filesystem.release(handle);
-}
-
-async fn list(filesystem: &Arc<Filesystem>) -> Vec<String> {
-    let handle = filesystem.open_directory(InodeId::ROOT);
-    let (mut names, mut after) = (Vec::new(), 0);
-    loop {
-        let before = after;
-        let take = |entry: &cairn_client::filesystem::directories::ListedEntry| {
-            after = entry.cookie;
-            if entry.cookie > 2 {
-                names.push(String::from_utf8(entry.name.to_vec()).expect("ASCII"));
-            }
-            true
-        };
-        filesystem.list(caller(), handle, before, true, take).await.expect("list");
-        if after == before {
-            break;
-        }
-    }
-    filesystem.release_directory(handle);
-    names.sort();
-    names
 }
 
 /// A runtime whose threads, like the caller's, have the small limits of a seed.

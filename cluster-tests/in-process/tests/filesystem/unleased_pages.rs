@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cairn_in_process::memory_cluster::{Kernel, MemoryCluster, caller, create, mount, read_write, write};
+use cairn_in_process::memory_cluster::{Kernel, caller, create, read_write, two_mounts, write};
 use cairn_proto::ids::InodeId;
 
 const GETATTR: u32 = 3;
@@ -22,8 +22,7 @@ fn ask(kernel: &Kernel, inode: InodeId, flags: u32) -> ((u64, u32), Duration) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_without_a_lease_fall_with_the_answer_that_a_read_waits_for() {
-    let cluster = MemoryCluster::start().await;
-    let (a, b) = (mount(&cluster).await.filesystem, mount(&cluster).await.filesystem);
+    let (_cluster, a, b) = two_mounts().await;
     let (inode, handle) = create(&a, "file").await;
     let other = b.open(caller(), inode, read_write()).await.unwrap();
     // From here on no lease of the first mount covers the file.

@@ -1,22 +1,15 @@
 //! Writes and the write reserve: what is acknowledged before it is committed is within the grant and finds room
 //! on full disks; what is not is refused before it changes anything.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_client::cluster::ClientError;
-use cairn_client::filesystem::Filesystem;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, append, caller, create, mount, sync, sync_too_slow, until, write,
+    MemoryCluster, append, caller, create, create_written, mount, one_mount, sync, sync_too_slow, try_write, until,
+    write,
 };
 use cairn_proto::ids::RequestId;
-
-async fn try_write(filesystem: &Arc<Filesystem>, handle: u64, offset: u64, data: &[u8]) -> Result<u32, ClientError> {
-    let handle = filesystem.handle(handle).unwrap();
-    filesystem.write(caller(), &handle, offset, Bytes::copy_from_slice(data)).await
-}
 
 fn is_full(result: &Result<u32, ClientError>) -> bool {
     matches!(result, Err(ClientError::NoSpace { .. }))
@@ -42,15 +35,13 @@ async fn a_refused_write_changes_nothing() {
     assert_eq!(cluster.reserve_bytes.load(Ordering::SeqCst), 0);
     sync(&filesystem, handle).await.expect("nothing is pending and nothing was lost");
     // What goes into the metadata needs no disk.
-    let (small, handle) = create(&filesystem, "small").await;
-    write(&filesystem, handle, 0, b"inline").await;
+    let (small, _) = create_written(&filesystem, "small", b"inline").await;
     assert_eq!(cluster.contents(small), b"inline");
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_was_acknowledged_takes_from_the_reserve_and_ends_buffering() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
+    let (cluster, filesystem) = one_mount().await;
     let (inode, handle) = create(&filesystem, "buffered").await;
     let (other, second) = create(&filesystem, "other").await;
     write(&filesystem, handle, 0, &[1; 300_000]).await;

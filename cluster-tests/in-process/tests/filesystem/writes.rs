@@ -12,7 +12,8 @@ use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_cluster_tests::harness::size;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, append, caller, create, impatient, mount, mount_as, read_write, sync, sync_too_slow, until, write,
+    MemoryCluster, append, caller, create, create_written, impatient, mount, mount_as, one_mount, read_write, sync,
+    sync_too_slow, until, write,
 };
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
@@ -90,8 +91,7 @@ async fn read(filesystem: &Arc<Filesystem>, handle: u64, offset: u64, length: u3
 }
 
 async fn run(steps: Vec<Step>) {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
+    let (cluster, filesystem) = one_mount().await;
     let mut files: Vec<(InodeId, u64, Vec<u8>)> = Vec::new();
     for name in ["a", "b"] {
         let (inode, handle) = create(&filesystem, name).await;
@@ -255,8 +255,7 @@ async fn appends_of_two_mounts_never_overwrite_each_other() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_data_is_reported_until_an_fsync_of_each_handle_has_returned_it() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
+    let (cluster, filesystem) = one_mount().await;
     let (inode, first) = create(&filesystem, "full").await;
     let second = filesystem.open(caller(), inode, read_write()).await.unwrap();
     let third = filesystem.open(caller(), inode, read_write()).await.unwrap();
@@ -291,10 +290,8 @@ async fn lost_data_is_reported_until_an_fsync_of_each_handle_has_returned_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_commit_does_not_overtake_a_newer_one() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
-    let (inode, handle) = create(&filesystem, "order").await;
-    write(&filesystem, handle, 0, b"old").await;
+    let (cluster, filesystem) = one_mount().await;
+    let (inode, handle) = create_written(&filesystem, "order", b"old").await;
     let late = cluster.commits.lock().await;
     // The commit has no answer yet.
     sync_too_slow(&filesystem, handle, Duration::from_millis(50)).await;
@@ -310,10 +307,8 @@ async fn a_late_commit_does_not_overtake_a_newer_one() {
 /// Its program may have written something newer since.
 #[tokio::test(start_paused = true)]
 async fn a_truncation_that_was_given_up_does_not_begin() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
-    let (inode, handle) = create(&filesystem, "kept").await;
-    write(&filesystem, handle, 0, b"old").await;
+    let (cluster, filesystem) = one_mount().await;
+    let (inode, handle) = create_written(&filesystem, "kept", b"old").await;
     // It has to wait for these bytes.
     let late = cluster.commits.lock().await;
     let truncating = filesystem.clone();
@@ -330,10 +325,8 @@ async fn a_truncation_that_was_given_up_does_not_begin() {
 /// `cp -p` sets the time right behind the last write, and a flush may have begun before that write.
 #[tokio::test(start_paused = true)]
 async fn a_time_that_a_program_sets_outlasts_older_bytes() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
-    let (inode, handle) = create(&filesystem, "copied").await;
-    write(&filesystem, handle, 0, b"first").await;
+    let (cluster, filesystem) = one_mount().await;
+    let (inode, handle) = create_written(&filesystem, "copied", b"first").await;
     let late = cluster.commits.lock().await;
     // The commit has no answer yet.
     sync_too_slow(&filesystem, handle, Duration::from_millis(50)).await;
@@ -353,18 +346,15 @@ async fn a_time_that_a_program_sets_outlasts_older_bytes() {
 
 #[tokio::test(start_paused = true)]
 async fn unflushed_data_is_committed_by_itself() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
-    let (inode, handle) = create(&filesystem, "background").await;
-    write(&filesystem, handle, 0, b"unflushed").await;
+    let (cluster, filesystem) = one_mount().await;
+    let (inode, _) = create_written(&filesystem, "background", b"unflushed").await;
     assert!(cluster.contents(inode).is_empty(), "the exclusive lease lets it wait");
     until("the flush interval", || cluster.contents(inode) == b"unflushed").await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn small_scattered_writes_share_blocks_and_full_blocks_leave_early() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
+    let (cluster, filesystem) = one_mount().await;
     let (_, handle) = create(&filesystem, "scattered").await;
     for n in 0..200 {
         write(&filesystem, handle, n * 50_000, &[n as u8; 1000]).await;
@@ -384,8 +374,7 @@ async fn small_scattered_writes_share_blocks_and_full_blocks_leave_early() {
 /// As a database does it: no chunk server takes part while the program waits.
 #[tokio::test(start_paused = true)]
 async fn a_few_synced_bytes_are_one_commit_and_become_a_block_later() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
+    let (cluster, filesystem) = one_mount().await;
     let (inode, handle) = create(&filesystem, "journal").await;
     let mut model = vec![7; 100_000];
     write(&filesystem, handle, 0, &model).await;
@@ -408,8 +397,7 @@ async fn a_few_synced_bytes_are_one_commit_and_become_a_block_later() {
 
 #[tokio::test(start_paused = true)]
 async fn reopening_within_the_delay_is_free() {
-    let cluster = MemoryCluster::start().await;
-    let filesystem = mount(&cluster).await.filesystem;
+    let (cluster, filesystem) = one_mount().await;
     let (inode, handle) = create(&filesystem, "reopened").await;
     filesystem.release(handle);
     for _ in 0..5 {

@@ -7,36 +7,23 @@ use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, Mount, caller, impatient, mount_as, mount_under, name, read, read_only, read_write, sync, until,
-    write,
+    MemoryCluster, Mount, caller, impatient, make_directory, mount_as, mount_under, name, own_directory, read,
+    read_only, read_write, store_file, sync, until, write,
 };
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, Query, RenameMode, TimeChange};
+use cairn_proto::protocol::metadata::{AttributeChanges, Query, RenameMode, TimeChange};
 
 use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod};
 
 const ROOT: InodeId = InodeId::ROOT;
 
-async fn directory(filesystem: &Filesystem, parent: InodeId, text: &str, mode: u32) -> InodeId {
-    filesystem.make_node(caller(), parent, name(text), NewNode::Directory, mode).await.expect("mkdir").inode
-}
-
-/// Creates a file that holds its name.
-async fn file(filesystem: &Arc<Filesystem>, parent: InodeId, text: &str, mode: u32) -> InodeId {
-    let (made, handle) = filesystem.create(caller(), parent, name(text), mode, read_write()).await.expect("create");
-    write(filesystem, handle, 0, text.as_bytes()).await;
-    sync(filesystem, handle).await.expect("fsync");
-    filesystem.release(handle);
-    made.inode
-}
-
 /// Returns a cluster, a mount without limits, the directory `/team`, and a mount that is confined to it.
 async fn team(users: (u32, u32)) -> (Arc<MemoryCluster>, Arc<Filesystem>, InodeId, Mount) {
     let cluster = MemoryCluster::start().await;
     let owner = mount_as(&cluster, impatient(false)).await.filesystem;
-    let team = directory(&owner, ROOT, "team", 0o777).await;
+    let team = make_directory(&owner, ROOT, "team", 0o777).await;
     cluster.grant("guest", "/team", false, users).await;
     let guest = mount_under(&cluster, "guest", impatient(true)).await;
     (cluster, owner, team, guest)
@@ -50,8 +37,8 @@ fn is_refused<T>(result: &Result<T, ClientError>) -> bool {
 async fn a_forbidden_change_fails_in_its_call_and_costs_nothing_else() {
     let (cluster, owner, team, guest) = team(NOT_ROOT).await;
     let (guest, none) = (guest.filesystem, AttributeChanges::default());
-    let shared = directory(&owner, team, "shared", 0o2777).await;
-    let foreign = file(&owner, team, "foreign", 0o666).await;
+    let shared = make_directory(&owner, team, "shared", 0o2777).await;
+    let foreign = store_file(&owner, team, "foreign", 0o666, b"foreign").await;
     let (made, handle) = guest.create(caller(), shared, name("new"), 0o600, read_write()).await.expect("create");
     write(&guest, handle, 0, b"work").await;
     // Both files are held exclusively, so the client could keep these changes in memory.
@@ -83,13 +70,16 @@ async fn what_cannot_be_read_cannot_be_opened() {
     let (cluster, owner, _, _) = team(NOT_ROOT).await;
     cluster.grant("squashed", "/", false, NOT_ROOT).await;
     let guest = mount_under(&cluster, "squashed", impatient(true)).await.filesystem;
-    let (private, public) = (file(&owner, ROOT, "private", 0o600).await, file(&owner, ROOT, "public", 0o644).await);
+    let (private, public) = (
+        store_file(&owner, ROOT, "private", 0o600, b"private").await,
+        store_file(&owner, ROOT, "public", 0o644, b"public").await,
+    );
     assert!(is_refused(&guest.open(caller(), private, read_only()).await));
     let opens = cluster.opens();
     let handle = guest.open(caller(), public, read_only()).await.expect("everybody may read");
     assert_eq!((read(&guest, handle).await, cluster.opens()), (b"public".to_vec(), opens), "a lease is enough");
     for (text, mode, is_allowed) in [("closed", 0o711, false), ("open", 0o755, true)] {
-        let inode = directory(&owner, ROOT, text, mode).await;
+        let inode = make_directory(&owner, ROOT, text, mode).await;
         guest.attributes(RequestId::random(), inode).await.expect("stat");
         assert_eq!(guest.may_list(inode), is_allowed);
         assert_eq!(is_refused(&guest.check_listing(RequestId::random(), inode).await), !is_allowed);
@@ -100,12 +90,12 @@ async fn what_cannot_be_read_cannot_be_opened() {
 async fn an_open_file_stays_open_when_it_is_moved_out_of_the_folder() {
     let (cluster, owner, team, lost) = team(ALL_USERS).await;
     let guest = &lost.filesystem;
-    let deep = directory(&owner, team, "deep", 0o755).await;
-    let closed = file(&owner, deep, "closed", 0o644).await;
+    let deep = make_directory(&owner, team, "deep", 0o755).await;
+    let closed = store_file(&owner, deep, "closed", 0o644, b"closed").await;
     guest.attributes(RequestId::random(), closed).await.expect("stat");
     let mut open = Vec::new();
     for (parent, text) in [(team, "direct"), (deep, "below")] {
-        let inode = file(&owner, parent, text, 0o644).await;
+        let inode = store_file(&owner, parent, text, 0o644, text.as_bytes()).await;
         guest.lookup(caller(), if parent == team { ROOT } else { parent }, name(text)).await.expect("lookup");
         open.push((inode, guest.open(caller(), inode, read_only()).await.expect("open"), text));
     }
@@ -134,7 +124,7 @@ async fn an_open_file_stays_open_when_it_is_moved_out_of_the_folder() {
 async fn a_replaced_file_is_stale_so_that_linux_looks_its_name_up_again() {
     let (cluster, owner, team, guest) = team(ALL_USERS).await;
     for is_open_elsewhere in [false, true] {
-        let old = file(&owner, team, "current", 0o644).await;
+        let old = store_file(&owner, team, "current", 0o644, b"current").await;
         if is_open_elsewhere {
             owner.open(caller(), old, read_write()).await.expect("open");
         }
@@ -153,15 +143,14 @@ async fn only_an_allowed_request_makes_another_client_send_its_log() {
     cluster.grant("reader", "/team", true, ALL_USERS).await;
     let settings = MountSettings { flush_interval: Duration::from_secs(3600), ..impatient(true) };
     let maker = mount_as(&cluster, settings).await.filesystem;
-    let outside = directory(&maker, ROOT, "outside", 0o755).await;
-    until("the log is on", || maker.performs_mutations_locally()).await;
-    let unsent = directory(&maker, outside, "unsent", 0o755).await;
+    let outside = own_directory(&maker, "outside", 0o755).await;
+    let unsent = make_directory(&maker, outside, "unsent", 0o755).await;
     let mut reader = Client::open(&cluster, "reader").await;
     assert_eq!(reader.query(Query::Attributes { inode: unsent }).await, Err(Failure::Fs(FsError::Stale)));
     assert_eq!(cluster.find(unsent), None, "the client holds nothing in the folder");
 
-    let inside = directory(&maker, team, "inside", 0o755).await;
-    let unsent = directory(&maker, inside, "unsent", 0o755).await;
+    let inside = make_directory(&maker, team, "inside", 0o755).await;
+    let unsent = make_directory(&maker, inside, "unsent", 0o755).await;
     assert_eq!(reader.mutate(chmod(unsent, 0o777)).await, Err(Failure::Forbidden));
     assert_eq!(cluster.find(unsent), None, "the request was forbidden");
     reader.query(Query::Attributes { inode: unsent }).await.expect("it is visible as soon as its call has returned");
@@ -171,9 +160,8 @@ async fn only_an_allowed_request_makes_another_client_send_its_log() {
 async fn a_mount_of_a_folder_logs_changes_of_what_it_has_just_created() {
     let (cluster, _, _, guest) = team(ALL_USERS).await;
     let guest = guest.filesystem;
-    let top = directory(&guest, ROOT, "top", 0o755).await;
-    until("the log is on", || guest.performs_mutations_locally()).await;
-    let inner = directory(&guest, top, "inner", 0o755).await;
+    let top = own_directory(&guest, "top", 0o755).await;
+    let inner = make_directory(&guest, top, "inner", 0o755).await;
     let (made, handle) = guest.create(caller(), inner, name("file"), 0o644, read_write()).await.expect("create");
     write(&guest, handle, 0, b"data").await;
     guest.link(caller(), made.inode, inner, name("link")).await.expect("link");

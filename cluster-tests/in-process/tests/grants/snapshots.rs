@@ -1,11 +1,8 @@
 //! What a client that is confined to a directory can read in snapshots, even if it guesses IDs and inode numbers.
 
-use std::sync::Arc;
-
-use cairn_client::filesystem::Filesystem;
 use cairn_client::snapshots::SnapshotFile;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, impatient, mount_as, mount_under, name, read_write, sync, write,
+    MemoryCluster, caller, impatient, make_directory, mount_as, mount_under, name, read_write, store_file,
 };
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::protocol::FsError;
@@ -17,28 +14,17 @@ use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, batch};
 const ROOT: InodeId = InodeId::ROOT;
 const REQUEST: RequestId = RequestId(1);
 
-async fn directory(filesystem: &Filesystem, text: &str) -> InodeId {
-    filesystem.make_node(caller(), ROOT, name(text), NewNode::Directory, 0o755).await.expect("mkdir").inode
-}
-
-async fn file(filesystem: &Arc<Filesystem>, parent: InodeId, text: &str, mode: u32, data: &[u8]) -> InodeId {
-    let (made, handle) = filesystem.create(caller(), parent, name(text), mode, read_write()).await.expect("create");
-    write(filesystem, handle, 0, data).await;
-    sync(filesystem, handle).await.expect("fsync");
-    filesystem.release(handle);
-    made.inode
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_grant_shows_only_the_past_of_its_directory() {
     let cluster = MemoryCluster::start().await;
     let owner = mount_as(&cluster, impatient(false)).await.filesystem;
-    let (team, other) = (directory(&owner, "team").await, directory(&owner, "other").await);
-    let own = file(&owner, team, "own", 0o644, b"own").await;
-    let moved = file(&owner, other, "moved", 0o644, b"secret").await;
+    let (team, other) =
+        (make_directory(&owner, ROOT, "team", 0o755).await, make_directory(&owner, ROOT, "other", 0o755).await);
+    let own = store_file(&owner, team, "own", 0o644, b"own").await;
+    let moved = store_file(&owner, other, "moved", 0o644, b"secret").await;
     let (of_all, of_other) = (cluster.create_snapshot("/", "all").await, cluster.create_snapshot("/other", "o").await);
     let of_team = cluster.create_snapshot("/team", "team").await;
-    file(&owner, other, "moved", 0o644, b"public").await;
+    store_file(&owner, other, "moved", 0o644, b"public").await;
     owner.rename(caller(), (other, name("moved")), (team, name("moved")), RenameMode::Replace).await.expect("rename");
     cluster.grant("guest", "/team", false, ALL_USERS).await;
     let guest = mount_under(&cluster, "guest", impatient(true)).await.filesystem;
@@ -73,7 +59,8 @@ async fn a_grant_shows_only_the_past_of_its_directory() {
 async fn a_grant_without_root_cannot_open_a_private_file_in_a_snapshot() {
     let cluster = MemoryCluster::start().await;
     let owner = mount_as(&cluster, impatient(false)).await.filesystem;
-    let (private, public) = (file(&owner, ROOT, "a", 0o600, b"a").await, file(&owner, ROOT, "b", 0o644, b"b").await);
+    let (private, public) =
+        (store_file(&owner, ROOT, "a", 0o600, b"a").await, store_file(&owner, ROOT, "b", 0o644, b"b").await);
     let snapshot = cluster.create_snapshot("/", "s").await;
     cluster.grant("guest", "/", false, NOT_ROOT).await;
     let guest = mount_under(&cluster, "guest", impatient(true)).await.filesystem;
@@ -87,9 +74,10 @@ async fn a_grant_without_root_cannot_open_a_private_file_in_a_snapshot() {
 async fn no_copy_takes_data_from_a_snapshot_beyond_the_grant() {
     let cluster = MemoryCluster::start().await;
     let owner = mount_as(&cluster, impatient(false)).await.filesystem;
-    let (team, other) = (directory(&owner, "team").await, directory(&owner, "other").await);
+    let (team, other) =
+        (make_directory(&owner, ROOT, "team", 0o755).await, make_directory(&owner, ROOT, "other", 0o755).await);
     let (own, foreign) =
-        (file(&owner, team, "a", 0o644, b"own").await, file(&owner, other, "a", 0o644, b"secret").await);
+        (store_file(&owner, team, "a", 0o644, b"own").await, store_file(&owner, other, "a", 0o644, b"secret").await);
     let (of_all, of_other) = (cluster.create_snapshot("/", "all").await, cluster.create_snapshot("/other", "o").await);
     cluster.grant("guest", "/team", false, ALL_USERS).await;
     let mut guest = Client::open(&cluster, "guest").await;
@@ -114,13 +102,14 @@ async fn a_comparison_shows_no_name_beyond_the_grant() {
     let cluster = MemoryCluster::start().await;
     let owner = mount_as(&cluster, impatient(false)).await.filesystem;
     // The outside name comes first in every order in which the leader could find the names.
-    let (other, team) = (directory(&owner, "other").await, directory(&owner, "team").await);
-    let shared = file(&owner, other, "outside", 0o644, b"old").await;
+    let (other, team) =
+        (make_directory(&owner, ROOT, "other", 0o755).await, make_directory(&owner, ROOT, "team", 0o755).await);
+    let shared = store_file(&owner, other, "outside", 0o644, b"old").await;
     owner.link(caller(), shared, team, name("inside")).await.expect("link");
-    let foreign = file(&owner, other, "foreign", 0o644, b"old").await;
+    let foreign = store_file(&owner, other, "foreign", 0o644, b"old").await;
     let older = cluster.create_snapshot("/", "older").await;
-    file(&owner, other, "outside", 0o644, b"new").await;
-    file(&owner, other, "foreign", 0o644, b"new").await;
+    store_file(&owner, other, "outside", 0o644, b"new").await;
+    store_file(&owner, other, "foreign", 0o644, b"new").await;
     let newer = cluster.create_snapshot("/", "newer").await;
     cluster.grant("guest", "/team", false, ALL_USERS).await;
     let guest = Client::open(&cluster, "guest").await;

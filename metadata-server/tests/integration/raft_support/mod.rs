@@ -13,15 +13,17 @@ use async_trait::async_trait;
 use cairn_meta::namespace::command::{Action, Command, Outcome};
 use cairn_meta::raft::wire::{Envelope, RaftRequest};
 use cairn_meta::raft::{GroupError, GroupOptions, GroupTimings, MetadataGroup, RaftService};
+use cairn_meta::service::in_memory::member;
 use cairn_meta::storage::{ReadView, StorageError, Transaction};
 use cairn_net::identity::{ClusterAuthority, Identity};
+use cairn_net::transport::fake::{self, FakeTransport};
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
 use cairn_net::transport::{Answer, Call, Incoming, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_proto::clock::{Clock, SystemClock, Timestamp};
-use cairn_proto::codec;
 use cairn_proto::ids::{ClusterId, Incarnation, MetadataNodeId, RequestId, SessionEpoch, SessionId};
 use cairn_proto::protocol::admin::MetadataMember;
 use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
@@ -40,48 +42,44 @@ pub(crate) fn logic(tx: &mut Transaction<'_>, command: &Command) -> Result<Outco
     Ok(Outcome::Session { session: SessionId(count), epoch: SessionEpoch(1) })
 }
 
-/// Pairs of addresses that cannot reach each other.
-#[derive(Default)]
-pub(crate) struct Cuts(Mutex<HashSet<(SocketAddr, SocketAddr)>>);
-
 /// Decides the fate of a Raft request to an address. `None` delays the request, and the filter is asked again later.
 pub(crate) type Filter = Box<dyn FnMut(SocketAddr, &RaftRequest) -> Option<Result<(), TransportError>> + Send>;
 
-struct Gate {
-    filter: Arc<Mutex<Filter>>,
-    inner: QuicTransport,
-    own: SocketAddr,
-    cuts: Arc<Cuts>,
-    apart: Arc<Mutex<Option<Duration>>>,
-    delay: Arc<Mutex<Duration>>,
+/// What the network does to the requests between the servers.
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// Pairs of addresses that cannot reach each other.
+    cuts: Mutex<HashSet<(SocketAddr, SocketAddr)>>,
+    /// The time that is added to each request.
+    pub delay: Mutex<Duration>,
+    pub filter: Mutex<Option<Filter>>,
 }
 
-#[async_trait]
-impl Transport for Gate {
-    async fn call(&self, address: SocketAddr, call: Call) -> Result<Answer, TransportError> {
-        if self.cuts.0.lock().contains(&(self.own, address)) {
-            return Err(TransportError::Unreachable { address, reason: "cut by the test".into() });
+impl Faults {
+    async fn call(
+        self: Arc<Self>,
+        inner: Arc<QuicTransport>,
+        own: SocketAddr,
+        to: SocketAddr,
+        call: Call,
+    ) -> fake::Outcome {
+        if self.cuts.lock().contains(&(own, to)) {
+            return Err(fake::unreachable(to));
         }
         let (delay, timeout) = (*self.delay.lock(), call.timeout);
         if !delay.is_zero() {
             tokio::time::sleep(delay.min(timeout)).await;
         }
         if delay >= timeout {
-            return Err(TransportError::NoAnswer { address, reason: "delayed by the test".into() });
+            return Err(fake::no_answer(to));
         }
         if call.service == Service::Raft {
-            let Envelope { request, .. } = codec::decode(&call.header).unwrap();
-            within("the filter to decide", || self.filter.lock()(address, &request)).await?;
+            let Envelope { request, .. } = fake::message(&call);
+            let decide = || self.filter.lock().as_mut().map_or(Some(Ok(())), |filter| filter(to, &request));
+            within("the filter to decide", decide).await?;
         }
-        let answer = self.inner.call(address, call).await;
-        if self.cuts.0.lock().contains(&(address, self.own)) {
-            return Err(TransportError::NoAnswer { address, reason: "cut by the test".into() });
-        }
-        answer
-    }
-
-    fn round_trip(&self, _: SocketAddr) -> Option<Duration> {
-        *self.apart.lock()
+        let answer = inner.call(to, call).await;
+        if self.cuts.lock().contains(&(to, own)) { Err(fake::no_answer(to)) } else { answer }
     }
 }
 
@@ -116,6 +114,7 @@ pub(crate) struct Node {
     pub member: MetadataMember,
     pub data: PathBuf,
     pub group: Arc<MetadataGroup>,
+    pub transport: Arc<FakeTransport>,
     server: QuicServerHandle,
 }
 
@@ -123,12 +122,7 @@ pub(crate) struct Cluster {
     pub folder: TempDir,
     pub cluster: ClusterId,
     pub timings: GroupTimings,
-    pub cuts: Arc<Cuts>,
-    /// How far servers believe to be from each other.
-    pub apart: Arc<Mutex<Option<Duration>>>,
-    /// The time that is added to each request.
-    pub delay: Arc<Mutex<Duration>>,
-    pub filter: Arc<Mutex<Filter>>,
+    pub faults: Arc<Faults>,
     pub clock: Arc<TestClock>,
     /// The member that applies no command for now.
     pub stalled: Arc<Mutex<Option<MetadataNodeId>>>,
@@ -139,6 +133,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts `count` servers that form a group.
+    #[boxed]
     pub(crate) async fn start(count: u64, timings: GroupTimings) -> Self {
         let mut this = Self::prepare(count, timings);
         for index in 0..count as usize {
@@ -155,10 +150,7 @@ impl Cluster {
             folder: tempfile::tempdir().unwrap(),
             cluster,
             timings,
-            cuts: Arc::default(),
-            apart: Arc::default(),
-            delay: Arc::default(),
-            filter: Arc::new(Mutex::new(Box::new(|_, _| Some(Ok(()))))),
+            faults: Arc::default(),
             clock: Arc::default(),
             stalled: Arc::default(),
             authority: ClusterAuthority::generate(cluster).unwrap(),
@@ -179,9 +171,7 @@ impl Cluster {
     }
 
     pub(crate) fn new_member(&self, node: u64) -> MetadataMember {
-        let address = own_address();
-        let name = format!("meta{node}");
-        MetadataMember { node: MetadataNodeId(node), incarnation: Incarnation::random(), name, address }
+        MetadataMember { incarnation: Incarnation::random(), ..member(node, own_address()) }
     }
 
     pub(crate) fn identity(&self, name: &str) -> Identity {
@@ -189,19 +179,29 @@ impl Cluster {
         Identity::load(&self.authority.issue_into(&folder, Role::Metadata, name).unwrap()).unwrap()
     }
 
+    #[boxed]
     pub(crate) async fn start_node(&self, member: MetadataMember, data: PathBuf, initial: Vec<MetadataMember>) -> Node {
         let identity = self.identity(&member.name);
         let slot = Arc::new(Slot::default());
         // The last life's socket closes when its peers have heard of the end.
         let serve = || QuicServer::serve_with(member.address, &identity, slot.clone(), tuning()).ok();
         let server = within("the address to be free", serve).await;
-        let inner = QuicTransport::with_tuning(&identity, tuning()).unwrap();
-        let (cuts, apart, delay) = (self.cuts.clone(), self.apart.clone(), self.delay.clone());
-        let transport = Arc::new(Gate { filter: self.filter.clone(), inner, own: member.address, cuts, apart, delay });
-        let options = self.options(member.clone(), data.clone(), initial, transport);
+        let inner = Arc::new(QuicTransport::with_tuning(&identity, tuning()).unwrap());
+        let (faults, own) = (self.faults.clone(), member.address);
+        let transport = FakeTransport::unrecorded(move |to, call| faults.clone().call(inner.clone(), own, to, call));
+        let options = self.options(member.clone(), data.clone(), initial, transport.clone());
         let group = MetadataGroup::start(options).await.unwrap();
         let _ = slot.0.set(RaftService::new(group.clone()));
-        Node { member, data, group, server }
+        Node { member, data, group, transport, server }
+    }
+
+    /// Starts an empty server that is not yet a member of the group.
+    pub(crate) async fn add_node(&mut self, number: u64) -> MetadataMember {
+        let new = self.new_member(number);
+        let node = self.start_node(new.clone(), self.folder.path().join(&new.name), Vec::new()).await;
+        self.members.push(new.clone());
+        self.nodes.push(Some(node));
+        new
     }
 
     fn options(
@@ -233,6 +233,7 @@ impl Cluster {
     }
 
     /// Starts a group without serving it.
+    #[boxed]
     pub(crate) async fn try_start(
         &self,
         member: MetadataMember,
@@ -252,6 +253,7 @@ impl Cluster {
     }
 
     /// Stops cleanly.
+    #[boxed]
     pub(crate) async fn stop(&mut self, index: usize) -> PathBuf {
         let node = self.nodes[index].take().expect("the node runs");
         node.group.shutdown().await;
@@ -262,10 +264,11 @@ impl Cluster {
     }
 
     /// Ends it as a crash would: what its folder holds at that moment is what a new process finds.
+    #[boxed]
     pub(crate) async fn crash(&mut self, index: usize) -> PathBuf {
         self.isolate(index, true);
         let node = self.nodes[index].as_ref().expect("the node runs");
-        let copy = node.data.with_file_name(format!("{}-{}", node.member.name, uuid_like()));
+        let copy = node.data.with_file_name(format!("{}-{}", node.member.name, RequestId::random().0));
         copy_folder(&node.data, &copy);
         self.stop(index).await;
         self.isolate(index, false);
@@ -280,7 +283,7 @@ impl Cluster {
     /// Cuts a server off from all others, or reconnects it.
     pub(crate) fn isolate(&self, index: usize, cut: bool) {
         let own = self.members[index].address;
-        let mut cuts = self.cuts.0.lock();
+        let mut cuts = self.faults.cuts.lock();
         for other in self.members.iter().filter(|member| member.address != own) {
             for pair in [(own, other.address), (other.address, own)] {
                 if cut {
@@ -307,6 +310,7 @@ impl Cluster {
 
     /// Waits until every key of all running servers is as on `index`. (How far a server has applied is
     /// told a moment later than its state shows it, so that is nothing to wait for.)
+    #[boxed]
     pub(crate) async fn assert_equal(&self, index: usize) {
         for other in self.running() {
             let equal = || contents(&*self.group(other).view()) == contents(&*self.group(index).view());
@@ -345,8 +349,16 @@ pub(crate) fn time_of(view: &dyn ReadView, name: &str) -> Timestamp {
     Timestamp { seconds, nanos: u32::from_be_bytes(value[16..20].try_into().unwrap()) }
 }
 
+#[boxed]
 pub(crate) async fn propose(group: &MetadataGroup, name: &str) -> Result<Outcome, ServiceError> {
     group.propose(RequestId::random(), open(name)).await
+}
+
+/// Proposes `count` commands one after another.
+pub(crate) async fn propose_many(group: &MetadataGroup, prefix: &str, count: u32) {
+    for number in 0..count {
+        propose(group, &format!("{prefix}-{number}")).await.unwrap();
+    }
 }
 
 /// Polls until there is a value.
@@ -359,10 +371,6 @@ pub(crate) async fn within<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -
         assert!(Instant::now() < deadline, "waited {LIMIT:?} for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-}
-
-fn uuid_like() -> u64 {
-    RequestId::random().0
 }
 
 pub(crate) fn copy_folder(from: &Path, to: &Path) {

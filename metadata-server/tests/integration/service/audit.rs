@@ -131,7 +131,7 @@ async fn it_tells_who_removed_renamed_or_gave_rights_and_nothing_else() {
 
 #[tokio::test(start_paused = true)]
 async fn each_operation_of_a_batch_has_the_paths_of_its_moment() {
-    let (mut cluster, mount) = start(1).await;
+    let (cluster, mount) = start(1).await;
     let log = Log::of(&cluster, 0);
     let number = reserve(&mount).await;
     let (stored, new, file) = (number(0), number(1), number(2));
@@ -166,12 +166,11 @@ async fn each_operation_of_a_batch_has_the_paths_of_its_moment() {
         r#"gave "/payroll/y" to "no attribute security.capability""#,
     ];
     assert_eq!(log.lines(expected.len()), expected);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_path_of_more_than_4096_bytes_starts_at_an_inode() {
-    let (mut cluster, mount) = start(1).await;
+    let (cluster, mount) = start(1).await;
     let log = Log::of(&cluster, 0);
     let (number, long) = (reserve(&mount).await, "d".repeat(255));
     let parent = |depth| if depth == 0 { ROOT } else { number(depth - 1) };
@@ -180,12 +179,11 @@ async fn a_path_of_more_than_4096_bytes_starts_at_an_inode() {
     let path = format!("/{long}").repeat(16);
     let expected = [path.clone(), format!("inode {}{path}", number(0))];
     assert_eq!(log.lines(2), expected.map(|path| format!(r#"gave "{path}" to "mode 0700""#)));
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_used_sequence_number_is_never_logged_as_done() {
-    let (mut cluster, mount) = start(1).await;
+    let (cluster, mount) = start(1).await;
     let send = async |stamp, mutation| {
         let request = MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() };
         assert!(matches!(mount.client.metadata(request).await, Ok(MetadataReply::Mutated { result: Ok(_), .. })));
@@ -207,7 +205,6 @@ async fn a_used_sequence_number_is_never_logged_as_done() {
     send(mount.stamp(), rename("a", "c", RenameMode::Replace).0).await;
     let unconfirmed = format!(r#"removed "inode {}{}/x"?"#, number(0), "/d".repeat(2047));
     assert_eq!(log.lines(3), [&unconfirmed, r#"removed "/b""#, r#"renamed "/a" to "/c""#]);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -223,5 +220,4 @@ async fn a_change_whose_proposal_fails_is_logged_as_unconfirmed() {
     let reply = mount.client.ask::<_, MetadataReply>(cluster.address(leader), Service::Metadata, &request).await;
     assert!(reply.is_err(), "{reply:?}");
     assert_eq!(log.lines(1), [r#"removed "/a"?"#]);
-    cluster.stop().await;
 }

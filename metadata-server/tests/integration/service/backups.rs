@@ -13,7 +13,7 @@ use super::support::{Cluster, quick};
 /// A group that was superseded must not delete the blocks that the restored cluster needs.
 #[tokio::test(start_paused = true)]
 async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let cluster = Cluster::start_paused(1, quick()).await;
     cluster.raise_to(Feature::Backups.level()).await;
     let (admin, chunk_server) = (cluster.client(Role::Admin, "admin"), cluster.client(Role::Chunk, "c1"));
     let begun = admin.admin(AdminRequest::BeginBackup { keep_s: 10 }).await.unwrap();
@@ -29,5 +29,4 @@ async fn a_backup_expires_only_while_the_chunk_servers_follow_this_group() {
         let listed = admin.admin(AdminRequest::Backups).await.unwrap();
         assert!(matches!(&listed, AdminReply::Backups(backups, _) if backups.len() == kept), "{shown:?}: {listed:?}");
     }
-    cluster.stop().await;
 }

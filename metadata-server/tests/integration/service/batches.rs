@@ -8,10 +8,10 @@ use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::{
-    AttributeChanges, LoggedOperation, MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode,
+    LoggedOperation, MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode,
 };
 
-use super::support::{Cluster, Mount, name, quick};
+use super::support::{Cluster, Mount, chmod, name, quick};
 
 /// Returns a cluster, the mount that sends batches, and the mount that holds a lease.
 async fn start() -> (Cluster, Arc<Mount>, Arc<Mount>) {
@@ -24,11 +24,6 @@ async fn start() -> (Cluster, Arc<Mount>, Arc<Mount>) {
 fn batch(mutations: impl IntoIterator<Item = Mutation>) -> Mutation {
     let logged = |mutation| LoggedOperation { time: Timestamp::default(), inode: None, user: None, mutation };
     Mutation::Batch { operations: mutations.into_iter().map(logged).collect() }
-}
-
-fn chmod(inode: InodeId) -> Mutation {
-    let changes = AttributeChanges { mode: Some(0o600), ..Default::default() };
-    Mutation::SetAttributes { inode, changes }
 }
 
 fn release(inode: InodeId, mode: OpenMode) -> Mutation {
@@ -53,37 +48,34 @@ async fn send_without_recall(sender: &Mount, message: MetadataRequest, holder: &
 /// The first response is lost, for example because the leader fails.
 #[tokio::test(start_paused = true)]
 async fn a_repeated_batch_does_not_wait_for_the_next_holder_of_its_file() {
-    let (mut cluster, sender, holder) = start().await;
+    let (_cluster, sender, holder) = start().await;
     let _running = (sender.beat(), sender.obey(false), holder.beat());
     let inode = sender.create("file", Some(OpenMode::Write)).await;
-    let message = sender.change(batch([chmod(inode), release(inode, OpenMode::Write)]));
+    let message = sender.change(batch([chmod(inode, 0o600), release(inode, OpenMode::Write)]));
     send_without_recall(&sender, message.clone(), &holder).await;
     open_exclusively(&holder, inode).await;
     send_without_recall(&sender, message, &holder).await;
-    cluster.stop().await;
 }
 
 /// A client that does not know whether it is registered as a reader sends a release in any case.
 #[tokio::test(start_paused = true)]
 async fn a_release_without_a_registration_does_not_wait_for_the_holder_of_an_unlinked_file() {
-    let (mut cluster, sender, holder) = start().await;
+    let (_cluster, sender, holder) = start().await;
     let _running = (sender.beat(), holder.beat());
     let inode = holder.create("file", Some(OpenMode::Write)).await;
     holder.mutate(Mutation::Unlink { parent: InodeId::ROOT, name: name("file") }).await.unwrap();
     send_without_recall(&sender, sender.change(batch([release(inode, OpenMode::Read)])), &holder).await;
     assert_eq!(holder.size(inode).await, 0, "the file still exists");
-    cluster.stop().await;
 }
 
 /// No correct client sends such a batch. The holder's cache must stay valid even so.
 #[tokio::test(start_paused = true)]
 async fn a_batch_that_changes_a_file_of_another_holder_waits_for_the_lease() {
-    let (mut cluster, sender, holder) = start().await;
+    let (_cluster, sender, holder) = start().await;
     let _running = (sender.beat(), holder.beat());
     let inode = holder.create("file", Some(OpenMode::Write)).await;
-    let mut sending = std::pin::pin!(sender.mutate(batch([chmod(inode)])));
+    let mut sending = std::pin::pin!(sender.mutate(batch([chmod(inode, 0o600)])));
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut sending).await.is_err(), "it did not wait");
     let _obeying = holder.obey(false);
     assert!(matches!(sending.await, Ok(MutationResult::Batch { refused, .. }) if refused.is_empty()));
-    cluster.stop().await;
 }

@@ -8,12 +8,11 @@ use cairn_proto::protocol::metadata::{
 };
 use tokio::time::Instant;
 
-use super::support::{Cluster, covered, quick, write};
+use super::support::{Cluster, quick, stamped, write};
 
 #[tokio::test(start_paused = true)]
 async fn a_query_keeps_its_place_and_is_woken_by_the_release() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("reader").await);
+    let (_cluster, [holder, reader]) = Cluster::with_mounts(1, quick(), ["holder", "reader"]).await;
     let _alive = (holder.beat(), reader.beat());
     let inode = holder.create("file", Some(OpenMode::Write)).await;
     let query = MetadataRequest::Query { session: reader.session, query: Query::Attributes { inode }, lease: true };
@@ -26,24 +25,20 @@ async fn a_query_keeps_its_place_and_is_woken_by_the_release() {
     holder.mutate(Mutation::GiveUpExclusive { inodes: vec![inode] }).await.unwrap();
     holder.recall_done(ticket, false).await;
     assert_eq!(Vec::from_iter(reader.events().await.iter().map(|event| event.1)), [wake_ticket(request)]);
-    let again = holder.mutate(Mutation::AcquireExclusive { inode }).await;
-    assert!(matches!(again, Ok(MutationResult::Opened { exclusive: false, .. })), "{again:?}");
+    assert!(!holder.acquires(inode).await);
     let answer = reader.client.attempt(request, &query).await;
     assert!(matches!(answer, Ok(MetadataReply::Answered { grant: Some(_), .. })), "{answer:?}");
     assert!(start.elapsed() < Duration::from_millis(300), "{:?}", start.elapsed());
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_withdrawn_mutation_is_never_applied_and_its_fence_goes_away() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, writer) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("writer").await);
+    let (_cluster, [holder, writer]) = Cluster::with_mounts(1, quick(), ["holder", "writer"]).await;
     let _alive = (holder.beat(), writer.beat());
     let inode = holder.create("file", Some(OpenMode::Write)).await;
     let stamp = writer.stamp();
-    let stamped =
-        |mutation| MetadataRequest::Mutate { stamp, mutation, covered: covered(&[inode]), taken_for: Vec::new() };
-    let (late, nothing) = (stamped(write(inode, b"late")), stamped(Mutation::Batch { operations: Vec::new() }));
+    let request = |mutation| stamped(stamp, mutation, &[inode]);
+    let (late, nothing) = (request(write(inode, b"late")), request(Mutation::Batch { operations: Vec::new() }));
     assert_eq!(writer.client.attempt(RequestId::random(), &late).await, Ok(MetadataReply::Busy));
     let is_withdrawn =
         |reply| matches!(reply, Ok(MetadataReply::Mutated { result: Ok(MutationResult::Batch { .. }), .. }));
@@ -52,18 +47,15 @@ async fn a_withdrawn_mutation_is_never_applied_and_its_fence_goes_away() {
     assert!(is_withdrawn(writer.client.metadata(late).await));
     assert_eq!(holder.size(inode).await, 0);
     tokio::time::sleep(Duration::from_millis(600)).await;
-    let again = holder.mutate(Mutation::AcquireExclusive { inode }).await;
-    assert!(matches!(again, Ok(MutationResult::Opened { exclusive: true, .. })), "{again:?}");
-    cluster.stop().await;
+    assert!(holder.acquires(inode).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_request_of_an_older_client_waits() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let cluster = Cluster::start_paused(1, quick()).await;
     let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.older_mount("reader").await);
     let inode = holder.create("file", Some(OpenMode::Write)).await;
     let query = MetadataRequest::Query { session: reader.session, query: Query::Attributes { inode }, lease: false };
     let answer = reader.client.attempt(RequestId::random(), &query).await;
     assert!(matches!(answer, Ok(MetadataReply::Answered { .. })), "{answer:?}");
-    cluster.stop().await;
 }

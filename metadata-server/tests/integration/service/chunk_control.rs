@@ -31,6 +31,8 @@ use cairn_proto::protocol::chunk_control::{
 };
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
 use cairn_proto::protocol::{Role, Service, ServiceError};
+use cairn_proto::typed;
+use cairn_runtime::boxed;
 use parking_lot::Mutex;
 
 const CAPACITY: u64 = 1 << 30;
@@ -130,6 +132,23 @@ pub(crate) fn report_of(disk: DiskId, damaged_blocks: u64) -> DiskReport {
     }
 }
 
+/// Returns a heartbeat that reports no damage and no repairs.
+pub(crate) fn heartbeat(node: ChunkNodeId, incarnation: Incarnation, disks: Vec<DiskReport>) -> Heartbeat {
+    Heartbeat { node, incarnation, table: TableEpoch(0), disks, damaged: vec![], repaired: vec![] }
+}
+
+/// Starts a group of one with a mount and three chunk servers, and waits for the first table.
+#[boxed]
+pub(crate) async fn with_three_servers(timings: ServiceTimings) -> (Cluster, Mount, Vec<ChunkServer>) {
+    let cluster = Cluster::start(1, timings).await;
+    let (mount, mut servers) = (cluster.mount("m1").await, Vec::new());
+    for name in ["c1", "c2", "c3"] {
+        servers.push(ChunkServer::start(&cluster, name).await);
+    }
+    table(&mount).await;
+    (cluster, mount, servers)
+}
+
 impl ChunkServer {
     pub(crate) async fn start(cluster: &Cluster, name: &str) -> Self {
         Self::try_start(cluster, name, own_address(), Incarnation::random()).await.unwrap()
@@ -144,6 +163,7 @@ impl ChunkServer {
         Self::with_disk(cluster, name, address, incarnation, DiskUuid::random()).await
     }
 
+    #[boxed]
     async fn with_disk(
         cluster: &Cluster,
         name: &str,
@@ -193,14 +213,8 @@ impl ChunkServer {
             loop {
                 let own_turn = shared_turn.lock().await;
                 let failure = state.failure.lock().clone();
-                let heartbeat = Heartbeat {
-                    node,
-                    incarnation,
-                    table: TableEpoch(0),
-                    disks: vec![DiskReport { failure, ..report_of(disk, damage.load(SeqCst)) }],
-                    damaged: vec![],
-                    repaired: vec![],
-                };
+                let heartbeat =
+                    heartbeat(node, incarnation, vec![DiskReport { failure, ..report_of(disk, damage.load(SeqCst)) }]);
                 if let Ok(ChunkControlReply::Heard { tasks, .. }) =
                     sender.control(ChunkControlRequest::Heartbeat(heartbeat)).await
                 {
@@ -219,6 +233,7 @@ impl ChunkServer {
         (self.client, self.registration, self.node, self.disk)
     }
 
+    #[boxed]
     pub(crate) async fn report(
         &self,
         damaged: Vec<BlockId>,
@@ -228,12 +243,9 @@ impl ChunkServer {
         let _turn = self.turn.lock().await;
         self.damaged_blocks.store(damaged_blocks, SeqCst);
         let heartbeat = Heartbeat {
-            node: self.node,
-            incarnation: self.registration.incarnation,
-            table: TableEpoch(0),
-            disks: vec![report_of(self.disk, damaged_blocks)],
             damaged: damaged.into_iter().map(|block| (block, self.disk)).collect(),
             repaired: repaired.into_iter().map(|block| (block, self.disk)).collect(),
+            ..heartbeat(self.node, self.registration.incarnation, vec![report_of(self.disk, damaged_blocks)])
         };
         match self.client.control(ChunkControlRequest::Heartbeat(heartbeat)).await.unwrap() {
             ChunkControlReply::Heard { mut tasks, register, .. } => {
@@ -245,6 +257,7 @@ impl ChunkServer {
     }
 
     /// Reports until there is a task, and takes all of them.
+    #[boxed]
     pub(crate) async fn tasks(&self) -> Vec<RepairTask> {
         until("tasks", || async {
             let (tasks, register) = self.report(vec![], vec![], 0).await;
@@ -281,31 +294,23 @@ pub(crate) fn stored(mutation: Mutation, put: u64) -> Mutation {
     Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid }
 }
 
+#[boxed]
 pub(crate) async fn table(mount: &Mount) -> PartitionTable {
     until("a partition table", || async {
-        match mount.client.metadata(MetadataRequest::PartitionTable { known: TableEpoch(0) }).await.unwrap() {
-            MetadataReply::Table(table) => table.filter(|table| !table.rows.is_empty()),
-            other => panic!("{other:?}"),
-        }
+        let table = mount.client.get(typed!(MetadataRequest::PartitionTable { known: TableEpoch(0) })).await;
+        table.filter(|table| !table.rows.is_empty())
     })
     .await
 }
 
 async fn status(admin: &Client) -> ClusterStatus {
-    match admin.admin(AdminRequest::Status).await.unwrap() {
-        AdminReply::Status(status) => *status,
-        other => panic!("{other:?}"),
-    }
+    admin.report(typed!(AdminRequest::Status)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_register_get_a_table_and_repair_what_is_missing() {
-    let mut cluster = Cluster::start(1, patient()).await;
-    let (mount, admin) = (cluster.mount("m1").await, cluster.client(Role::Admin, "root"));
-    let mut servers = Vec::new();
-    for name in ["c1", "c2", "c3"] {
-        servers.push(ChunkServer::start(&cluster, name).await);
-    }
+    let (mut cluster, mount, servers) = with_three_servers(patient()).await;
+    let admin = cluster.client(Role::Admin, "root");
     let table = table(&mount).await;
     assert_eq!(table.rows.len(), 64);
     let all: BTreeSet<DiskId> = servers.iter().map(|server| server.disk).collect();
@@ -359,13 +364,8 @@ async fn servers_register_get_a_table_and_repair_what_is_missing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_server_gets_everything_back_also_what_is_written_meanwhile() {
-    let mut cluster = Cluster::start(1, patient()).await;
-    let (mount, admin) = (cluster.mount("m1").await, cluster.client(Role::Admin, "root"));
-    let mut servers = Vec::new();
-    for name in ["c1", "c2", "c3"] {
-        servers.push(ChunkServer::start(&cluster, name).await);
-    }
-    table(&mount).await;
+    let (mut cluster, mount, mut servers) = with_three_servers(patient()).await;
+    let admin = cluster.client(Role::Admin, "root");
     let inode = mount.create("f", None).await;
     for n in 0..30 {
         mount.mutate(stored(commit(inode, u64::from(n), block(n), vec![]), 1)).await.unwrap();
@@ -373,8 +373,7 @@ async fn a_wiped_server_gets_everything_back_also_what_is_written_meanwhile() {
     let (client, was, node, lost) = servers.remove(1).stop().await;
     let heir = ChunkServer::try_start(&cluster, "c2", was.address, Incarnation::random()).await.unwrap();
     assert_ne!(heir.disk, lost);
-    let (incarnation, known, disks) = (was.incarnation, TableEpoch(0), vec![report_of(lost, 0)]);
-    let heartbeat = Heartbeat { node, incarnation, table: known, disks, damaged: vec![], repaired: vec![] };
+    let heartbeat = heartbeat(node, was.incarnation, vec![report_of(lost, 0)]);
     let answer = client.control(ChunkControlRequest::Heartbeat(heartbeat)).await;
     assert!(
         matches!(answer, Ok(ChunkControlReply::Heard { register: true, .. })),
@@ -442,14 +441,8 @@ async fn a_new_leader_asks_chunk_servers_nothing_twice_and_goes_on() {
 async fn a_group_that_knows_nothing_of_blocks_that_are_there_serves_nobody() {
     let mut cluster = Cluster::start(1, quick()).await;
     let first = ChunkServer::start(&cluster, "c1").await;
-    let heartbeat = Heartbeat {
-        node: first.node,
-        incarnation: first.registration.incarnation,
-        table: TableEpoch(0),
-        disks: vec![DiskReport { blocks: 5, ..report_of(first.disk, 0) }],
-        damaged: vec![],
-        repaired: vec![],
-    };
+    let disks = vec![DiskReport { blocks: 5, ..report_of(first.disk, 0) }];
+    let heartbeat = heartbeat(first.node, first.registration.incarnation, disks);
     let leader = cluster.address(cluster.leader().await);
     let refused = |answer: Option<ServiceError>| {
         let error = answer.expect("refused").to_string();
@@ -533,13 +526,8 @@ async fn a_server_takes_the_record_of_another_name_only_when_that_is_silent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_moved_is_asked_for_every_block() {
     let (chunk_timeout, chunk_lost) = (Duration::from_secs(3), Duration::from_secs(4));
-    let mut cluster = Cluster::start(1, ServiceTimings { chunk_timeout, chunk_lost, ..patient() }).await;
-    let mount = cluster.mount("m1").await;
-    let mut servers = Vec::new();
-    for name in ["c1", "c2", "c3"] {
-        servers.push(ChunkServer::start(&cluster, name).await);
-    }
-    table(&mount).await;
+    let timings = ServiceTimings { chunk_timeout, chunk_lost, ..patient() };
+    let (mut cluster, mount, mut servers) = with_three_servers(timings).await;
     let inode = mount.create("f", None).await;
     mount.mutate(stored(commit(inode, 0, block(0), vec![]), 1)).await.unwrap();
     let (client, was, node, disk) = servers.remove(0).stop().await;
@@ -551,15 +539,8 @@ async fn a_server_that_moved_is_asked_for_every_block() {
     assert_eq!((moved.node, moved.disk), (node, disk), "it is the same server");
     assert_eq!(moved.tasks().await[0].block, block(0));
     // The one at the old address was only cut off. It has the same numbers, and says that it has the block.
-    let (incarnation, repaired) = (was.incarnation, vec![(block(0), disk)]);
-    let heartbeat = Heartbeat {
-        node,
-        incarnation,
-        table: TableEpoch(0),
-        disks: vec![report_of(disk, 0)],
-        damaged: vec![],
-        repaired,
-    };
+    let heartbeat =
+        Heartbeat { repaired: vec![(block(0), disk)], ..heartbeat(node, was.incarnation, vec![report_of(disk, 0)]) };
     let answer = client
         .control(ChunkControlRequest::HeartbeatFrom { address: was.address, sync_micros: Vec::new(), heartbeat })
         .await;

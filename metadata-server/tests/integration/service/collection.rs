@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::chunk_control::{ChunkServer, block, commit, patient, stored, table};
+use super::chunk_control::{ChunkServer, block, commit, patient, stored, table, with_three_servers};
 use super::support::{Cluster, Mount, until};
 use cairn_meta::namespace::feature_level::Feature;
 use cairn_meta::service::ServiceTimings;
@@ -15,13 +15,7 @@ use cairn_proto::protocol::{FsError, Role, ServiceError};
 
 /// A cluster that deletes blocks, with a mount and three chunk servers.
 async fn start(timings: ServiceTimings) -> (Cluster, Mount, Vec<ChunkServer>) {
-    let cluster = Cluster::start(1, timings).await;
-    let mount = cluster.mount("m1").await;
-    let mut servers = Vec::new();
-    for name in ["c1", "c2", "c3"] {
-        servers.push(ChunkServer::start(&cluster, name).await);
-    }
-    table(&mount).await;
+    let (cluster, mount, servers) = with_three_servers(timings).await;
     cluster.raise_to(Feature::BlockGc.level()).await;
     (cluster, mount, servers)
 }

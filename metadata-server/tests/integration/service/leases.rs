@@ -4,24 +4,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::support::{Cluster, Mount, covered, create, lookup, name, quick, until, write};
+use super::support::{Cluster, Mount, chmod, create, lookup, name, quick, stamped, until, write};
 use cairn_meta::lease::LeaseRules;
 use cairn_meta::service::ServiceTimings;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, HeldLease, LeasesOf, SessionLeaseStatus};
 use cairn_proto::protocol::metadata::{
-    AttributeChanges, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
-    RenameMode,
+    MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, RenameMode,
 };
 use cairn_proto::protocol::{FsError, Role, ServiceError};
+use cairn_proto::typed;
 use tokio::time::Instant;
 
 const ROOT: InodeId = InodeId::ROOT;
 const SHARED: Duration = Duration::from_millis(1000);
-
-fn chmod(inode: InodeId, mode: u32) -> Mutation {
-    Mutation::SetAttributes { inode, changes: AttributeChanges { mode: Some(mode), ..Default::default() } }
-}
 
 fn unlink(file: &str) -> Mutation {
     Mutation::Unlink { parent: ROOT, name: name(file) }
@@ -34,17 +30,9 @@ async fn is_leased(mount: &Mount, file: &str) -> bool {
     grant.is_some_and(|grant| grant.generation == mount.generation() && grant.refused.is_empty())
 }
 
-async fn mode(mount: &Mount, inode: InodeId) -> u32 {
-    match mount.query(Query::Attributes { inode }).await.unwrap() {
-        QueryResult::Attributes(found) => found.mode,
-        other => panic!("{other:?}"),
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_change_waits_until_the_holder_has_let_go() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, changer) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("changer").await);
+    let (_cluster, [holder, changer]) = Cluster::with_mounts(1, quick(), ["holder", "changer"]).await;
     let _alive = holder.beat();
     let inode = holder.create("file", None).await;
     assert!(is_leased(&holder, "file").await);
@@ -59,30 +47,23 @@ async fn a_change_waits_until_the_holder_has_let_go() {
         let asked = holder.recalls().await;
         let [(asked, ticket, false, false)] = asked[..] else { panic!("{asked:?}") };
         assert_eq!(asked, inode);
-        assert_eq!(mode(&holder, inode).await, 0o644, "nothing has changed yet");
+        assert_eq!(holder.attributes(inode).await.mode, 0o644, "nothing has changed yet");
         let (answer, grant) = holder.lease(Query::Attributes { inode }).await;
         assert!(answer.is_ok() && grant.is_none(), "answered at once, without a lease");
         holder.recall_done(ticket, false).await;
     };
     tokio::join!(changing, letting_go);
-    assert_eq!(mode(&holder, inode).await, 0o600);
+    assert_eq!(holder.attributes(inode).await.mode, 0o600);
     // The changer holds it now; what it covers it is not asked for.
-    let own = MetadataRequest::Mutate {
-        stamp: changer.stamp(),
-        mutation: chmod(inode, 0o640),
-        covered: covered(&[inode]),
-        taken_for: Vec::new(),
-    };
+    let own = stamped(changer.stamp(), chmod(inode, 0o640), &[inode]);
     let start = Instant::now();
     assert!(matches!(changer.client.metadata(own).await, Ok(MetadataReply::Mutated { result: Ok(_), .. })));
     assert!(start.elapsed() < SHARED / 2, "{:?}", start.elapsed());
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn absent_names_and_listings_are_leased_too() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (reader, maker) = (cluster.renewed_mount("reader").await, cluster.renewed_mount("maker").await);
+    let (_cluster, [reader, maker]) = Cluster::with_mounts(1, quick(), ["reader", "maker"]).await;
     let (_alive, _obeys) = (reader.beat(), reader.obey(false));
     let (answer, grant) = reader.lease(lookup("absent")).await;
     assert_eq!(answer, Err(FsError::NotFound));
@@ -94,13 +75,11 @@ async fn absent_names_and_listings_are_leased_too() {
     assert_eq!((entries[0].inode, entries[0].attributes.is_some()), (file, true));
     assert_eq!(grant.unwrap().refused, []);
     assert_eq!(reader.lease(Query::Attributes { inode: InodeId(999) }).await, (Err(FsError::Stale), None));
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stopped_holder_costs_a_shared_lease_once() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (stopped, changer) = (cluster.renewed_mount("stopped").await, cluster.renewed_mount("changer").await);
+    let (_cluster, [stopped, changer]) = Cluster::with_mounts(1, quick(), ["stopped", "changer"]).await;
     let _alive = changer.beat();
     let inode = stopped.create("file", None).await;
     let sent = Instant::now();
@@ -115,13 +94,11 @@ async fn a_stopped_holder_costs_a_shared_lease_once() {
     assert!(!stopped.keep_alive().await.unwrap(), "it finds out with its next keep-alive");
     assert_ne!(stopped.generation(), generation);
     assert!(stopped.keep_alive().await.unwrap());
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_keeps_alive_and_does_not_answer_loses_its_leases() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (deaf, changer) = (cluster.renewed_mount("deaf").await, cluster.renewed_mount("changer").await);
+    let (_cluster, [deaf, changer]) = Cluster::with_mounts(1, quick(), ["deaf", "changer"]).await;
     let _alive = (deaf.beat(), changer.beat());
     let inode = deaf.create("file", None).await;
     let generation = deaf.generation();
@@ -129,13 +106,11 @@ async fn a_holder_that_keeps_alive_and_does_not_answer_loses_its_leases() {
     changer.mutate(chmod(inode, 0o600)).await.unwrap();
     assert!(start.elapsed() < SHARED * 2, "{:?}", start.elapsed());
     until("the next generation", || async { (deaf.generation() != generation).then_some(()) }).await;
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_reader_sees_what_another_mount_holds_back() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (writer, reader) = (cluster.renewed_mount("writer").await, cluster.renewed_mount("reader").await);
+    let (_cluster, [writer, reader]) = Cluster::with_mounts(1, quick(), ["writer", "reader"]).await;
     let _alive = (writer.beat(), reader.beat());
     let inode = writer.create("shared", Some(OpenMode::Write)).await;
     assert_eq!(writer.size(inode).await, 0, "the writer does not wait for itself");
@@ -167,40 +142,29 @@ async fn a_reader_sees_what_another_mount_holds_back() {
     }
     let _obeys = (writer.obey(true), _obeys);
     reader.mutate(chmod(inode, 0o600)).await.unwrap();
-    match writer.mutate(Mutation::AcquireExclusive { inode }).await.unwrap() {
-        MutationResult::Opened { exclusive: true, .. } => {}
-        other => panic!("{other:?}"),
-    }
-    cluster.stop().await;
+    assert!(writer.acquires(inode).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_exclusive_holder_covers_a_file_before_its_own_change_touches_it() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let writer = cluster.renewed_mount("writer").await;
+    let (_cluster, [writer]) = Cluster::with_mounts(1, quick(), ["writer"]).await;
     let _alive = writer.beat();
     let inode = writer.create("file", Some(OpenMode::Write)).await;
     let stamp = writer.stamp();
-    let unlink = |inodes: &[InodeId]| MetadataRequest::Mutate {
-        stamp,
-        mutation: unlink("file"),
-        covered: covered(inodes),
-        taken_for: Vec::new(),
-    };
+    let unlink = |inodes: &[InodeId]| stamped(stamp, unlink("file"), inodes);
     let answer = writer.client.metadata(unlink(&[ROOT])).await.unwrap();
     assert_eq!(answer, MetadataReply::NotCovered { inodes: vec![inode] });
     assert!(writer.query(lookup("file")).await.is_ok(), "nothing has changed yet");
     let answer = writer.client.metadata(unlink(&[ROOT, inode])).await.unwrap();
     assert!(matches!(answer, MetadataReply::Mutated { result: Ok(_), .. }), "{answer:?}");
     assert_eq!(writer.query(lookup("file")).await, Err(FsError::NotFound));
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_exclusive_holder_that_does_nothing_is_evicted_if_the_level_has_no_claims() {
     let limit = Duration::from_millis(1500);
     let leases = LeaseRules { exclusive: limit, release: limit, ..LeaseRules::default() };
-    let mut cluster = Cluster::start_before_claims(ServiceTimings { leases, ..quick() }).await;
+    let cluster = Cluster::start_before_claims(ServiceTimings { leases, ..quick() }).await;
     let (stopped, deaf) = (cluster.renewed_mount("stopped").await, cluster.renewed_mount("deaf").await);
     let reader = cluster.renewed_mount("reader").await;
     let _alive = (deaf.beat(), reader.beat());
@@ -221,14 +185,11 @@ async fn an_exclusive_holder_that_does_nothing_is_evicted_if_the_level_has_no_cl
     assert_eq!(reader.size(two).await, 0);
     assert!(start.elapsed() < Duration::from_millis(4000), "{:?}", start.elapsed());
     assert_eq!(deaf.keep_alive().await, Err(ServiceError::SessionFenced { session: deaf.session }));
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_unlinks_of_the_last_two_names_keep_a_file_that_is_open() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (opener, one, two) =
-        (cluster.renewed_mount("opener").await, cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
+    let (_cluster, [opener, one, two]) = Cluster::with_mounts(1, quick(), ["opener", "one", "two"]).await;
     let _run = (opener.beat(), opener.obey(true), one.beat(), one.obey(false), two.beat(), two.obey(false));
     for round in 0..8 {
         let (a, b) = (format!("a{round}"), format!("b{round}"));
@@ -242,34 +203,26 @@ async fn two_unlinks_of_the_last_two_names_keep_a_file_that_is_open() {
         opener.mutate(Mutation::Release { opens: vec![(inode, OpenMode::Read)] }).await.unwrap();
         assert_eq!(opener.query(Query::Attributes { inode }).await, Err(FsError::Stale), "round {round}");
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_file_goes_with_its_last_name_when_nobody_has_it_open() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, remover) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("remover").await);
+    let (_cluster, [holder, remover]) = Cluster::with_mounts(1, quick(), ["holder", "remover"]).await;
     let _run = (holder.beat(), holder.obey(false), remover.beat());
     let inode = holder.create("file", None).await;
     remover.mutate(unlink("file")).await.unwrap();
     assert_eq!(holder.query(Query::Attributes { inode }).await, Err(FsError::Stale));
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn mounts_that_move_things_to_and_fro_do_not_block_each_other() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
+    let (_cluster, [one, two]) = Cluster::with_mounts(1, quick(), ["one", "two"]).await;
     let _run = (one.beat(), one.obey(true), two.beat(), two.obey(true));
     let mut directories = Vec::new();
     for directory in ["d1", "d2"] {
-        let Mutation::Create { parent, name, mode, umask, uid, gid, exclusive, open, .. } = create(directory, None)
-        else {
-            panic!()
-        };
-        let node = NewNode::Directory;
-        let make =
-            Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease: false };
+        let mut make = create(directory, None);
+        let Mutation::Create { node, .. } = &mut make else { panic!() };
+        *node = NewNode::Directory;
         match one.mutate(make).await.unwrap() {
             MutationResult::Node { attributes, .. } => directories.push(attributes.inode),
             other => panic!("{other:?}"),
@@ -300,35 +253,28 @@ async fn mounts_that_move_things_to_and_fro_do_not_block_each_other() {
     tokio::join!(fro(one.clone(), d1, d2, "x"), fro(two.clone(), d2, d1, "y"));
     assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
     assert_eq!((one.generation(), two.generation()), generations, "nobody was given up");
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_file_that_bounces_is_leased_to_nobody_for_a_while() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
+    let (_cluster, [one, two]) = Cluster::with_mounts(1, quick(), ["one", "two"]).await;
     let _run = (one.beat(), one.obey(true), two.beat(), two.obey(true));
     let inode = one.create("file", Some(OpenMode::Write)).await;
     two.mutate(Mutation::Open { inode, mode: OpenMode::Write, exclusive_lease: false }).await.unwrap();
     let mut taken = Vec::new();
     for round in 0..10 {
         let taker = if round % 2 == 0 { &one } else { &two };
-        match taker.mutate(Mutation::AcquireExclusive { inode }).await.unwrap() {
-            MutationResult::Opened { exclusive, .. } => taken.push(exclusive),
-            other => panic!("{other:?}"),
-        }
+        taken.push(taker.acquires(inode).await);
     }
     assert!(taken[0] && taken[9..] == [false], "{taken:?}");
     assert!(one.lease(Query::Attributes { inode }).await.1.is_none());
     tokio::time::sleep(Duration::from_millis(2100)).await;
     assert!(one.lease(Query::Attributes { inode }).await.1.is_some(), "the quarrel is over");
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_changes_nothing_before_all_mounts_have_come() {
-    let mut cluster = Cluster::start_paused(3, quick()).await;
-    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
+    let (mut cluster, [one, two]) = Cluster::with_mounts(3, quick(), ["one", "two"]).await;
     let inode = one.create("file", None).await;
     let renewed = |mount: &Arc<Mount>| {
         let mount = mount.clone();
@@ -342,31 +288,25 @@ async fn a_new_leader_changes_nothing_before_all_mounts_have_come() {
     // Both come: the change waits for nobody else.
     tokio::join!(renewed(&one), renewed(&two));
     assert!(is_leased(&one, "file").await);
-    let reclaim = MetadataRequest::Reclaim { session: two.session, inodes: vec![inode, InodeId(999)] };
-    match two.client.metadata(reclaim).await.unwrap() {
-        MetadataReply::Reclaimed { held, generation, .. } => {
-            assert_eq!((held.len(), held[0].inode, generation), (1, inode, two.generation()));
-        }
-        other => panic!("{other:?}"),
-    }
+    let reclaim = typed!(MetadataRequest::Reclaim { session: two.session, inodes: vec![inode, InodeId(999)] });
+    let (held, _, generation) = two.client.get(reclaim).await;
+    assert_eq!((held.len(), held[0].inode, generation), (1, inode, two.generation()));
     let _obeys = one.obey(false);
     let start = Instant::now();
     one.create("early", None).await;
     assert!(start.elapsed() < SHARED / 2, "{:?}", start.elapsed());
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_waits_a_shared_lease_for_mounts_that_do_not_come() {
-    let mut cluster = Cluster::start_paused(3, quick()).await;
-    let (one, absent) = (cluster.renewed_mount("one").await, cluster.renewed_mount("absent").await);
+    let (mut cluster, [one, absent]) = Cluster::with_mounts(3, quick(), ["one", "absent"]).await;
     let inode = absent.create("file", None).await;
     let sent = Instant::now();
     assert!(absent.keep_alive().await.unwrap());
     cluster.stop_node(cluster.leader().await).await;
     until("a renewal", || async { matches!(one.keep_alive().await, Ok(true)).then_some(()) }).await;
     let (came, _alive) = (Instant::now(), one.beat());
-    assert_eq!(mode(&one, inode).await, 0o644, "questions are answered at once");
+    assert_eq!(one.attributes(inode).await.mode, 0o644, "questions are answered at once");
     assert!(came.elapsed() < SHARED / 2, "{:?}", came.elapsed());
     one.mutate(unlink("file")).await.unwrap();
     assert!(sent.elapsed() > SHARED, "the absent mount may tell the name until then");
@@ -374,14 +314,12 @@ async fn a_new_leader_waits_a_shared_lease_for_mounts_that_do_not_come() {
     assert!(came.elapsed() < SHARED * 2, "{:?}", came.elapsed());
     // Nobody knows whether it has the file open, so it counts as having it open.
     assert_eq!(one.size(inode).await, 0);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_administrator_sees_leases_and_ends_sessions() {
     let leases = LeaseRules { exclusive: Duration::from_millis(400), ..LeaseRules::default() };
-    let mut cluster = Cluster::start_paused(1, ServiceTimings { leases, ..quick() }).await;
-    let (one, two) = (cluster.renewed_mount("one").await, cluster.renewed_mount("two").await);
+    let (cluster, [one, two]) = Cluster::with_mounts(1, ServiceTimings { leases, ..quick() }, ["one", "two"]).await;
     let _alive = (one.beat(), two.beat(), two.obey(false));
     let inode = one.create("file", Some(OpenMode::Write)).await;
     let admin = cluster.client(Role::Admin, "root");
@@ -407,5 +345,4 @@ async fn an_administrator_sees_leases_and_ends_sessions() {
     assert_eq!(one.keep_alive().await, Err(ServiceError::SessionFenced { session: one.session }));
     assert_eq!(ask(LeasesOf::Path(b"file".to_vec())).await.unwrap().inode.unwrap().exclusive, None);
     assert!(matches!(evict(one.session).await, Err(ServiceError::Invalid { .. })), "it is gone");
-    cluster.stop().await;
 }

@@ -3,11 +3,12 @@
 use cairn_meta::namespace::feature_level::Feature;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::Role;
-use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::losses::{
     LossKind, LossReport, MAX_LOSS_TEXT_BYTES, MAX_NAMED_LOSSES, MAX_PATHS_PER_RECEIPT, Place, RecordedLoss,
 };
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode};
+use cairn_proto::typed;
 
 use super::support::{Client, Cluster, Mount, name, quick, until};
 
@@ -39,10 +40,7 @@ async fn send(mount: &Mount, report: LossReport) -> Vec<String> {
 }
 
 async fn listed(admin: &Client) -> Vec<RecordedLoss> {
-    match admin.admin(AdminRequest::Losses).await.unwrap() {
-        AdminReply::Losses(losses) => losses,
-        other => panic!("{other:?}"),
-    }
+    admin.report(typed!(AdminRequest::Losses)).await
 }
 
 fn paths(loss: &RecordedLoss) -> Vec<&str> {

@@ -12,21 +12,19 @@ use cairn_admin::cluster_report::Details;
 use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::ids::{DiskId, DiskUuid, Generation, Incarnation, PoolId, TableEpoch};
+use cairn_proto::ids::{DiskId, DiskUuid, Generation, Incarnation, PoolId};
 use cairn_proto::limits::CHUNK_HEARTBEAT_INTERVAL;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::block_gc::HeldBlock;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
-use cairn_proto::protocol::chunk_control::{
-    ChunkControlReply, ChunkControlRequest, Heartbeat, RegisteredDisk, Registration,
-};
+use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RegisteredDisk, Registration};
 use cairn_proto::protocol::weights::Weighed;
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::Tunables;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::chunk_control::{block, commit, patient, report_of, stored, table};
+use super::chunk_control::{block, commit, heartbeat, patient, report_of, stored, table};
 use super::support::{Background, Cluster, until};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -106,8 +104,8 @@ async fn start(cluster: &Cluster, servers: u16, disks: usize, pages: u8) -> Vec<
         let heartbeats = Background::spawn(async move {
             loop {
                 if !state.is_down.load(SeqCst) {
-                    let (table, disks) = (TableEpoch(0), disks.iter().map(|disk| report_of(*disk, 0)).collect());
-                    let heartbeat = Heartbeat { node, incarnation, table, disks, damaged: vec![], repaired: vec![] };
+                    let heartbeat =
+                        heartbeat(node, incarnation, disks.iter().map(|disk| report_of(*disk, 0)).collect());
                     let reply = client.control(ChunkControlRequest::Heartbeat(heartbeat)).await;
                     if let Ok(ChunkControlReply::Heard { tasks, .. }) = reply {
                         state.tasks.lock().extend(tasks.iter().map(|task| task.block));
@@ -124,7 +122,7 @@ async fn start(cluster: &Cluster, servers: u16, disks: usize, pages: u8) -> Vec<
 
 #[tokio::test(start_paused = true)]
 async fn the_inventory_lists_several_disks_at_once_at_a_limited_pace() {
-    let mut cluster = Cluster::start_paused(1, patient()).await;
+    let cluster = Cluster::start_paused(1, patient()).await;
     let servers = start(&cluster, 3, 3, 10).await;
     let listings = &servers[0].0.listings;
     let before = listings.lock().pages.len();
@@ -133,13 +131,12 @@ async fn the_inventory_lists_several_disks_at_once_at_a_limited_pace() {
     sleep(SECOND * 20).await;
     assert_eq!(listings.lock().pages.len(), 9 * 10, "each page is listed once in a round");
     assert_eq!(listings.lock().most_in_flight, 4);
-    cluster.stop().await;
 }
 
 /// No term is long enough for a whole round, or even for a whole disk.
 #[tokio::test(start_paused = true)]
 async fn the_inventory_reaches_the_last_disk_while_leaders_change() {
-    let mut cluster = Cluster::start_paused(3, patient()).await;
+    let cluster = Cluster::start_paused(3, patient()).await;
     let servers = start(&cluster, 3, 2, 20).await;
     let admin = cluster.client(Role::Admin, "admin");
     let listed = || servers[0].0.listings.lock().pages.iter().collect::<BTreeSet<_>>().len();
@@ -152,12 +149,11 @@ async fn the_inventory_reaches_the_last_disk_while_leaders_change() {
         admin.admin(AdminRequest::LeadMetadata { node }).await.unwrap();
     }
     assert!(terms > 3, "the round took only {terms} terms");
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_part_of_the_status_arrives_within_a_second_with_a_server_down() {
-    let mut cluster = Cluster::start_paused(1, patient()).await;
+    let cluster = Cluster::start_paused(1, patient()).await;
     let servers = start(&cluster, 3, 1, 0).await;
     let admin = &cluster.client(Role::Admin, "admin");
     servers[0].0.is_down.store(true, SeqCst);
@@ -171,13 +167,12 @@ async fn every_part_of_the_status_arrives_within_a_second_with_a_server_down() {
         assert_eq!(details.redundancy.unwrap().is_complete, is_known);
         sleep(SECOND * 4).await;
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_long_count_finishes_in_the_background_and_allows_no_removal() {
     Tunables { counted_per_request: 8, ..Tunables::PRODUCTION }.install();
-    let mut cluster = Cluster::start_paused(1, patient()).await;
+    let cluster = Cluster::start_paused(1, patient()).await;
     let servers = start(&cluster, 4, 1, 0).await;
     let (mount, admin) = (cluster.mount("m1").await, cluster.client(Role::Admin, "admin"));
     admin.admin(AdminRequest::SetWeight { of: vec![Weighed::Server("c3".into())], percent: 0 }).await.unwrap();
@@ -201,13 +196,12 @@ async fn a_long_count_finishes_in_the_background_and_allows_no_removal() {
     sleep(SECOND).await;
     assert_eq!(count().await, (0, true));
     assert_eq!(remove().await, Ok(AdminReply::Done));
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_the_blocks_of_a_lost_server_overtake_a_rebalance() {
     Tunables { queued_for_moves: 8, ..Tunables::PRODUCTION }.install();
-    let mut cluster = Cluster::start_paused(1, patient()).await;
+    let cluster = Cluster::start_paused(1, patient()).await;
     let servers = start(&cluster, 7, 1, 0).await;
     sleep(SECOND * 2).await;
     let (mount, admin) = (cluster.mount("m1").await, cluster.client(Role::Admin, "admin"));
@@ -233,5 +227,4 @@ async fn only_the_blocks_of_a_lost_server_overtake_a_rebalance() {
     admin.admin(AdminRequest::StartRepair { servers: Vec::new() }).await.unwrap();
     sleep(SECOND * 2).await;
     assert!(blocks_of("c0").is_subset(&requested()));
-    cluster.stop().await;
 }

@@ -10,7 +10,6 @@ mod defrag;
 mod leases;
 mod loss_reports;
 mod maintenance;
-mod paused;
 mod resumption;
 mod revocation;
 mod sessions;

@@ -8,6 +8,7 @@ use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest, 
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode};
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::protocol::{Role, ServiceError};
+use cairn_proto::typed;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::support::{Cluster, Mount, quick, until, write};
@@ -39,7 +40,7 @@ async fn takes_lock(mount: &Mount, inode: InodeId) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_expires_after_five_minutes_and_only_its_owner_resumes_it() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let cluster = Cluster::start_paused(1, quick()).await;
     let (silent, stranger) = (cluster.renewed_mount("silent").await, cluster.client(Role::Mount, "stranger"));
     let inode = silent.create("file", Some(OpenMode::Write)).await;
     sleep(299 * SECOND).await;
@@ -64,12 +65,11 @@ async fn a_session_expires_after_five_minutes_and_only_its_owner_resumes_it() {
     assert!(matches!(resumed.recalls().await[..], [(asked, _, true, _)] if asked == inode));
     resumed.mutate(write(inode, b"kept")).await.unwrap();
     assert_eq!(resumed.size(inode).await, 4);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_claims_a_session_ends_after_thirty_seconds_for_good() {
-    let mut cluster = Cluster::start_before_claims(quick()).await;
+    let cluster = Cluster::start_before_claims(quick()).await;
     let silent = cluster.renewed_mount("silent").await;
     silent.create("file", None).await;
     assert_eq!(silent.resume().await.err(), fenced(&silent));
@@ -77,14 +77,12 @@ async fn without_claims_a_session_ends_after_thirty_seconds_for_good() {
     assert!(exists(&cluster, &silent).await);
     sleep(3 * SECOND).await;
     assert!(!exists(&cluster, &silent).await);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_session_keeps_a_lock_for_thirty_seconds_if_another_needs_it() {
     for waits in [false, true] {
-        let mut cluster = Cluster::start_paused(1, quick()).await;
-        let (silent, other) = (cluster.renewed_mount("silent").await, cluster.renewed_mount("other").await);
+        let (cluster, [silent, other]) = Cluster::with_mounts(1, quick(), ["silent", "other"]).await;
         let _alive = other.beat();
         let inode = silent.create("file", Some(OpenMode::Read)).await;
         assert!(takes_lock(&silent, inode).await);
@@ -101,16 +99,15 @@ async fn a_silent_session_keeps_a_lock_for_thirty_seconds_if_another_needs_it() 
             assert!(exists(&cluster, &silent).await, "nobody has needed the lock since");
         }
         assert!(takes_lock(&other, inode).await && !exists(&cluster, &silent).await);
-        cluster.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_session_holds_no_reserve_and_reports_again_when_it_returns_or_is_resumed() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let cluster = Cluster::start_paused(1, quick()).await;
     let (mount, admin) = (cluster.renewed_mount("silent").await, cluster.client(Role::Admin, "root"));
     let reserved = || async {
-        let Ok(AdminReply::Status(status)) = admin.admin(AdminRequest::Status).await else { panic!() };
+        let status = admin.report(typed!(AdminRequest::Status)).await;
         status.write_reserve.granted_bytes
     };
     let report = |number, held| ReserveReport { number, held, wanted: held, full: false };
@@ -124,23 +121,20 @@ async fn a_silent_session_holds_no_reserve_and_reports_again_when_it_returns_or_
     let resumed = mount.resume().await.unwrap();
     until("a renewal", || async { resumed.renew(report(1, 3000)).await.unwrap() }).await;
     assert_eq!(reserved().await, 3000);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_resumed_session_is_not_taken_for_the_predecessor_of_a_restarted_client() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (first, second) = (cluster.renewed_mount("host").await, cluster.renewed_mount("host").await);
+    let (cluster, [first, second]) = Cluster::with_mounts(1, quick(), ["host", "host"]).await;
     let _third = cluster.renewed_mount("host").await;
     first.resume().await.unwrap();
     sleep(5 * SECOND).await;
     assert!(exists(&cluster, &first).await && !exists(&cluster, &second).await);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_session_that_is_being_evicted_is_not_resumed() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let cluster = Cluster::start_paused(1, quick()).await;
     let (mount, admin) = (cluster.renewed_mount("evicted").await, cluster.client(Role::Admin, "root"));
     mount.create("file", Some(OpenMode::Write)).await;
     let (evicted, ()) = tokio::join!(admin.admin(AdminRequest::EvictSession { session: mount.session }), async {
@@ -150,12 +144,11 @@ async fn a_session_that_is_being_evicted_is_not_resumed() {
     });
     assert_eq!(evicted, Ok(AdminReply::Done));
     assert_eq!(mount.resume().await.err(), fenced(&mount));
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_expired_session_can_be_evicted() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
+    let cluster = Cluster::start_paused(1, quick()).await;
     let (mount, admin) = (cluster.renewed_mount("expired").await, cluster.client(Role::Admin, "root"));
     mount.create("file", Some(OpenMode::Write)).await;
     sleep(310 * SECOND).await;
@@ -164,5 +157,4 @@ async fn an_expired_session_can_be_evicted() {
     assert_eq!(evict().await, Ok(AdminReply::Done));
     assert_eq!(mount.resume().await.err(), fenced(&mount));
     assert!(evict().await.is_err(), "nothing is left of the session");
-    cluster.stop().await;
 }

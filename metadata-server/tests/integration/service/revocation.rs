@@ -37,8 +37,7 @@ async fn release(mount: &Arc<Mount>, inode: InodeId) {
 #[tokio::test(start_paused = true)]
 async fn a_silent_holder_loses_only_the_disputed_lease_and_stores_its_data_later() {
     for fails_over in [false, true] {
-        let mut cluster = Cluster::start_paused(3, quick()).await;
-        let (frozen, reader) = (cluster.renewed_mount("frozen").await, cluster.renewed_mount("reader").await);
+        let (mut cluster, [frozen, reader]) = Cluster::with_mounts(3, quick(), ["frozen", "reader"]).await;
         let (_alive, obeys) = (reader.beat(), frozen.obey(false));
         let disputed = frozen.create("disputed", Some(OpenMode::Write)).await;
         frozen.create("other", Some(OpenMode::Write)).await;
@@ -56,28 +55,25 @@ async fn a_silent_holder_loses_only_the_disputed_lease_and_stores_its_data_later
         release(&frozen, disputed).await;
         assert_eq!(renewed_for(&frozen).await, 10_000);
         assert_eq!(reader.size(disputed).await, 4);
-        cluster.stop().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_renews_has_the_recall_timeout() {
     let leases = LeaseRules { release: 20 * SECOND, ..LeaseRules::default() };
-    let mut cluster = Cluster::start_paused(1, ServiceTimings { leases, ..quick() }).await;
-    let (deaf, reader) = (cluster.renewed_mount("deaf").await, cluster.renewed_mount("reader").await);
+    let (_cluster, [deaf, reader]) =
+        Cluster::with_mounts(1, ServiceTimings { leases, ..quick() }, ["deaf", "reader"]).await;
     let _alive = (deaf.beat(), reader.beat());
     let inode = deaf.create("file", Some(OpenMode::Write)).await;
     let start = Instant::now();
     assert_eq!(reader.size(inode).await, 0);
     assert!((20 * SECOND..21 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
     assert_eq!(renewed_for(&deaf).await, 0);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_has_returned_keeps_its_other_leases_while_it_has_a_claim() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.renewed_mount("reader").await);
+    let (_cluster, [holder, reader]) = Cluster::with_mounts(1, quick(), ["holder", "reader"]).await;
     let (_alive, obeys) = (reader.beat(), holder.obey(false));
     let revoked = holder.create("revoked", Some(OpenMode::Write)).await;
     let other = holder.create("other", Some(OpenMode::Write)).await;
@@ -91,13 +87,11 @@ async fn a_holder_that_has_returned_keeps_its_other_leases_while_it_has_a_claim(
         release(&holder, other).await;
     });
     assert_eq!(size, 4);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_conflict_is_an_error_for_a_new_client_and_ends_the_session_of_an_older_one() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let other = cluster.renewed_mount("other").await;
+    let (cluster, [other]) = Cluster::with_mounts(1, quick(), ["other"]).await;
     let _run = (other.beat(), other.obey(false));
     for (frozen, is_older) in [(cluster.renewed_mount("new").await, false), (cluster.older_mount("old").await, true)] {
         let inode = frozen.create(&format!("file-{is_older}"), Some(OpenMode::Write)).await;
@@ -112,12 +106,11 @@ async fn a_conflict_is_an_error_for_a_new_client_and_ends_the_session_of_an_olde
         }
         assert_eq!(other.size(inode).await, 5);
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_time_without_a_quorum_does_not_count_against_a_holder() {
-    let mut cluster = Cluster::start_paused(3, quick()).await;
+    let cluster = Cluster::start_paused(3, quick()).await;
     let (holder, reader) = (cluster.renewed_mount("holder").await, cluster.older_mount("reader").await);
     let inode = holder.create("file", Some(OpenMode::Write)).await;
     let (size, ()) = tokio::join!(reader.size(inode), async {
@@ -130,13 +123,11 @@ async fn the_time_without_a_quorum_does_not_count_against_a_holder() {
         release(&holder, inode).await;
     });
     assert_eq!(size, 4);
-    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_next_holder_does_not_wait_for_the_exclusive_recall_of_a_released_lease() {
-    let mut cluster = Cluster::start_paused(1, quick()).await;
-    let (former, next) = (cluster.renewed_mount("former").await, cluster.renewed_mount("next").await);
+    let (cluster, [former, next]) = Cluster::with_mounts(1, quick(), ["former", "next"]).await;
     let _alive = (former.beat(), next.beat());
     let inode = former.create("file", Some(OpenMode::Write)).await;
     let start = Instant::now();
@@ -154,5 +145,4 @@ async fn the_next_holder_does_not_wait_for_the_exclusive_recall_of_a_released_le
     tokio::join!(takes_over, releases);
     assert!(start.elapsed() < SECOND / 5, "{:?}", start.elapsed());
     assert!(holds(&cluster, &next, "file").await);
-    cluster.stop().await;
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::support::{Cluster, create, lookup, name, quick, until, write};
+use super::support::{Cluster, create, lookup, name, quick, stamped, until, write};
 use bytes::Bytes;
 use cairn_meta::service::ServiceTimings;
 use cairn_proto::extent::ExtentContent;
@@ -11,9 +11,10 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, NodeState};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::metadata::{
-    MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, QueryResult,
+    MetadataReply, MetadataRequest, Mutation, MutationResult, OpenMode, Query, QueryResult, Stamp,
 };
 use cairn_proto::protocol::{FsError, Role, Service, ServiceError};
+use cairn_proto::typed;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_server_creates_commits_and_answers() {
@@ -51,19 +52,8 @@ async fn a_change_is_made_once_however_often_it_is_sent_and_to_whom() {
     let leader = cluster.leader().await;
     cluster.stop_node(leader).await;
     assert_eq!(ask().await, first, "and so was the leader");
-    let ServiceError::BadSequence = mount
-        .client
-        .metadata(MetadataRequest::Mutate {
-            stamp: cairn_proto::protocol::metadata::Stamp { sequence: 7, ..mount.stamp() },
-            mutation: create("skipped", None),
-            covered: Vec::new(),
-            taken_for: Vec::new(),
-        })
-        .await
-        .unwrap_err()
-    else {
-        panic!()
-    };
+    let skipping = stamped(Stamp { sequence: 7, ..mount.stamp() }, create("skipped", None), &[]);
+    assert_eq!(mount.client.metadata(skipping).await, Err(ServiceError::BadSequence));
     mount.query(lookup("once")).await.unwrap();
     cluster.stop().await;
 }
@@ -91,14 +81,9 @@ async fn a_follower_names_the_leader_and_a_restarted_server_follows_again() {
     cluster.start_node(follower).await;
     let admin = cluster.client(Role::Admin, "root");
     until("the restarted server", || async {
-        match admin.admin(AdminRequest::Status).await {
-            Ok(AdminReply::Status(status)) => {
-                let member = &status.metadata[follower];
-                let near = member.clock_skew_ms.is_some_and(|skew| skew.abs() < 1000);
-                (member.state == NodeState::Up && member.lag_entries == Some(0) && near).then_some(())
-            }
-            other => panic!("{other:?}"),
-        }
+        let member = &admin.report(typed!(AdminRequest::Status)).await.metadata[follower];
+        let near = member.clock_skew_ms.is_some_and(|skew| skew.abs() < 1000);
+        (member.state == NodeState::Up && member.lag_entries == Some(0) && near).then_some(())
     })
     .await;
     cluster.stop().await;
@@ -107,7 +92,7 @@ async fn a_follower_names_the_leader_and_a_restarted_server_follows_again() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_session_ends_and_its_open_files_go() {
     let timings = ServiceTimings { session_timeout: Duration::from_millis(1500), ..quick() };
-    let mut cluster = Cluster::start_paused(1, timings).await;
+    let cluster = Cluster::start_paused(1, timings).await;
     let (silent, alive) = (cluster.mount("silent").await, cluster.mount("alive").await);
     let inode = silent.create("kept", Some(OpenMode::Read)).await;
     alive.mutate(Mutation::Unlink { parent: InodeId::ROOT, name: name("kept") }).await.unwrap();
@@ -120,7 +105,6 @@ async fn a_silent_session_ends_and_its_open_files_go() {
     let change = silent.change(create("late", None));
     assert_eq!(silent.client.metadata(change).await, fenced);
     alive.keep_alive().await.unwrap();
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

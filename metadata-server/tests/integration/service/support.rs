@@ -9,36 +9,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_meta::namespace;
 use cairn_meta::namespace::command::Action;
 use cairn_meta::raft::{GroupOptions, GroupTimings, MetadataGroup};
 use cairn_meta::raft::{NodeIdentity, node_identity};
+use cairn_meta::service::in_memory::{Disks, PausedClock, Server, member};
 use cairn_meta::service::{MetadataService, ServiceOptions, ServiceTimings};
 use cairn_net::identity::{ClusterAuthority, Identity};
+use cairn_net::transport::fake::Routes;
 use cairn_net::transport::quic::{QuicServer, QuicServerHandle, QuicTransport};
 use cairn_net::transport::{self, PeerIdentity, RequestHandler, Transport, TransportError};
 use cairn_proto::clock::{Clock, SystemClock};
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{
-    ClusterId, Incarnation, InodeId, LeaseGeneration, MetadataNodeId, RequestId, SessionEpoch, SessionId, SlotId,
-    TableEpoch,
-};
+use cairn_proto::ids::{ClusterId, InodeId, LeaseGeneration, RequestId, SessionEpoch, SessionId, SlotId, TableEpoch};
 use cairn_proto::name::Name;
+use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, MetadataMember};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::metadata::{
-    ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode,
-    Query, QueryResult, SessionEvent, Stamp, is_wake_ticket,
+    AttributeChanges, Attributes, ChangeEffects, Covered, LeaseGrant, MetadataReply, MetadataRequest, Mutation,
+    MutationResult, NewNode, OpenMode, Query, QueryResult, SessionEvent, Stamp, is_wake_ticket,
 };
 use cairn_proto::protocol::write_reserve::ReserveReport;
-use cairn_proto::protocol::{FsError, Role, Service, ServiceError, Versioned};
+use cairn_proto::protocol::{FsError, Role, Service, ServiceError, Versioned, WireVersion};
+use cairn_proto::typed;
+use cairn_runtime::boxed;
 use cairn_runtime::telemetry::AuditLog;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::paused::{self, World};
 use crate::addresses::own_address;
 use crate::slow_machine::{self, LIMIT, tuning};
 
@@ -49,6 +49,13 @@ pub(crate) struct Node {
     quic: Option<(QuicServerHandle, Arc<QuicTransport>)>,
 }
 
+/// The network and the clock of servers in paused time.
+#[derive(Default)]
+struct World {
+    routes: Arc<Routes>,
+    clock: Arc<PausedClock>,
+}
+
 /// A metadata group and its authority.
 pub(crate) struct Cluster {
     folder: tempfile::TempDir,
@@ -57,7 +64,7 @@ pub(crate) struct Cluster {
     nodes: Vec<Option<Node>>,
     timings: ServiceTimings,
     /// None in real time.
-    world: Option<Arc<World>>,
+    world: Option<World>,
 }
 
 /// Intervals that fit a test.
@@ -77,7 +84,20 @@ impl Cluster {
 
     /// Starts a group for a test with paused time. A stopped node cannot be started again.
     pub(crate) async fn start_paused(members: u64, timings: ServiceTimings) -> Self {
-        Self::start_in(Some(World::new()), members, timings).await
+        Self::start_in(Some(World::default()), members, timings).await
+    }
+
+    /// Starts a group in paused time, with a renewed mount for each name.
+    pub(crate) async fn with_mounts<const N: usize>(
+        members: u64,
+        timings: ServiceTimings,
+        names: [&str; N],
+    ) -> (Self, [Arc<Mount>; N]) {
+        let (cluster, mut mounts) = (Self::start_paused(members, timings).await, Vec::new());
+        for name in names {
+            mounts.push(cluster.renewed_mount(name).await);
+        }
+        (cluster, std::array::from_fn(|index| mounts[index].clone()))
     }
 
     /// Starts a group in paused time at feature level 6. One member is down, so the leader does not raise the level.
@@ -88,17 +108,11 @@ impl Cluster {
         cluster
     }
 
-    async fn start_in(world: Option<Arc<World>>, members: u64, timings: ServiceTimings) -> Self {
+    #[boxed]
+    async fn start_in(world: Option<World>, members: u64, timings: ServiceTimings) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = ClusterAuthority::generate(ClusterId::random()).unwrap();
-        let members: Vec<MetadataMember> = (1..=members)
-            .map(|node| MetadataMember {
-                node: MetadataNodeId(node),
-                incarnation: Incarnation::random(),
-                name: format!("meta{node}"),
-                address: own_address(),
-            })
-            .collect();
+        let members = Vec::from_iter((1..=members).map(|number| member(number, own_address())));
         let mut cluster =
             Self { folder, authority, nodes: members.iter().map(|_| None).collect(), members, timings, world };
         for member in &cluster.members {
@@ -124,6 +138,7 @@ impl Cluster {
         Identity::load(&files).unwrap()
     }
 
+    #[boxed]
     pub(crate) async fn start_node(&mut self, index: usize) {
         let member = self.members[index].clone();
         let data = self.data(&member.name);
@@ -142,11 +157,11 @@ impl Cluster {
         };
         let options = ServiceOptions { cluster, partitions: 64, replicas: 3, timings: self.timings.clone() };
         if let Some(world) = &self.world {
-            let transport = world.transport(PeerIdentity { cluster, role: Role::Metadata, name }, Some(address));
-            let group =
-                paused::start_group(group_options(transport.clone(), world.clone(), GroupTimings::default())).await;
-            let service = MetadataService::start(group.clone(), transport, world.clone(), options);
-            world.serve(address, service.clone());
+            let peer = PeerIdentity { cluster, role: Role::Metadata, name };
+            let transport = world.routes.link(Some(address), peer, WireVersion::ALL[0]);
+            let group = group_options(transport, world.clock.clone(), GroupTimings::default());
+            let Server { group, service } = Disks::with_state(Arc::default()).start(group, options).await.unwrap();
+            world.routes.connect(address, service.clone());
             self.nodes[index] = Some(Node { group, service, quic: None });
             return;
         }
@@ -169,7 +184,7 @@ impl Cluster {
         self.nodes[index] = Some(Node { group, service, quic: Some((endpoint, transport)) });
     }
 
-    /// Stops all nodes. Every test ends so: RocksDB's threads must not outlive `main`.
+    /// Stops all nodes. Every test in real time ends so: RocksDB's threads must not outlive `main`.
     pub(crate) async fn stop(&mut self) {
         for index in 0..self.nodes.len() {
             self.stop_node(index).await;
@@ -177,11 +192,12 @@ impl Cluster {
     }
 
     /// Stops a node, if it runs; its data stays.
+    #[boxed]
     pub(crate) async fn stop_node(&mut self, index: usize) {
         let Some(node) = self.nodes[index].take() else { return };
         node.service.shutdown().await;
         if let Some(world) = &self.world {
-            world.disconnect(self.address(index));
+            world.routes.disconnect(self.address(index));
         }
         if let Some((endpoint, transport)) = node.quic {
             endpoint.shutdown(Duration::from_millis(100)).await;
@@ -200,6 +216,7 @@ impl Cluster {
     }
 
     /// Raises the feature level, also to one that leaders do not offer yet.
+    #[boxed]
     pub(crate) async fn raise_to(&self, level: u32) {
         let leader = self.leader().await;
         let node = self.nodes[leader].as_ref().unwrap();
@@ -212,23 +229,23 @@ impl Cluster {
 
     /// Adds a server to the network of a test with paused time.
     pub(crate) fn serve(&self, address: SocketAddr, handler: Arc<dyn RequestHandler>) {
-        self.world.as_ref().expect("the cluster runs in paused time").serve(address, handler);
+        self.world.as_ref().expect("the cluster runs in paused time").routes.connect(address, handler);
     }
 
     /// Cuts the followers off for a time, in a test with paused time.
     pub(crate) async fn lose_quorum_for(&self, outage: Duration) {
         let (world, leader) = (self.world.as_ref().unwrap(), self.leader().await);
         let followers = (0..self.members.len()).filter(|index| *index != leader).map(|index| self.address(index));
-        let cut: Vec<_> = followers.map(|address| (address, world.disconnect(address).unwrap())).collect();
+        let cut: Vec<_> = followers.map(|address| (address, world.routes.disconnect(address).unwrap())).collect();
         tokio::time::sleep(outage).await;
-        cut.into_iter().for_each(|(address, handler)| world.serve(address, handler));
+        cut.into_iter().for_each(|(address, handler)| world.routes.connect(address, handler));
     }
 
     /// Returns a renewed mount of release 0.3.0, in a test with paused time.
     pub(crate) async fn older_mount(&self, name: &str) -> Arc<Mount> {
         let mut mount = self.mount(name).await;
         let peer = PeerIdentity { cluster: self.id(), role: Role::Mount, name: name.into() };
-        mount.client.transport = self.world.as_ref().unwrap().older_transport(peer);
+        mount.client.transport = self.world.as_ref().unwrap().routes.link(None, peer, WireVersion::V3);
         until("a renewal", || async { mount.keep_alive().await.unwrap().then_some(()) }).await;
         Arc::new(mount)
     }
@@ -239,8 +256,9 @@ impl Cluster {
 
     /// A client with a certificate of its own.
     pub(crate) fn client(&self, role: Role, name: &str) -> Client {
-        let transport = match &self.world {
-            Some(world) => world.transport(PeerIdentity { cluster: self.id(), role, name: name.into() }, None),
+        let peer = PeerIdentity { cluster: self.id(), role, name: name.into() };
+        let transport: Arc<dyn Transport> = match &self.world {
+            Some(world) => world.routes.link(None, peer, WireVersion::ALL[0]),
             None => Arc::new(QuicTransport::with_tuning(&self.identity(role, name), tuning()).unwrap()),
         };
         let servers = self.members.iter().map(|member| member.address).collect();
@@ -248,14 +266,11 @@ impl Cluster {
     }
 
     /// A mount with an open session.
+    #[boxed]
     pub(crate) async fn mount(&self, name: &str) -> Mount {
         let client = self.client(Role::Mount, name);
-        match client.metadata(MetadataRequest::OpenSession { client: name.into() }).await.unwrap() {
-            MetadataReply::Session { session, epoch, .. } => {
-                Mount { client, session, epoch, sequences: Default::default(), generation: AtomicU64::new(0) }
-            }
-            other => panic!("{other:?}"),
-        }
+        let (session, epoch, ..) = client.get(typed!(MetadataRequest::OpenSession { client: name.into() })).await;
+        Mount { client, session, epoch, sequences: Default::default(), generation: AtomicU64::new(0) }
     }
 
     /// Returns a mount that has adopted the leader's lease epoch. It sends no further keep-alives automatically.
@@ -331,6 +346,7 @@ impl Client {
     }
 
     /// Repeats a request while the leader responds with `Busy`.
+    #[boxed]
     pub(crate) async fn metadata(&self, message: MetadataRequest) -> Result<MetadataReply, ServiceError> {
         let (request, start) = (RequestId::random(), Instant::now());
         loop {
@@ -342,6 +358,7 @@ impl Client {
         }
     }
 
+    #[boxed]
     pub(crate) async fn attempt(
         &self,
         request: RequestId,
@@ -350,12 +367,24 @@ impl Client {
         self.ask_leader(request, Service::Metadata, message).await
     }
 
+    #[boxed]
     pub(crate) async fn control(&self, message: ChunkControlRequest) -> Result<ChunkControlReply, ServiceError> {
         self.ask_leader(RequestId::random(), Service::ChunkControl, &message).await
     }
 
+    #[boxed]
     pub(crate) async fn admin(&self, message: AdminRequest) -> Result<AdminReply, ServiceError> {
         self.ask_leader(RequestId::random(), Service::Admin, &message).await
+    }
+
+    /// Sends an administrator's request that must succeed.
+    pub(crate) async fn report<T>(&self, request: Typed<AdminRequest, T>) -> T {
+        request.expected.of(self.admin(request.message).await.unwrap()).unwrap()
+    }
+
+    /// Sends a mount's request that must succeed.
+    pub(crate) async fn get<T>(&self, request: Typed<MetadataRequest, T>) -> T {
+        request.expected.of(self.metadata(request.message).await.unwrap()).unwrap()
     }
 }
 
@@ -399,7 +428,7 @@ impl Mount {
     }
 
     pub(crate) fn change(&self, mutation: Mutation) -> MetadataRequest {
-        MetadataRequest::Mutate { stamp: self.stamp(), mutation, covered: Vec::new(), taken_for: Vec::new() }
+        stamped(self.stamp(), mutation, &[])
     }
 
     pub(crate) async fn mutate(&self, mutation: Mutation) -> Result<MutationResult, FsError> {
@@ -407,6 +436,7 @@ impl Mount {
     }
 
     /// A change in a slot of its own, with what it did.
+    #[boxed]
     pub(crate) async fn mutate_in(
         &self,
         slot: u16,
@@ -415,13 +445,7 @@ impl Mount {
         let stamp = self.stamp_in(slot);
         let mut inodes = Vec::new();
         loop {
-            let message = MetadataRequest::Mutate {
-                stamp,
-                mutation: mutation.clone(),
-                covered: covered(&inodes),
-                taken_for: Vec::new(),
-            };
-            match self.client.metadata(message).await.unwrap() {
+            match self.client.metadata(stamped(stamp, mutation.clone(), &inodes)).await.unwrap() {
                 MetadataReply::Mutated { result, effects } => return (result, effects),
                 MetadataReply::NotCovered { inodes: more } => inodes.extend(more),
                 other => panic!("{other:?}"),
@@ -493,16 +517,10 @@ impl Mount {
 
     /// Like `recalls`, but includes the wakes.
     pub(crate) async fn events(&self) -> Vec<(InodeId, u64, bool, bool)> {
-        let message = MetadataRequest::PollEvents { session: self.session, wait_ms: 5000 };
-        match self.client.metadata(message).await {
-            Ok(MetadataReply::Events(events)) => {
-                let parts = |SessionEvent::Recall { inode, ticket, exclusive, last_name }| {
-                    (inode, ticket, exclusive, last_name)
-                };
-                events.into_iter().map(parts).collect()
-            }
-            other => panic!("{other:?}"),
-        }
+        let message = typed!(MetadataRequest::PollEvents { session: self.session, wait_ms: 5000 });
+        let parts =
+            |SessionEvent::Recall { inode, ticket, exclusive, last_name }| (inode, ticket, exclusive, last_name);
+        self.client.get(message).await.into_iter().map(parts).collect()
     }
 
     pub(crate) async fn recall_done(&self, ticket: u64, open: bool) {
@@ -543,9 +561,19 @@ impl Mount {
         }
     }
 
+    pub(crate) async fn attributes(&self, inode: InodeId) -> Attributes {
+        let query = typed!(Query::Attributes { inode });
+        query.expected.of(self.query(query.message).await.unwrap()).unwrap()
+    }
+
     pub(crate) async fn size(&self, inode: InodeId) -> u64 {
-        match self.query(Query::Attributes { inode }).await.unwrap() {
-            QueryResult::Attributes(attributes) => attributes.size,
+        self.attributes(inode).await.size
+    }
+
+    /// Asks for the exclusive lease, and returns whether it was granted.
+    pub(crate) async fn acquires(&self, inode: InodeId) -> bool {
+        match self.mutate(Mutation::AcquireExclusive { inode }).await.unwrap() {
+            MutationResult::Opened { exclusive, .. } => exclusive,
             other => panic!("{other:?}"),
         }
     }
@@ -572,22 +600,25 @@ pub(crate) fn create(file: &str, open: Option<OpenMode>) -> Mutation {
 
 /// A commit of a whole small file.
 pub(crate) fn write(inode: InodeId, text: &'static [u8]) -> Mutation {
-    let content = ExtentContent::Inline(Bytes::from_static(text));
-    let extent = Extent { offset: 0, length: text.len() as u64, content };
-    let extents = vec![NewExtent { extent, missed: vec![], table: TableEpoch(0) }];
-    Mutation::Commit {
-        inode,
-        extents,
-        append: false,
-        minimum_size: text.len() as u64,
-        mtime: None,
-        clear_suid_sgid: true,
-    }
+    commit_inline(inode, &[0], text, text.len() as u64)
 }
 
-/// Put aside for a change; no program has them open.
-pub(crate) fn covered(inodes: &[InodeId]) -> Vec<Covered> {
-    inodes.iter().map(|inode| Covered { inode: *inode, open: false }).collect()
+/// A commit of the same bytes at each of these offsets.
+pub(crate) fn commit_inline(inode: InodeId, offsets: &[u64], text: &'static [u8], minimum_size: u64) -> Mutation {
+    let extent = |offset| Extent { offset, length: text.len() as u64, content: ExtentContent::Inline(text.into()) };
+    let extents =
+        offsets.iter().map(|at| NewExtent { extent: extent(*at), missed: vec![], table: TableEpoch(0) }).collect();
+    Mutation::Commit { inode, extents, append: false, minimum_size, mtime: None, clear_suid_sgid: true }
+}
+
+/// Returns the request for a change. The sender has set the `covered` inodes aside, and no application has them open.
+pub(crate) fn stamped(stamp: Stamp, mutation: Mutation, covered: &[InodeId]) -> MetadataRequest {
+    let covered = covered.iter().map(|inode| Covered { inode: *inode, open: false }).collect();
+    MetadataRequest::Mutate { stamp, mutation, covered, taken_for: Vec::new() }
+}
+
+pub(crate) fn chmod(inode: InodeId, mode: u32) -> Mutation {
+    Mutation::SetAttributes { inode, changes: AttributeChanges { mode: Some(mode), ..Default::default() } }
 }
 
 pub(crate) fn lookup(file: &str) -> Query {

@@ -23,10 +23,7 @@ impl World {
 
     fn with_data(seed: u64) -> Self {
         let mut world = Self::new(seed);
-        for _ in 0..40 {
-            world.traffic();
-            world.run(1);
-        }
+        world.run_with_traffic(40);
         world.run(40);
         world
     }
@@ -69,8 +66,7 @@ fn every_block_gets_its_copies_whenever_the_servers_return() {
     for seed in 0..seeds() {
         let (mut world, mut given_up) = (World::with_data(seed), 0);
         for _ in 0..400 {
-            world.traffic();
-            world.run(1);
+            world.run_with_traffic(1);
             world.check_status();
             let index = world.some_machine();
             match world.dice.random_range(0..40) {

@@ -422,6 +422,13 @@ impl World {
         }
     }
 
+    fn run_with_traffic(&mut self, ticks: u32) {
+        for _ in 0..ticks {
+            self.traffic();
+            self.run(1);
+        }
+    }
+
     /// Lets the cluster heal, and checks that every block that is on any live disk has all its replicas.
     fn heal(&mut self) {
         self.run(400);
@@ -450,8 +457,7 @@ fn disks_replaced_one_after_another_cost_nothing() {
         let mut world = World::new(seed);
         let mut replaced = 0;
         for _ in 0..400 {
-            world.traffic();
-            world.run(1);
+            world.run_with_traffic(1);
             if world.dice.random_bool(0.01) {
                 world.change_leader();
             }
@@ -476,8 +482,7 @@ fn whatever_has_a_copy_is_made_whole() {
     for seed in 0..seeds() {
         let mut world = World::new(seed);
         for _ in 0..400 {
-            world.traffic();
-            world.run(1);
+            world.run_with_traffic(1);
             world.check_status();
             if world.dice.random_bool(0.9) {
                 continue;
@@ -521,10 +526,7 @@ fn whatever_has_a_copy_is_made_whole() {
 #[test]
 fn the_last_owner_that_is_lost_holds_nothing_up() {
     let mut world = World::new(2);
-    for _ in 0..40 {
-        world.traffic();
-        world.run(1);
-    }
+    world.run_with_traffic(40);
     // All other machines are wiped at once, and then the last owner is switched off.
     for index in 1..MACHINES {
         world.machines[index] = world.new_machine();
@@ -543,10 +545,7 @@ fn the_last_owner_that_is_lost_holds_nothing_up() {
 fn a_move_gives_up_no_living_copy_while_an_owner_is_silent() {
     for seed in 0..seeds() {
         let mut world = World::new(seed);
-        for _ in 0..40 {
-            world.traffic();
-            world.run(1);
-        }
+        world.run_with_traffic(40);
         world.heal();
         world.machines[0].is_on = false;
         let silent = world.machines[0].disks[0].id;
@@ -584,10 +583,7 @@ fn a_copy_of_a_machine_is_believed_to_have_nothing() {
         world.heal();
         let mut other = world.machines[0].clone();
         for _ in 0..3 {
-            for _ in 0..40 {
-                world.traffic();
-                world.run(1);
-            }
+            world.run_with_traffic(40);
             world.heal();
             let lacks = world.committed.iter().filter(|block| !other.disks[0].blocks.contains(block)).count();
             assert!(lacks > 0, "seed {seed}: the one that comes lacks what was written meanwhile");
@@ -595,8 +591,7 @@ fn a_copy_of_a_machine_is_believed_to_have_nothing() {
             world.run(200);
             world.take_over(0, &mut other);
             for _ in 0..100 {
-                world.traffic();
-                world.run(1);
+                world.run_with_traffic(1);
                 world.check_status();
             }
             world.heal();

@@ -1,4 +1,4 @@
-//! The kernel's behaviour that the client relies on, tested on small FUSE servers. Mounting needs root.
+//! The kernel's behaviour that the client relies on, tested on a small FUSE server. Mounting needs root.
 
 mod kernel_races;
 mod notifications;

@@ -4,7 +4,7 @@
 //! On the Linux release that the documentation describes, each anomaly must occur. Other releases may give the correct
 //! result instead. On all of them, no third result is accepted, and the anomaly must end when the racing call returns.
 
-mod server;
+mod mount;
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use fuser::{FopenFlags, INodeNo};
 use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, fallocate, statx};
-use server::{BYTE, HOUR, Mount, NAME, Operation};
+
+use crate::support_kernel::HOUR;
+use mount::{BYTE, Mount, NAME};
 
 /// The release on which the anomalies were observed.
 const DOCUMENTED_RELEASE: &str = "7.3.";
@@ -73,10 +75,10 @@ fn without_a_race_another_clients_size_is_seen() {
 #[test]
 fn stat_during_growth_shows_an_old_size() {
     for open_flags in [CACHED, DIRECT] {
-        for operation in [Operation::Setattr, Operation::Fallocate] {
+        for operation in ["setattr", "fallocate"] {
             let mount = resized_elsewhere(200, open_flags);
             let growth = mount.start(operation, move |file| match operation {
-                Operation::Setattr => file.set_len(300).unwrap(),
+                "setattr" => file.set_len(300).unwrap(),
                 _ => fallocate(file, FallocateFlags::empty(), 0, 300).unwrap(),
             });
             // This is all that a server can do, and it does not help.
@@ -94,8 +96,8 @@ fn stat_during_growth_shows_an_old_size() {
 #[test]
 fn stat_shows_an_old_size_even_if_it_reached_the_server_before_the_truncate() {
     let mount = resized_elsewhere(200, CACHED);
-    let stat = mount.start(Operation::Getattr, size);
-    let truncate = mount.start(Operation::Setattr, |file| file.set_len(300).unwrap());
+    let stat = mount.start("getattr", size);
+    let truncate = mount.start("setattr", |file| file.set_len(300).unwrap());
     let seen = stat.finish();
     truncate.finish();
     assert_anomaly(seen, OLD, &[200, 300]);
@@ -105,7 +107,7 @@ fn stat_shows_an_old_size_even_if_it_reached_the_server_before_the_truncate() {
 #[test]
 fn stat_during_a_shrinking_truncate_is_correct() {
     let mount = resized_elsewhere(200, CACHED);
-    let truncate = mount.start(Operation::Setattr, |file| file.set_len(20).unwrap());
+    let truncate = mount.start("setattr", |file| file.set_len(20).unwrap());
     let seen = size(mount.file());
     truncate.finish();
     assert!([200, 20].contains(&seen), "{seen}");
@@ -114,7 +116,7 @@ fn stat_during_a_shrinking_truncate_is_correct() {
 #[test]
 fn cached_read_ends_at_an_old_size_after_an_invalidation() {
     let mount = resized_elsewhere(200, CACHED);
-    let reading = mount.start(Operation::Getattr, read_length);
+    let reading = mount.start("getattr", read_length);
     mount.invalidate_attributes();
     assert_anomaly(reading.finish(), OLD, &[200]);
     assert_eq!(read_length(mount.file()), 200);
@@ -124,7 +126,7 @@ fn cached_read_ends_at_an_old_size_after_an_invalidation() {
 fn cached_read_ends_at_an_old_size_during_an_extending_write() {
     let mount = resized_elsewhere(200, CACHED);
     // The write goes to another page, so that the read does not wait for it.
-    let write = mount.start(Operation::Write, |file| file.write_all_at(&[BYTE], 1 << 20).unwrap());
+    let write = mount.start("write", |file| file.write_all_at(&[BYTE], 1 << 20).unwrap());
     let seen = read_length(mount.file());
     write.finish();
     assert_anomaly(seen, OLD, &[200, READ_BYTES]);
@@ -135,7 +137,7 @@ fn cached_read_ends_at_an_old_size_during_an_extending_write() {
 fn cached_read_ends_at_an_old_size_during_a_truncate() {
     for (elsewhere, target) in [(200, 300), (200, 150), (50, 300), (50, 20)] {
         let mount = resized_elsewhere(elsewhere, CACHED);
-        let truncate = mount.start(Operation::Setattr, move |file| file.set_len(target).unwrap());
+        let truncate = mount.start("setattr", move |file| file.set_len(target).unwrap());
         let seen = read(mount.file());
         truncate.finish();
         assert_anomaly(seen.len() as u64, OLD, &[elsewhere, target]);
@@ -147,7 +149,7 @@ fn cached_read_ends_at_an_old_size_during_a_truncate() {
 #[test]
 fn direct_read_during_a_truncate_is_correct() {
     let mount = resized_elsewhere(200, DIRECT);
-    let truncate = mount.start(Operation::Setattr, |file| file.set_len(300).unwrap());
+    let truncate = mount.start("setattr", |file| file.set_len(300).unwrap());
     let seen = read_length(mount.file());
     truncate.finish();
     assert!([200, 300].contains(&seen), "{seen}");
@@ -158,7 +160,7 @@ fn direct_read_during_a_truncate_is_correct() {
 fn size_goes_back_during_a_write_unless_the_server_invalidates_it() {
     let two_stats = |invalidates: bool| {
         let mount = Mount::new(OLD, HOUR, CACHED);
-        let write = mount.start(Operation::Write, |file| file.write_all_at(&[BYTE], 299).unwrap());
+        let write = mount.start("write", |file| file.write_all_at(&[BYTE], 299).unwrap());
         if invalidates {
             mount.invalidate_attributes();
         }
@@ -177,7 +179,7 @@ fn size_goes_back_during_a_write_unless_the_server_invalidates_it() {
 fn name_stays_visible_until_its_unlink_returns() {
     let mount = Mount::new(OLD, HOUR, CACHED);
     let (path, notifier) = (mount.path(), mount.notifier());
-    let unlink = mount.start(Operation::Unlink, move |_| fs::remove_file(path).unwrap());
+    let unlink = mount.start("unlink", move |_| fs::remove_file(path).unwrap());
     // The server has removed the name. Its notification needs the directory's lock, which the unlink holds.
     let notification = std::thread::spawn(move || notifier.inval_entry(INodeNo::ROOT, NAME.as_ref()));
     std::thread::sleep(Duration::from_millis(300));

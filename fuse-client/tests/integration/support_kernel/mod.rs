@@ -1,21 +1,23 @@
-//! A tiny file system in memory that the kernel may believe for an hour, whose answers a test can hold
-//! back. Only for tests of what the kernel does with notifications.
+//! A tiny FUSE server in memory, for tests of the kernel's behavior. It has no Cairn code. It applies each request when
+//! it arrives and responds with the state at that moment, but a test can hold a response back.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_mount::fuse_adapter::notifier::Notifier;
 use fuser::{
-    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, Session, SessionACL, WriteFlags,
+    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo,
+    InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, Owner, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, Session, SessionACL, TimeOrNow,
+    WriteFlags,
 };
 use parking_lot::{Condvar, Mutex};
 
-const TTL: Duration = Duration::from_secs(3600);
+/// A TTL that does not expire during a test.
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 /// Longest wait for something that must happen at once.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
@@ -29,12 +31,14 @@ struct State {
     asked: BTreeMap<&'static str, u32>,
     holding: Option<&'static str>,
     held: Vec<Answer>,
+    /// The next request to delay, and where to send the channel that releases its response.
+    delay: Option<(&'static str, mpsc::Sender<mpsc::Sender<()>>)>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Node {
     number: u64,
-    kind: FileType,
+    is_unlinked: bool,
     contents: Vec<u8>,
 }
 
@@ -63,7 +67,10 @@ impl Mounted {
         config.acl = SessionACL::All;
         config.n_threads = Some(2);
         config.clone_fd = true;
-        let session = Session::new(TestFilesystem { shared: shared.clone() }, folder.path(), &config).unwrap();
+        let capabilities = InitFlags::FUSE_DO_READDIRPLUS | InitFlags::FUSE_PARALLEL_DIROPS;
+        let server =
+            Server { shared: shared.clone(), ttl: HOUR, open_flags: FopenFlags::FOPEN_KEEP_CACHE, capabilities };
+        let session = Session::new(server, folder.path(), &config).unwrap();
         let notifier = Notifier::new(&session).unwrap();
         Self { shared, notifier, folder, session: Some(session.spawn().unwrap()) }
     }
@@ -90,7 +97,7 @@ impl Drop for Mounted {
 impl Shared {
     /// Changes what a name leads to, behind the kernel's back.
     pub(crate) fn put(&self, name: &str, number: u64, contents: &[u8]) {
-        let node = Node { number, kind: FileType::RegularFile, contents: contents.to_vec() };
+        let node = Node { number, is_unlinked: false, contents: contents.to_vec() };
         self.state.lock().names.insert(name.into(), node);
     }
 
@@ -130,12 +137,27 @@ impl Shared {
         held.into_iter().for_each(|answer| answer());
     }
 
+    /// Delays only the next response to this operation. When its request has been applied, the result yields a channel
+    /// whose drop sends the response. It is also sent after [`SOON`], in case a kernel makes other calls wait for it.
+    pub(crate) fn delay_next(&self, operation: &'static str) -> mpsc::Receiver<mpsc::Sender<()>> {
+        let (arrived, arrival) = mpsc::channel();
+        self.state.lock().delay = Some((operation, arrived));
+        arrival
+    }
+
     /// Counts a request, makes its answer from the present state, and gives it or holds it back.
     fn answer<A: FnOnce() + Send + 'static>(&self, operation: &'static str, make: impl FnOnce(&mut State) -> A) {
         let mut state = self.state.lock();
         *state.asked.entry(operation).or_default() += 1;
         let answer = make(&mut state);
-        if state.holding == Some(operation) {
+        if let Some((_, arrived)) = state.delay.take_if(|(delayed, _)| *delayed == operation) {
+            let (release, released) = mpsc::channel();
+            std::thread::spawn(move || {
+                let _ = released.recv_timeout(SOON);
+                answer();
+            });
+            arrived.send(release).unwrap();
+        } else if state.holding == Some(operation) {
             state.held.push(Box::new(answer));
             self.arrived.notify_all();
         } else {
@@ -148,9 +170,13 @@ impl Shared {
 impl State {
     fn by_number(&self, number: INodeNo) -> Option<Node> {
         if number == INodeNo::ROOT {
-            return Some(Node { number: 1, kind: FileType::Directory, contents: Vec::new() });
+            return Some(Node { number: 1, ..Node::default() });
         }
         self.names.values().find(|node| node.number == number.0).cloned()
+    }
+
+    fn file(&mut self, number: INodeNo) -> &mut Node {
+        self.names.values_mut().find(|node| node.number == number.0).unwrap()
     }
 }
 
@@ -165,9 +191,9 @@ impl Node {
             mtime: UNIX_EPOCH,
             ctime: UNIX_EPOCH,
             crtime: UNIX_EPOCH,
-            kind: self.kind,
+            kind: if self.number == 1 { FileType::Directory } else { FileType::RegularFile },
             perm: 0o755,
-            nlink: 1,
+            nlink: u32::from(!self.is_unlinked),
             uid: 0,
             gid: 0,
             rdev: 0,
@@ -177,13 +203,18 @@ impl Node {
     }
 }
 
-struct TestFilesystem {
-    shared: Arc<Shared>,
+pub(crate) struct Server {
+    pub(crate) shared: Arc<Shared>,
+    /// How long the kernel may cache the attributes from a lookup or a GETATTR. It may cache names for an hour.
+    pub(crate) ttl: Duration,
+    pub(crate) open_flags: FopenFlags,
+    pub(crate) capabilities: InitFlags,
 }
 
-impl fuser::Filesystem for TestFilesystem {
+impl fuser::Filesystem for Server {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        let wanted = InitFlags::FUSE_AUTO_INVAL_DATA | InitFlags::FUSE_DO_READDIRPLUS | InitFlags::FUSE_PARALLEL_DIROPS;
+        // Without this the kernel does not revalidate the size before every read.
+        let wanted = InitFlags::FUSE_AUTO_INVAL_DATA | self.capabilities;
         config.add_capabilities(wanted).map_err(|missing| std::io::Error::other(format!("{missing:?}")))
     }
 
@@ -191,24 +222,76 @@ impl fuser::Filesystem for TestFilesystem {
         let name = name.to_string_lossy().into_owned();
         self.shared.answer("lookup", |state| {
             // Number 0 says that there is no such name, for as long as the TTL says.
-            let absent = Node { number: 0, kind: FileType::RegularFile, contents: Vec::new() };
-            let attr = state.names.get(&name).unwrap_or(&absent).attr();
-            move || reply.entry(&TTL, &attr, Generation(0))
+            let attr = state.names.get(&name).filter(|node| !node.is_unlinked).unwrap_or(&Node::default()).attr();
+            let ttl = self.ttl;
+            move || reply.entry_with_ttls(&ttl, &HOUR, &attr, Generation(0))
         });
     }
 
     fn getattr(&self, _req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         self.shared.answer("getattr", |state| {
-            let node = state.by_number(ino);
+            let (node, ttl) = (state.by_number(ino), self.ttl);
             move || match node {
-                Some(node) => reply.attr(&TTL, &node.attr()),
+                Some(node) => reply.attr(&ttl, &node.attr()),
                 None => reply.error(Errno::ESTALE),
             }
         });
     }
 
+    fn setattr(
+        &self,
+        _req: &Request,
+        ino: INodeNo,
+        _mode: Option<u32>,
+        _uid: Option<u32>,
+        _gid: Option<u32>,
+        size: Option<u64>,
+        _atime: Option<TimeOrNow>,
+        _mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _fh: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        self.shared.answer("setattr", |state| {
+            let node = state.file(ino);
+            node.contents.resize(size.map_or(node.contents.len(), |size| size as usize), 0);
+            let attr = node.attr();
+            move || reply.attr(&Duration::ZERO, &attr)
+        });
+    }
+
+    fn fallocate(
+        &self,
+        _req: &Request,
+        ino: INodeNo,
+        _fh: FileHandle,
+        offset: u64,
+        length: u64,
+        _mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        self.shared.answer("fallocate", |state| {
+            let contents = &mut state.file(ino).contents;
+            contents.resize(contents.len().max((offset + length) as usize), 0);
+            move || reply.ok()
+        });
+    }
+
+    fn unlink(&self, _req: &Request, _parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.shared.answer("unlink", |state| {
+            state.names.get_mut(&*name.to_string_lossy()).unwrap().is_unlinked = true;
+            move || reply.ok()
+        });
+    }
+
     fn open(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        self.shared.answer("open", |_| move || reply.opened(FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE));
+        let flags = self.open_flags;
+        self.shared.answer("open", |_| move || reply.opened(FileHandle(0), flags));
     }
 
     fn create(
@@ -226,10 +309,10 @@ impl fuser::Filesystem for TestFilesystem {
         let name = name.to_string_lossy().into_owned();
         self.shared.answer("create", |state| {
             let number = 1000 + state.names.len() as u64;
-            let node = Node { number, kind: FileType::RegularFile, contents: Vec::new() };
+            let node = Node { number, ..Node::default() };
             let attr = node.attr();
             state.names.insert(name, node);
-            move || reply.created(&TTL, &attr, Generation(0), FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE)
+            move || reply.created(&HOUR, &attr, Generation(0), FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE)
         });
     }
 
@@ -266,7 +349,7 @@ impl fuser::Filesystem for TestFilesystem {
     ) {
         let written = data.len() as u32;
         self.shared.answer("write", |state| {
-            let node = state.names.values_mut().find(|node| node.number == ino.0).unwrap();
+            let node = state.file(ino);
             let end = offset as usize + data.len();
             node.contents.resize(end.max(node.contents.len()), 0);
             node.contents[offset as usize..end].copy_from_slice(data);
@@ -283,7 +366,7 @@ impl fuser::Filesystem for TestFilesystem {
             if offset == 0 {
                 for (number, (name, node)) in state.names.iter().enumerate() {
                     let ino = INodeNo(node.number);
-                    let full = reply.add(ino, number as u64 + 1, name, &TTL, &node.attr(), Generation(0));
+                    let full = reply.add(ino, number as u64 + 1, name, &HOUR, &node.attr(), Generation(0));
                     assert!(!full, "the test's folder is small");
                 }
             }

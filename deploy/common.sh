@@ -121,7 +121,7 @@ claim_build_directory() {
     printf '%s\n' "$PWD" >"$record"
 }
 
-# Builds the six programs into $BIN. Every script builds them in this way, so that what is tested is what is packaged.
+# Builds the six programs into $BIN. Tests and packages both use this, so that what is tested is what is packaged.
 build_programs() {
     claim_build_directory
     cargo build --release --locked -p cairn

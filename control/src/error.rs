@@ -100,8 +100,8 @@ pub(crate) enum ControlError {
         waited: Duration,
     },
     /// A Cairn binary is missing from the directory that contains `cairnctl`.
-    #[error("{} is missing. Build it into the same directory as cairnctl: cargo build --release \
-        --locked", path.display())]
+    #[error("{} is missing. Build it into the same directory as cairnctl: deploy/quickstart --all, or \
+        cargo build --release --locked", path.display())]
     NoProgram {
         /// The expected path of the binary.
         path: PathBuf,

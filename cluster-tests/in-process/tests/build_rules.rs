@@ -20,9 +20,9 @@ fn crates_built(selection: &[&str]) -> String {
 #[test]
 fn the_product_is_built_without_test_code() {
     assert!(crates_built(&["--workspace"]).contains("test-util"), "the listing shows features");
-    for selection in [&[][..], &["-p", "cairn"]] {
+    for selection in [&[][..], &["-p", "cairn"], &["-p", "cairn-meta", "-p", "cairn-chunk", "-p", "cairn-mount"]] {
         let crates = crates_built(selection);
-        for unwanted in ["test-util", "cairn-cluster-tests", "proptest"] {
+        for unwanted in ["test-util", "cairn-cluster-tests", "proptest", "fake", "in-memory"] {
             assert!(!crates.contains(unwanted), "cargo build {selection:?} includes {unwanted}");
         }
     }
@@ -32,6 +32,15 @@ fn the_product_is_built_without_test_code() {
 fn a_machine_that_only_mounts_needs_no_rocksdb() {
     assert!(crates_built(&["-p", "cairn"]).contains("rocksdb"));
     assert!(!crates_built(&["-p", "cairn-mount", "-p", "cairn-s3", "-p", "cairn-control"]).contains("rocksdb"));
+}
+
+#[test]
+fn a_change_to_the_client_or_the_servers_does_not_rebuild_the_process_tests() {
+    let crates = crates_built(&["-p", "cairn-cluster-tests", "--edges", "dev"]);
+    assert!(crates.contains("cairn-proto"));
+    for unwanted in ["cairn-client", "cairn-meta", "cairn-chunk"] {
+        assert!(!crates.contains(unwanted), "the process tests depend on {unwanted}");
+    }
 }
 
 #[test]

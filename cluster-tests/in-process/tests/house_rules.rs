@@ -133,6 +133,27 @@ const BANS: &[Ban] = &[
         except: OUTERMOST_LAYER,
         instead: "a thiserror enum of the boundary",
     },
+    Ban {
+        word: "TooOld",
+        within: SERVERS_AND_MOUNT,
+        // The transport creates the error, and the client converts it.
+        except: &[
+            "common/net/src/transport/",
+            "common/net/src/compat.rs",
+            "client/src/cluster/compat.rs",
+            "client/src/cluster/error.rs",
+            "client/src/errno.rs",
+            "chunk-server/src/compat.rs",
+            "control/src/compat.rs",
+        ],
+        instead: "a function of the crate's compat module that says what to do with an older peer",
+    },
+    Ban {
+        word: "Filesystem",
+        within: &["client/transfer/", "s3-gateway/src/", "csi-driver/src/", "control/src/"],
+        except: &[],
+        instead: "cairn_client::api::Client",
+    },
     // One-way directions inside a crate.
     Ban {
         word: "crate::service",
@@ -169,9 +190,8 @@ const BANS: &[Ban] = &[
         word: "crate::filesystem",
         within: &["client/src/"],
         except: &[
-            "client/src/calls.rs",
+            "client/src/api",
             "client/src/filesystem",
-            "client/src/paths",
             "client/src/serving.rs",
             "client/src/startup.rs",
         ],
@@ -243,7 +263,7 @@ const fn never(word: &'static str, instead: &'static str) -> Ban {
 }
 
 pub(crate) fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies in the workspace").to_owned()
 }
 
 fn sources() -> Vec<SourceFile> {
@@ -346,7 +366,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("common/runtime", &["proto", "commit-id"]),
     ("common/net", &["proto", "runtime"]),
     ("client", &["proto", "runtime", "net"]),
-    ("client/transfer", &["proto", "client"]),
+    ("client/transfer", &["proto", "runtime", "client"]),
     ("metadata-server", &["proto", "runtime", "net", "admin"]),
     ("chunk-server", &["proto", "runtime", "net"]),
     ("fuse-client", &["proto", "runtime", "net", "client"]),
@@ -371,7 +391,9 @@ fn crates_have_only_the_allowed_dependencies() {
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let Some(toml::Value::Table(dependencies)) = manifest.get(section) else { continue };
             for name in dependencies.keys().filter_map(|name| name.strip_prefix("cairn-")) {
-                if !allowed.contains(&name) {
+                // A crate depends on itself in order to switch on its test support.
+                let is_itself = manifest["package"]["name"].as_str() == Some(&format!("cairn-{name}"));
+                if !allowed.contains(&name) && !is_itself {
                     faults.push(format!("{path}: [{section}] cairn-{name} is not allowed, only {allowed:?}"));
                 }
             }
@@ -481,6 +503,8 @@ fn the_rules_bite() {
         ("metadata-server/src/placement/x.rs", "//! X.\nfn f() { let now = std::time::Instant::now(); }\n"),
         ("metadata-server/src/storage/x.rs", "//! X.\nuse crate::raft::Log;\n"),
         ("control/src/x.rs", "//! X.\nuse rocksdb::DB;\n"),
+        ("s3-gateway/src/x.rs", "//! X.\nuse cairn_client::filesystem::Filesystem;\n"),
+        ("client/src/x.rs", "//! X.\nfn f(e: E) -> bool { matches!(e, E::TooOld { .. }) }\n"),
         ("fuse-client/src/x.rs", "//! X.\nuse fuser::FileAttr;\n"),
         ("chunk-server/src/x.rs", "//! X.\nfn f() { std::fs::write(\"a\", b\"b\"); }\n"),
         ("metadata-server/src/raft/x.rs", "//! X.\nfn f() { tokio::task::spawn_blocking(g); }\n"),

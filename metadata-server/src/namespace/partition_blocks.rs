@@ -115,35 +115,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-
-    /// Keys without values.
-    struct Keys(BTreeMap<Vec<u8>, ()>);
-
-    impl ReadView for Keys {
-        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-            Ok(self.0.get(key).map(|()| Bytes::new()))
-        }
-        fn scan(
-            &self,
-            from: &[u8],
-            to: &[u8],
-            visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-        ) -> Result<(), StorageError> {
-            let mut range = self.0.range(from.to_vec()..to.to_vec());
-            while let Some((key, ())) = range.next()
-                && visit(key, &[]).is_continue()
-            {}
-            Ok(())
-        }
-        fn scan_reverse(
-            &self,
-            _: &[u8],
-            _: &[u8],
-            _: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-        ) -> Result<(), StorageError> {
-            unreachable!("not used here")
-        }
-    }
+    use crate::storage::memory::MemoryView;
 
     #[test]
     fn every_block_is_found_once_in_its_partition_page_by_page() {
@@ -152,10 +124,10 @@ mod tests {
         for lead in [0, 1, 63, 64, 65, 127, 128, 254, 255] {
             // Some blocks are referenced once, and others often enough to make the scan seek.
             for inode in 1..=1 + u64::from(lead) {
-                references.insert(keys::backref(&block(lead), InodeId(inode), inode * 4096), ());
+                references.insert(keys::backref(&block(lead), InodeId(inode), inode * 4096).into(), Bytes::new());
             }
         }
-        let view = Keys(references);
+        let view = MemoryView::new(references);
         let all = |partition: u32, limit: usize| {
             let (mut found, mut after) = (Vec::new(), None);
             loop {

@@ -14,6 +14,8 @@ mod scan_range;
 mod shared_empty_ranges;
 mod skipping_scan;
 #[cfg(test)]
+pub(crate) mod test_support;
+#[cfg(test)]
 mod tombstone_tests;
 pub mod transaction;
 

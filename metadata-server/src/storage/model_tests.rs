@@ -2,16 +2,13 @@
 //! after a crash.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use rocksdb::Cache;
 
+use super::test_support::{Model, Pairs, change_both, expected, scanned};
 use super::*;
-
-type Model = BTreeMap<Vec<u8>, Vec<u8>>;
-type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(1u8..4, 1..4)
@@ -21,54 +18,15 @@ fn changes() -> impl Strategy<Value = Vec<(Vec<u8>, Option<Vec<u8>>)>> {
     prop::collection::vec((key(), prop::option::weighted(0.7, prop::collection::vec(any::<u8>(), 0..3))), 0..12)
 }
 
-fn read(view: &dyn ReadView, from: &[u8], to: &[u8], reverse: bool, limit: usize) -> Pairs {
-    let mut seen = Vec::new();
-    let mut visit = |key: &[u8], value: &[u8]| {
-        seen.push((key.to_vec(), value.to_vec()));
-        if seen.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    };
-    if reverse {
-        view.scan_reverse(from, to, &mut visit).unwrap();
-    } else {
-        view.scan(from, to, &mut visit).unwrap();
-    }
-    seen
-}
-
-fn expect(model: &Model, from: &[u8], to: &[u8], reverse: bool, limit: usize) -> Pairs {
-    let inside = model.iter().filter(|(key, _)| key.as_slice() >= from && key.as_slice() < to);
-    let mut pairs: Pairs = inside.map(|(key, value)| (key.clone(), value.clone())).collect();
-    if reverse {
-        pairs.reverse();
-    }
-    pairs.truncate(limit);
-    pairs
-}
-
 fn compare(view: &dyn ReadView, model: &Model, bounds: &[(Vec<u8>, Vec<u8>)]) {
     for (from, to) in bounds {
         for limit in [1, 2, usize::MAX] {
             for reverse in [false, true] {
-                let (got, want) = (read(view, from, to, reverse, limit), expect(model, from, to, reverse, limit));
+                let (got, want) = (scanned(view, from, to, reverse, limit), expected(model, from, to, reverse, limit));
                 assert_eq!(got, want, "{from:?}..{to:?} reverse {reverse} limit {limit}");
             }
         }
         assert_eq!(view.get(from).unwrap().map(|v| v.to_vec()), model.get(from).cloned());
-    }
-}
-
-fn fill(tx: &mut Transaction<'_>, model: &mut Model, changes: &[(Vec<u8>, Option<Vec<u8>>)]) {
-    for (key, change) in changes {
-        match change {
-            Some(value) => {
-                tx.put(key.clone(), value.clone());
-                model.insert(key.clone(), value.clone());
-            }
-            None => {
-                tx.delete(key.clone());
-                model.remove(key);
-            }
-        }
     }
 }
 
@@ -98,7 +56,7 @@ proptest! {
                 let mut next = old_model.clone();
                 let view = engine.view();
                 let mut tx = Transaction::new(&*view);
-                fill(&mut tx, &mut next, changes);
+                changes.iter().for_each(|(key, change)| change_both(&mut tx, &mut next, key, change.clone()));
                 compare(&tx, &next, &bounds);
                 engine.commit(tx.into_changes(), &mark(index)).unwrap();
                 prop_assert_eq!(engine.mark(), Some(mark(index)));
@@ -106,7 +64,7 @@ proptest! {
                 model = next;
             }
             for view in &old_views {
-                prop_assert_eq!(read(&**view, &[1], &[9], false, usize::MAX), old_model.clone().into_iter().collect::<Pairs>());
+                prop_assert_eq!(scanned(&**view, &[1], &[9], false, usize::MAX), Pairs::from_iter(old_model.clone()));
             }
             if *flush {
                 prop_assert_eq!(memory.flush().unwrap(), index);
@@ -116,7 +74,7 @@ proptest! {
         }
         memory.crash();
         prop_assert_eq!(memory.mark().map_or(0, |mark| mark.index), at_flush.0);
-        prop_assert_eq!(read(&*memory.view(), &[1], &[9], false, usize::MAX), at_flush.1.into_iter().collect::<Pairs>());
+        prop_assert_eq!(scanned(&*memory.view(), &[1], &[9], false, usize::MAX), Pairs::from_iter(at_flush.1));
     }
 }
 
@@ -147,7 +105,7 @@ fn a_crash_leaves_the_last_flush() {
     let crashed = RocksEngine::open(&copy, &cache).unwrap();
     assert_eq!(crashed.mark(), Some(mark(2)));
     assert_eq!(crashed.durable_index(), 2);
-    assert_eq!(read(&*crashed.view(), &[1], &[9], false, 9).len(), 2);
+    assert_eq!(scanned(&*crashed.view(), &[1], &[9], false, 9).len(), 2);
 }
 
 #[test]

@@ -373,6 +373,7 @@ mod tests {
 
     use super::*;
     use crate::storage::in_background;
+    use crate::storage::test_support::scanned;
 
     /// Waits until no compaction is pending, and returns the sizes of the table files by name.
     fn settled_tables(engine: &RocksEngine) -> BTreeMap<String, usize> {
@@ -418,13 +419,7 @@ mod tests {
     }
 
     fn keys(view: &dyn ReadView, reverse: bool, limit: usize) -> Vec<Vec<u8>> {
-        let mut keys = Vec::new();
-        let mut visit = |key: &[u8], _: &[u8]| {
-            keys.push(key.to_vec());
-            if keys.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        };
-        if reverse { view.scan_reverse(b"k", b"l", &mut visit) } else { view.scan(b"k", b"l", &mut visit) }.unwrap();
-        keys
+        scanned(view, b"k", b"l", reverse, limit).into_iter().map(|(key, _)| key).collect()
     }
 
     #[test]

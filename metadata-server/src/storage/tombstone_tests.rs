@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_proto::tunables::Tunables;
@@ -14,6 +14,7 @@ use rocksdb::{Cache, PerfContext, PerfMetric, PerfStatsLevel};
 use tempfile::TempDir;
 
 use super::engine::Changes;
+use super::test_support::{Counting, scanned};
 use super::*;
 
 fn key(number: u32) -> Bytes {
@@ -22,14 +23,8 @@ fn key(number: u32) -> Bytes {
 
 /// The first keys of a range, in the order of the scan.
 fn first(view: &dyn ReadView, range: Range<u32>, reverse: bool, limit: usize) -> Vec<u32> {
-    let mut found = Vec::new();
-    let mut visit = |key: &[u8], _: &[u8]| {
-        found.push(u32::from_be_bytes(key[1..].try_into().unwrap()));
-        if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    };
-    let (from, to) = (key(range.start), key(range.end));
-    if reverse { view.scan_reverse(&from, &to, &mut visit) } else { view.scan(&from, &to, &mut visit) }.unwrap();
-    found
+    let found = scanned(view, &key(range.start), &key(range.end), reverse, limit);
+    found.iter().map(|(key, _)| u32::from_be_bytes(key[1..].try_into().unwrap())).collect()
 }
 
 struct Database {
@@ -108,29 +103,6 @@ fn a_transaction_that_fills_a_deleted_range_steps_over_each_tombstone_once() {
         }
     });
     assert!(skipped < 3100, "{skipped} steps over 3,000 tombstones");
-}
-
-/// Counts the keys that scans get from a view.
-struct Counting<'v>(&'v dyn ReadView, Cell<usize>);
-
-impl ReadView for Counting<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.0.scan(from, to, &mut |key, value| {
-            self.1.set(self.1.get() + 1);
-            visit(key, value)
-        })
-    }
-
-    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.0.scan_reverse(from, to, &mut |key, value| {
-            self.1.set(self.1.get() + 1);
-            visit(key, value)
-        })
-    }
 }
 
 #[test]

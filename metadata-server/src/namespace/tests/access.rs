@@ -6,14 +6,14 @@ use cairn_proto::ids::{InodeId, TokenId};
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::joining::TokenTerms;
-use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, RenameMode};
+use cairn_proto::protocol::metadata::{NewNode, RenameMode};
 use cairn_proto::protocol::revocation::Revocation;
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, chmod, link, rename, unlink};
+use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
-use crate::namespace::tokens;
-use crate::namespace::{access, ancestry};
+use crate::namespace::{access, ancestry, tokens};
 
 fn lies(machine: &Machine, inode: InodeId, folder: InodeId) -> bool {
     ancestry::lies_within(&machine.base, inode, folder, &|_| false).unwrap()
@@ -21,11 +21,10 @@ fn lies(machine: &Machine, inode: InodeId, folder: InodeId) -> bool {
 
 #[test]
 fn where_an_inode_lies_follows_links_and_moves() {
-    let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
+    let mut machine = Machine::at_level(Feature::AccessControl.level());
     let session = machine.open_session();
     let mut make = |parent, name, node| machine.create(session, parent, name, node, None).inode;
-    let [one, two] = ["one", "two"].map(|name| make(InodeId::ROOT, name, NewNode::Directory));
+    let [one, two] = ["one", "two"].map(|name| make(ROOT, name, NewNode::Directory));
     let deep = make(one, "deep", NewNode::Directory);
     let file = make(deep, "file", NewNode::File);
     assert!(lies(&machine, file, one) && lies(&machine, deep, one) && lies(&machine, file, deep));
@@ -33,30 +32,27 @@ fn where_an_inode_lies_follows_links_and_moves() {
     assert_eq!(ancestry::path_of(&machine.base, file).unwrap().unwrap(), b"/one/deep/file");
     let moves = ancestry::moves(&machine.base).unwrap();
 
-    machine.mutate(session, Mutation::Link { inode: file, parent: two, name: named("link") }).unwrap();
+    machine.mutate(session, link(file, two, "link")).unwrap();
     assert!(lies(&machine, file, one) && lies(&machine, file, two), "by either name");
-    machine.mutate(session, Mutation::Unlink { parent: deep, name: named("file") }).unwrap();
+    machine.mutate(session, unlink(deep, "file")).unwrap();
     assert!(!lies(&machine, file, one) && lies(&machine, file, two));
     assert!(ancestry::moves(&machine.base).unwrap() > moves, "who remembers it looks again");
 
-    let (new_parent, mode) = (two, RenameMode::Replace);
-    let (name, new_name) = (named("deep"), named("moved"));
-    machine.mutate(session, Mutation::Rename { parent: one, name, new_parent, new_name, mode }).unwrap();
+    machine.mutate(session, rename((one, "deep"), (two, "moved"), RenameMode::Replace)).unwrap();
     assert!(lies(&machine, deep, two) && !lies(&machine, deep, one));
     assert_eq!(ancestry::path_of(&machine.base, deep).unwrap().unwrap(), b"/two/moved");
 }
 
 #[test]
 fn names_from_before_the_level_are_recorded_in_steps() {
-    let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
+    let mut machine = Machine::at_level(Feature::BlockGc.level());
     let session = machine.open_session();
-    let folder = machine.create(session, InodeId::ROOT, "folder", NewNode::Directory, None).inode;
+    let folder = machine.create(session, ROOT, "folder", NewNode::Directory, None).inode;
     let files: Vec<_> = (0..7)
         .map(|number| machine.create(session, folder, &format!("f{number}"), NewNode::File, None).inode)
         .collect();
     assert!(!lies(&machine, files[3], folder));
-    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
+    machine.raise_to(Feature::AccessControl.level());
     let mut steps = 0;
     while !ancestry::names_are_indexed(&machine.base).unwrap() {
         machine.act(Action::IndexNames { limit: 3 });
@@ -68,13 +64,11 @@ fn names_from_before_the_level_are_recorded_in_steps() {
 
 #[test]
 fn a_mount_may_what_those_may_for_whom_it_speaks() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
+    let (mut machine, session) = Machine::with_session();
     // Of user 10 and group 20.
-    let file = machine.create(session, InodeId::ROOT, "file", NewNode::File, None).inode;
+    let file = machine.create(session, ROOT, "file", NewNode::File, None).inode;
     let mut allow = |mode| {
-        let changes = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-        machine.mutate(session, Mutation::SetAttributes { inode: file, changes }).unwrap();
+        machine.mutate(session, chmod(file, mode)).unwrap();
         let facts = access::facts(&machine.base, session, file).unwrap().unwrap();
         let may = |users, need| facts.allow(&Grant { users, ..Grant::ALL }, need);
         [(0, u32::MAX), (10, 10), (20, 20), (30, 40)]
@@ -93,7 +87,7 @@ fn what_was_said_of_certificates_is_kept_and_grows() {
     let revoke = |valid_from_s| Action::Revoke(Revocation { role: Role::Mount, name: "laptop".into(), valid_from_s });
     assert_eq!(machine.act(revoke(5)), Outcome::Done);
     assert!(access::revocations(&machine.base).unwrap().is_empty(), "below the level nothing is stored");
-    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
+    machine.raise_to(Feature::AccessControl.level());
     [9, 7].into_iter().for_each(|valid_from_s| drop(machine.act(revoke(valid_from_s))));
     let (revocation, at) = access::revocations(&machine.base).unwrap().remove(0);
     assert_eq!((revocation.valid_from_s, at.seconds), (9, machine.clock));
@@ -126,7 +120,7 @@ fn a_token_is_used_as_often_and_as_long_as_it_says() {
     let given = terms(&machine, 2, 1_000);
     machine.act(Action::PutToken { token: twice, terms: given.clone() });
     assert_eq!(tokens::terms(&machine.base, twice).unwrap(), None, "below the level nothing is stored");
-    machine.act(Action::RaiseFeatureLevel { level: Feature::Tokens.level() });
+    machine.raise_to(Feature::Tokens.level());
     machine.act(Action::PutToken { token: twice, terms: given.clone() });
     assert_eq!(tokens::terms(&machine.base, twice).unwrap(), given);
 

@@ -6,10 +6,10 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NewNode;
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, named};
+use super::machine::Machine;
 use crate::namespace::ancestry::{self, MAX_DEPTH, Search};
 use crate::namespace::batch_paths::BatchPaths;
-use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::records::Inode;
 use crate::namespace::state::State;
@@ -19,8 +19,8 @@ use crate::storage::Transaction;
 #[test]
 fn a_search_ends_at_the_root_or_at_the_depth_limit() {
     let machine = Machine::new();
-    let root = read::named_inode(&machine.base, InodeId::ROOT).unwrap();
-    let at_depth = |depth: usize| InodeId(InodeId::ROOT.0 + depth as u64);
+    let root = read::named_inode(&machine.base, ROOT).unwrap();
+    let at_depth = |depth: usize| InodeId(ROOT.0 + depth as u64);
     let mut tx = Transaction::new(&machine.base);
     let mut state = State::new(&mut tx, Timestamp::default(), 0).unwrap();
     for depth in 1..=MAX_DEPTH {
@@ -29,8 +29,8 @@ fn a_search_ends_at_the_root_or_at_the_depth_limit() {
     let search = |from, wanted| ancestry::search(&tx, from, |at| Ok((at == wanted).then_some(at))).unwrap();
     assert_eq!(search(at_depth(2), at_depth(2)), Search::Found(at_depth(2)));
     assert_eq!(search(at_depth(2), at_depth(3)), Search::NotFound);
-    assert_eq!(search(at_depth(MAX_DEPTH - 1), InodeId::ROOT), Search::Found(InodeId::ROOT));
-    assert_eq!(search(at_depth(MAX_DEPTH), InodeId::ROOT), Search::TooDeep);
+    assert_eq!(search(at_depth(MAX_DEPTH - 1), ROOT), Search::Found(ROOT));
+    assert_eq!(search(at_depth(MAX_DEPTH), ROOT), Search::TooDeep);
 
     let is_below = |tx: &Transaction<'_>, from, top| {
         ancestry::is_in_subtree(tx, at_depth(from), &mut BTreeMap::from([(at_depth(top), true)])).unwrap()
@@ -44,12 +44,11 @@ fn a_search_ends_at_the_root_or_at_the_depth_limit() {
 
 #[test]
 fn each_kind_of_path_is_shortened_at_its_own_limit() {
-    let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
+    let mut machine = Machine::at_level(Feature::AccessControl.level());
     let session = machine.open_session();
     // With its slash, this name takes 16 bytes, so 256 of them fill the 4,096 bytes of a path in a batch.
     let name = "fifteen-letters";
-    let mut chain = vec![InodeId::ROOT];
+    let mut chain = vec![ROOT];
     for depth in 0..258 {
         chain.push(machine.create(session, chain[depth], name, NewNode::Directory, None).inode);
     }

@@ -3,23 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::block::BlockId;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{BackupId, InodeId, PoolId, SessionId, TableEpoch};
-use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode};
+use cairn_proto::extent::Extent;
+use cairn_proto::ids::{BackupId, InodeId, SessionId};
+use cairn_proto::protocol::metadata::NewNode;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::machine::{Base, Machine, named};
+use super::builders::{ROOT, block, truncate, unlink, whole_block};
+use super::machine::{Base, Machine};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, CLUSTER_WIDE, KeyFields, NO_INODE, Table};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::{backups, condemned, invariants, restored};
-use crate::storage::Transaction;
 
-const ROOT: InodeId = InodeId::ROOT;
 const UNTIL: Timestamp = Timestamp { seconds: 1 << 40, nanos: 0 };
 /// Blocks that files have in common.
 const BLOCKS: u8 = 12;
@@ -51,9 +50,8 @@ fn named_by_files(base: &Base) -> BTreeSet<BlockId> {
 
 impl Files {
     fn new(seed: u64) -> Self {
-        let mut machine = Machine::new();
+        let mut machine = Machine::at_level(Feature::Backups.level());
         machine.max_removals = 2;
-        machine.act(Action::RaiseFeatureLevel { level: Feature::Backups.level() });
         machine.act(Action::IndexNames { limit: 9 });
         let session = machine.open_session();
         Self { machine, session, inodes: BTreeMap::new(), rng: StdRng::seed_from_u64(seed) }
@@ -71,26 +69,13 @@ impl Files {
         let mutation = match self.rng.random_range(0..10) {
             0 => {
                 self.inodes.remove(&number);
-                Mutation::Unlink { parent: ROOT, name: named(&name) }
+                unlink(ROOT, &name)
             }
-            1 => {
-                let size = Some(self.rng.random_range(0..50));
-                Mutation::SetAttributes { inode, changes: AttributeChanges { size, ..AttributeChanges::default() } }
-            }
+            1 => truncate(inode, self.rng.random_range(0..50)),
             _ => {
-                let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash([self.rng.random_range(0..BLOCKS); 32]) };
+                let block = block(self.rng.random_range(0..BLOCKS));
                 let (offset, length) = (self.rng.random_range(0..50), self.rng.random_range(1..9));
-                let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 9 });
-                let extent = Extent { offset, length, content };
-                Mutation::CommitStored {
-                    inode,
-                    extents: vec![NewExtent { extent, missed: vec![], table: TableEpoch(0) }],
-                    generations: vec![condemned::watermark(&self.machine.base).unwrap().generation],
-                    append: false,
-                    minimum_size: 0,
-                    mtime: None,
-                    clear_suid_sgid: false,
-                }
+                self.machine.stored_commit(inode, vec![Extent { length, ..whole_block(offset, block, 9) }], None)
             }
         };
         self.machine.mutate(self.session, mutation).unwrap();
@@ -99,8 +84,7 @@ impl Files {
     /// What the leader does in the background.
     fn tidy(&mut self) {
         self.machine.act(Action::CollectGarbage { limit: 3 });
-        let blocks = condemned::unreferenced(&self.machine.base, None, 5).unwrap();
-        self.machine.act(Action::CondemnBlocks { blocks });
+        self.machine.condemn(5);
         let (blocks, _) = backups::released(&self.machine.base, None, 100).unwrap();
         self.machine.act(Action::ReleaseBlocks { blocks });
     }
@@ -149,7 +133,7 @@ fn what_a_backup_names_stays_until_it_is_forgotten() {
         (0..60).for_each(|_| files.tidy());
         assert_eq!(backups::kept_blocks(&files.machine.base).unwrap(), 0, "seed {seed}");
         let named = named_by_files(&files.machine.base);
-        for block in (0..BLOCKS).map(|first| BlockId { pool: PoolId::DEFAULT, hash: BlockHash([first; 32]) }) {
+        for block in (0..BLOCKS).map(block) {
             let is_referenced = condemned::is_referenced(&files.machine.base, &block).unwrap();
             assert_eq!(is_referenced, named.contains(&block), "seed {seed}: {block}");
         }
@@ -169,13 +153,8 @@ fn all_pages_together_are_the_state_and_it_can_begin_anew() {
         from = behind;
     }
     assert!(copy == files.machine.base);
-    let changes = {
-        let mut tx = Transaction::new(&copy);
-        let node = restored::start_new_group(&mut tx, UNTIL, 1).unwrap();
-        assert!(node.0 > 10_000, "the first members have small numbers");
-        tx.into_changes()
-    };
-    copy.take_in(changes);
+    let node = copy.transact(|tx| restored::start_new_group(tx, UNTIL, 1).unwrap());
+    assert!(node.0 > 10_000, "the first members have small numbers");
     assert_eq!(invariants::check(&copy).unwrap(), Vec::<String>::new());
     assert_eq!(named_by_files(&copy), named_by_files(&files.machine.base));
     assert!(backups::all(&copy).unwrap().iter().all(|status| status.backup == backup && status.is_complete));
@@ -185,8 +164,7 @@ fn all_pages_together_are_the_state_and_it_can_begin_anew() {
 
 #[test]
 fn below_the_feature_level_there_are_none() {
-    let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: Feature::BlockGc.level() });
+    let mut machine = Machine::at_level(Feature::BlockGc.level());
     assert_eq!(machine.act(Action::BeginBackup { until: UNTIL }), Outcome::Done);
     assert!(backups::all(&machine.base).unwrap().is_empty());
 }

@@ -1,26 +1,16 @@
 //! Blocks that no file refers to: condemned, put again, forgotten; and the replicas that count then.
 
-use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{
-    DiskId, DiskUuid, Generation, Incarnation, InodeId, PartitionId, PoolId, SessionId, TableEpoch,
-};
-use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::block::BlockId;
+use cairn_proto::ids::{DiskId, Generation, InodeId, PartitionId, SessionId, TableEpoch};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
 use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, block, new_extent, registration, row, unlink, whole_block};
+use super::machine::Machine;
 use crate::block_gc::Watermark;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned};
-
-const ROOT: InodeId = InodeId::ROOT;
-
-fn block(first: u8) -> BlockId {
-    BlockId { pool: PoolId::DEFAULT, hash: BlockHash([first; 32]) }
-}
 
 struct Files {
     machine: Machine,
@@ -29,9 +19,8 @@ struct Files {
 
 impl Files {
     fn at_level(level: u32) -> Self {
-        let mut machine = Machine::new();
-        let session = machine.open_session();
-        machine.act(Action::RaiseFeatureLevel { level });
+        let (mut machine, session) = Machine::with_session();
+        machine.raise_to(level);
         Self { machine, session }
     }
 
@@ -41,10 +30,7 @@ impl Files {
 
     /// Puts a block over the first bytes of a file; None: by a mount that knows no generations.
     fn commit(&mut self, inode: InodeId, block: BlockId, put: Option<u64>, missed: &[u32]) -> Result<(), FsError> {
-        let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 5 });
-        let extent = Extent { offset: 0, length: 5, content };
-        let missed = missed.iter().map(|disk| DiskId(*disk)).collect();
-        let extents = vec![NewExtent { extent, missed, table: TableEpoch(1) }];
+        let extents = vec![new_extent(whole_block(0, block, 5), 1, missed)];
         let (append, minimum_size, mtime, clear_suid_sgid) = (false, 0, None, true);
         let commit = match put {
             None => Mutation::Commit { inode, extents, append, minimum_size, mtime, clear_suid_sgid },
@@ -57,7 +43,7 @@ impl Files {
     }
 
     fn unlink(&mut self, name: &str) {
-        self.machine.mutate(self.session, Mutation::Unlink { parent: ROOT, name: named(name) }).unwrap();
+        self.machine.mutate(self.session, unlink(ROOT, name)).unwrap();
     }
 
     fn unreferenced(&self) -> Vec<BlockId> {
@@ -66,8 +52,7 @@ impl Files {
 
     /// Condemns what has lost a reference: the generation, and how many.
     fn condemn(&mut self) -> (Option<u64>, u32) {
-        let blocks = self.unreferenced();
-        match self.machine.act(Action::CondemnBlocks { blocks }) {
+        match self.machine.condemn(100) {
             Outcome::Condemned { generation, blocks } => (generation.map(|generation| generation.0), blocks),
             other => panic!("{other:?}"),
         }
@@ -85,16 +70,8 @@ impl Files {
 
     /// Four disks; the first three own every partition.
     fn add_disks(&mut self) {
-        let disks = (1..=4).map(|uuid| RegisteredDisk { uuid: DiskUuid(uuid), capacity_bytes: 1 << 30 }).collect();
-        self.machine.act(Action::RegisterChunkServer(Registration {
-            incarnation: Incarnation(1),
-            name: "chunk1".into(),
-            address: ([127, 0, 0, 1], 7001).into(),
-            failure_domain: "rack".into(),
-            disks,
-        }));
-        let row = PartitionRow { current: vec![DiskId(1), DiskId(2), DiskId(3)], next: vec![] };
-        let rows = (0..1024).map(|partition| (PartitionId(partition), row.clone())).collect();
+        self.machine.act(Action::RegisterChunkServer(registration(1, 7001, &[1, 2, 3, 4])));
+        let rows = (0..1024).map(|partition| (PartitionId(partition), row(&[1, 2, 3], &[]))).collect();
         self.machine.act(Action::InstallRows { base: TableEpoch(0), rows });
     }
 
@@ -128,18 +105,12 @@ fn only_the_last_reference_condemns_a_block() {
     assert_eq!(files.watermark(), (1, 1), "no generation for nothing");
     files.commit(b, block(2), Some(1), &[]).unwrap();
     assert_eq!(files.condemn(), (Some(2), 1), "overwritten");
-    let batch =
-        |files: &Files, generation| condemned::blocks_of_batch(&files.machine.base, Generation(generation)).unwrap();
-    assert_eq!(batch(&files, 2), [block(1)]);
+    assert_eq!(condemned::blocks_of_batch(&files.machine.base, Generation(2)).unwrap(), [block(1)]);
     files.unlink("b");
     assert_eq!(files.condemn(), (Some(3), 1));
-    let open = |files: &Files, from, limit| {
-        condemned::open_batches(&files.machine.base, Generation(from), limit).unwrap().iter().map(|g| g.0).collect()
-    };
-    let all: Vec<u64> = open(&files, 0, 10);
-    assert_eq!(all, [2, 3]);
-    let (first, later): (Vec<u64>, Vec<u64>) = (open(&files, 0, 1), open(&files, 3, 10));
-    assert_eq!((first, later), (vec![2], vec![3]));
+    let open = |from, limit| condemned::open_batches(&files.machine.base, Generation(from), limit).unwrap();
+    assert_eq!(open(0, 10), [Generation(2), Generation(3)]);
+    assert_eq!((open(0, 1), open(3, 10)), (vec![Generation(2)], vec![Generation(3)]));
     files.machine.check();
 }
 
@@ -199,8 +170,7 @@ fn repair_wants_replicas_that_no_delete_reaches() {
     assert_eq!(files.queue(), [], "nobody needs it");
     assert_eq!(cluster::under_replicated_blocks(&files.machine.base).unwrap(), 0);
     files.commit(a, block(1), Some(2), &[2]).unwrap();
-    let wanted = |files: &Files| condemned::wanted(&files.machine.base, &block(1), DiskId(2)).unwrap();
-    assert_eq!(wanted(&files), Some(Generation(2)));
+    assert_eq!(condemned::wanted(&files.machine.base, &block(1), DiskId(2)).unwrap(), Some(Generation(2)));
     let repaired = |files: &mut Files, generation| {
         let repaired = vec![(block(1), DiskId(2), Generation(generation))];
         assert_eq!(files.machine.act(Action::RecordRepaired { repaired }), Outcome::Done);

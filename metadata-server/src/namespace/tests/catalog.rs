@@ -5,11 +5,10 @@ use cairn_proto::ids::{InodeId, TokenId};
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::catalog::{AccessKey, Credentials, GatewayReply, KeyUser, MAX_ACCESS_KEYS, MAX_BUCKETS};
 use cairn_proto::protocol::joining::TokenTerms;
-use cairn_proto::protocol::metadata::Mutation;
 use cairn_proto::protocol::{FsError, Role};
 
-use super::machine::named;
-use super::tree::{Files, ROOT, rename};
+use super::builders::{ROOT, move_to, remove_directory};
+use super::tree::Files;
 use crate::namespace::command::{Action, CatalogChange, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, catalog, invariants, keys};
@@ -84,8 +83,8 @@ fn a_bucket_follows_its_directory_and_ends_with_it() {
         files.add_bucket(name, directory, ROOT).unwrap();
     }
     files.create_key("a", USER, removed).unwrap();
-    files.mutate(Mutation::RemoveDirectory { parent: ROOT, name: named("removed") });
-    files.mutate(rename(ROOT, "moved", above));
+    files.mutate(remove_directory(ROOT, "removed"));
+    files.mutate(move_to(ROOT, "moved", above));
     let listed = catalog::buckets_after(&files.machine.base, "", usize::MAX).unwrap();
     let listed: Vec<_> = listed.into_iter().map(|(bucket, path)| (bucket.name, path)).collect();
     assert_eq!(listed, [("moved".to_owned(), Some(b"/above/moved".to_vec()))]);
@@ -131,7 +130,7 @@ fn only_the_parts_that_have_changed_are_sent_again() {
     assert_eq!(changed(&files), (true, false));
     files.add_bucket("a", directory, ROOT).unwrap();
     assert_eq!(changed(&files), (false, true));
-    files.mutate(Mutation::RemoveDirectory { parent: ROOT, name: named("a") });
+    files.mutate(remove_directory(ROOT, "a"));
     assert_eq!(changed(&files), (false, true));
     files.machine.act(Action::Grant { certificate: "a".into(), grant: None });
     assert_eq!(changed(&files), (true, true));
@@ -150,7 +149,7 @@ fn the_numbers_of_keys_and_buckets_are_limited_and_listings_have_pages() {
     assert_eq!(files.create_key("more", USER, ROOT), Err(FsError::NoSpace));
     assert_eq!(files.add_bucket("more", ROOT, ROOT), Err(FsError::NoSpace));
     files.change_catalog(CatalogChange::RemoveKey { name: "k1".into() }).unwrap();
-    files.mutate(Mutation::RemoveDirectory { parent: ROOT, name: named("b1") });
+    files.mutate(remove_directory(ROOT, "b1"));
     assert_eq!((files.create_key("more", USER, ROOT), files.add_bucket("more", ROOT, ROOT)), (Ok(()), Ok(())));
     files.machine.check();
 

@@ -1,20 +1,16 @@
 //! Revoked leases, expired sessions and the conflicts of buffered changes.
 
-use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId, TableEpoch};
+use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_proto::protocol::metadata::{
-    AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, Stamp,
-};
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, MutationResult, NewNode, OpenMode};
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, batch, inline_extent, new_extent, rename_in, stamp, unlink, with_fences};
+use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{claims, read, restored};
-use crate::storage::Transaction;
 
 const WEEK: i64 = 7 * 24 * 3600;
 
@@ -28,11 +24,10 @@ struct Scene {
 
 impl Scene {
     fn at_level(level: u32) -> Self {
-        let mut machine = Machine::new();
-        machine.act(Action::RaiseFeatureLevel { level });
+        let mut machine = Machine::at_level(level);
         let (holder, other) = (machine.open_session(), machine.open_session());
-        let file = machine.create(holder, InodeId::ROOT, "file", NewNode::File, Some(OpenMode::Write)).inode;
-        for inode in [file, InodeId::ROOT] {
+        let file = machine.create(holder, ROOT, "file", NewNode::File, Some(OpenMode::Write)).inode;
+        for inode in [file, ROOT] {
             machine.mutate(holder, Mutation::AcquireExclusive { inode }).unwrap();
         }
         Self { machine, holder, other, file }
@@ -40,14 +35,13 @@ impl Scene {
 
     fn revoked() -> Self {
         let mut scene = Self::at_level(Feature::Claims.level());
-        scene.machine.act(Action::RevokeLeases { session: scene.holder, inodes: vec![InodeId::ROOT, scene.file] });
+        scene.machine.act(Action::RevokeLeases { session: scene.holder, inodes: vec![ROOT, scene.file] });
         scene.machine.check();
         scene
     }
 
     fn write(&mut self, session: SessionId) -> Result<(), FsError> {
-        let extent = Extent { offset: 0, length: 1, content: ExtentContent::Inline(Bytes::from_static(b"x")) };
-        let extents = vec![NewExtent { extent, table: TableEpoch(0), missed: Vec::new() }];
+        let extents = vec![new_extent(inline_extent(0, b"x"), 0, &[])];
         let (inode, mtime) = (self.file, None);
         let commit = Mutation::Commit { inode, extents, append: false, minimum_size: 1, mtime, clear_suid_sgid: false };
         self.machine.mutate(session, commit).map(drop)
@@ -74,11 +68,7 @@ impl Scene {
 
     /// Sends a batch of the holder, and returns the refused operations.
     fn replay(&mut self, mutations: Vec<Mutation>) -> Vec<(u32, FsError)> {
-        let logged = |mutation| LoggedOperation { time: Timestamp::default(), inode: None, user: None, mutation };
-        match self
-            .machine
-            .mutate(self.holder, Mutation::Batch { operations: mutations.into_iter().map(logged).collect() })
-        {
+        match self.machine.mutate(self.holder, batch(Timestamp::default(), mutations)) {
             Ok(MutationResult::Batch { refused, .. }) => refused,
             other => panic!("{other:?}"),
         }
@@ -92,11 +82,6 @@ impl Scene {
     }
 }
 
-fn rename(from: &str, to: &str) -> Mutation {
-    let (parent, mode) = (InodeId::ROOT, RenameMode::Replace);
-    Mutation::Rename { parent, name: named(from), new_parent: parent, new_name: named(to), mode }
-}
-
 #[test]
 fn a_claim_admits_the_holders_changes_until_another_session_changes_the_data() {
     let mut scene = Scene::revoked();
@@ -107,8 +92,8 @@ fn a_claim_admits_the_holders_changes_until_another_session_changes_the_data() {
     assert_eq!(scene.write(scene.holder), Err(FsError::Conflict), "the refusal needs no recall");
     scene.machine.mutate(scene.other, Mutation::GiveUpExclusive { inodes: vec![scene.file] }).unwrap();
     scene.machine.mutate(scene.holder, Mutation::Release { opens: vec![(scene.file, OpenMode::Write)] }).unwrap();
-    assert_eq!(claims::of_session(&scene.machine.base, scene.holder).unwrap(), [InodeId::ROOT]);
-    scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![InodeId::ROOT] }).unwrap();
+    assert_eq!(claims::of_session(&scene.machine.base, scene.holder).unwrap(), [ROOT]);
+    scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![ROOT] }).unwrap();
     assert!(!claims::has_any(&scene.machine.base, scene.holder).unwrap());
     assert_eq!(scene.write(scene.holder), Ok(()));
     scene.machine.check();
@@ -134,18 +119,17 @@ fn a_claim_lets_its_session_report_locks_and_blocks_others_only_until_its_end() 
 
 #[test]
 fn only_a_removal_by_another_session_breaks_the_claim() {
-    let unlink = || Mutation::Unlink { parent: InodeId::ROOT, name: named("file") };
-    for removal in [unlink(), rename("theirs", "file")] {
+    for removal in [unlink(ROOT, "file"), rename_in(ROOT, "theirs", "file")] {
         let mut scene = Scene::revoked();
-        scene.machine.create(scene.other, InodeId::ROOT, "theirs", NewNode::File, None);
+        scene.machine.create(scene.other, ROOT, "theirs", NewNode::File, None);
         scene.machine.mutate(scene.other, removal).unwrap();
         assert_eq!(scene.write(scene.holder), Err(FsError::Conflict));
     }
     let mut scene = Scene::revoked();
-    scene.machine.mutate(scene.other, rename("file", "moved")).unwrap();
+    scene.machine.mutate(scene.other, rename_in(ROOT, "file", "moved")).unwrap();
     assert_eq!(scene.write(scene.holder), Ok(()), "the data stays reachable");
     let mut scene = Scene::revoked();
-    scene.machine.mutate(scene.holder, unlink()).unwrap();
+    scene.machine.mutate(scene.holder, unlink(ROOT, "file")).unwrap();
     assert_eq!(scene.write(scene.holder), Ok(()), "the holder uses a temporary file");
     scene.machine.check();
 }
@@ -162,15 +146,16 @@ fn a_buffered_mode_does_not_replace_the_mode_of_another_session() {
 #[test]
 fn logged_operations_stop_at_the_first_conflict_and_tolerate_other_entries() {
     let mut scene = Scene::revoked();
-    scene.machine.create(scene.other, InodeId::ROOT, "theirs", NewNode::File, None);
-    assert_eq!(scene.replay(vec![rename("file", "a"), rename("a", "b")]), []);
-    let refused = scene.replay(vec![rename("b", "c"), rename("c", "theirs"), rename("c", "d")]);
+    scene.machine.create(scene.other, ROOT, "theirs", NewNode::File, None);
+    assert_eq!(scene.replay(vec![rename_in(ROOT, "file", "a"), rename_in(ROOT, "a", "b")]), []);
+    let refused =
+        scene.replay(vec![rename_in(ROOT, "b", "c"), rename_in(ROOT, "c", "theirs"), rename_in(ROOT, "c", "d")]);
     assert_eq!(refused, [(1, FsError::Conflict), (2, FsError::Conflict)]);
-    assert_eq!(scene.replay(vec![rename("c", "d")]), [(0, FsError::Conflict)]);
+    assert_eq!(scene.replay(vec![rename_in(ROOT, "c", "d")]), [(0, FsError::Conflict)]);
     assert_eq!(scene.write(scene.holder), Ok(()), "data is judged by its own claim");
     scene.machine.check();
-    scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![InodeId::ROOT, scene.file] }).unwrap();
-    assert_eq!(scene.replay(vec![rename("c", "d")]), []);
+    scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![ROOT, scene.file] }).unwrap();
+    assert_eq!(scene.replay(vec![rename_in(ROOT, "c", "d")]), []);
     scene.machine.check();
 }
 
@@ -181,13 +166,14 @@ fn a_name_conflicts_if_another_session_has_used_it_and_removed_it_again() {
     for (names, conflicts) in [(vec!["branch".to_owned()], true), (all(1023), false), (all(1024), true)] {
         let mut scene = Scene::revoked();
         for name in names {
-            scene.machine.create(scene.other, InodeId::ROOT, &name, NewNode::File, None);
-            scene.machine.mutate(scene.other, Mutation::Unlink { parent: InodeId::ROOT, name: named(&name) }).unwrap();
+            scene.machine.create(scene.other, ROOT, &name, NewNode::File, None);
+            scene.machine.mutate(scene.other, unlink(ROOT, &name)).unwrap();
         }
-        assert_eq!(scene.replay(vec![rename("file", "branch")]).len(), usize::from(conflicts));
+        assert_eq!(scene.replay(vec![rename_in(ROOT, "file", "branch")]).len(), usize::from(conflicts));
     }
     let mut scene = Scene::revoked();
-    assert_eq!(scene.replay(vec![rename("file", "a"), rename("a", "file")]), [], "its own removals do not count");
+    let refused = scene.replay(vec![rename_in(ROOT, "file", "a"), rename_in(ROOT, "a", "file")]);
+    assert_eq!(refused, [], "its own removals do not count");
 }
 
 #[test]
@@ -201,19 +187,13 @@ fn an_expired_session_resumes_in_the_next_epoch_with_its_slots_and_claims() {
     assert_eq!([scene.resume(2), scene.resume(1), scene.resume(1), scene.resume(2)], [None, Some(2), Some(2), Some(3)]);
     assert_eq!(scene.resume(1), None);
     assert_eq!(claims::sequences(&scene.machine.base, scene.holder).unwrap(), [4, 0, 0, 0]);
-    let stamp = Stamp { session: scene.holder, epoch: SessionEpoch(1), slot: SlotId(0), sequence: 5 };
-    assert_eq!(scene.machine.change(stamp, rename("file", "late")), Outcome::Fenced);
-    let lock = LockRequest {
-        inode: scene.file,
-        owner: LockOwner { kind: LockKind::Flock, id: 1 },
-        range: LockRange::WHOLE,
-        write: true,
-        pid: 1,
-    };
+    assert_eq!(scene.machine.change(stamp(scene.holder, 0, 5), rename_in(ROOT, "file", "late")), Outcome::Fenced);
+    let owner = LockOwner { kind: LockKind::Flock, id: 1 };
+    let lock = LockRequest { inode: scene.file, owner, range: LockRange::WHOLE, write: true, pid: 1 };
     let restore = Mutation::SetLock { lock, ticket: 0, behind: false };
     assert!(claims::refuses(&scene.machine.base, scene.holder, &restore).unwrap(), "another session had the lease");
     let page = |after, limit| claims::holdings(&scene.machine.base, scene.holder, after, limit).unwrap();
-    assert_eq!([page(None, 1), page(Some(InodeId::ROOT), 1)].concat(), page(None, 3));
+    assert_eq!([page(None, 1), page(Some(ROOT), 1)].concat(), page(None, 3));
     assert!(page(None, 3).iter().all(|holding| holding.is_exclusive && !holding.is_broken && holding.writers == 0));
     assert_eq!((page(None, 3).len(), page(Some(scene.file), 3).len()), (2, 0));
     scene.machine.check();
@@ -249,10 +229,7 @@ fn an_eviction_and_a_restore_leave_nothing_to_resume() {
         let mut scene = Scene::revoked();
         scene.machine.act(Action::ExpireSession { session: scene.holder });
         if is_restore {
-            let mut tx = Transaction::new(&scene.machine.base);
-            restored::start_new_group(&mut tx, Timestamp::default(), 1).unwrap();
-            let changes = tx.into_changes();
-            scene.machine.base.take_in(changes);
+            scene.machine.base.transact(|tx| restored::start_new_group(tx, Timestamp::default(), 1).unwrap());
         } else {
             scene.machine.act(Action::EndSession { session: scene.holder });
         }
@@ -269,25 +246,18 @@ fn level_6_has_no_claims() {
     scene.machine.act(Action::RevokeLeases { session: scene.holder, inodes: vec![scene.file] });
     assert!(scene.resume(1).is_none() && scene.machine.base == before);
     scene.machine.act(Action::ExpireSession { session: scene.holder });
-    scene.machine.act(Action::RaiseFeatureLevel { level: Feature::Claims.level() });
+    scene.machine.raise_to(Feature::Claims.level());
     assert_eq!(scene.resume(1), None);
     scene.machine.check();
 }
 
 #[test]
 fn a_logged_last_close_needs_no_recall_of_the_session_that_has_unlinked_the_file() {
-    let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: Feature::Claims.level() });
+    let mut machine = Machine::at_level(Feature::Claims.level());
     let (reader, remover) = (machine.open_session(), machine.open_session());
-    let file = machine.create(remover, InodeId::ROOT, "file", NewNode::File, None).inode;
+    let file = machine.create(remover, ROOT, "file", NewNode::File, None).inode;
     machine.mutate(remover, Mutation::Hold { inodes: vec![file] }).unwrap();
-    machine.act(Action::Mutate {
-        stamp: Stamp { session: remover, epoch: SessionEpoch(1), slot: SlotId(1), sequence: 1 },
-        mutation: Mutation::Unlink { parent: InodeId::ROOT, name: named("file") },
-        pinned: vec![InodeId::ROOT, file],
-        keep_open: Some(vec![reader]),
-        taken_for: Vec::new(),
-    });
+    machine.act(with_fences(stamp(remover, 1, 1), unlink(ROOT, "file"), &[ROOT, file], Some(&[reader])));
     assert_eq!(read::exclusive_holder(&machine.base, file).unwrap(), Some(remover));
     let mut scene = Scene { machine, holder: reader, other: remover, file };
     assert_eq!(scene.replay(vec![Mutation::Release { opens: vec![(file, OpenMode::Read)] }]), []);

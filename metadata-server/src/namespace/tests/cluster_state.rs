@@ -1,34 +1,21 @@
 //! Chunk servers, the partition table, the repair queue, and the cluster's own numbers.
 
-use std::net::SocketAddr;
-
-use cairn_proto::block::{BlockHash, BlockId};
+use cairn_proto::block::BlockId;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{
-    ChunkNodeId, ClusterId, DiskId, DiskUuid, Incarnation, InodeId, MetadataNodeId, PartitionId, PoolId, RequestId,
-    TableEpoch,
+    ChunkNodeId, ClusterId, DiskId, DiskUuid, MetadataNodeId, PartitionId, PoolId, RequestId, TableEpoch,
 };
 use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
-use cairn_proto::protocol::metadata::{Mutation, NewNode, Query, QueryResult};
+use cairn_proto::protocol::chunk_control::Registration;
+use cairn_proto::protocol::metadata::{NewNode, Query, QueryResult};
 
+use super::builders::{ROOT, block, commit, new_extent, registration, row, whole_block};
 use super::machine::Machine;
 use crate::namespace::command::{Action, Command, Outcome};
 use crate::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use crate::namespace::{apply, cluster, feature_level};
 use crate::storage::{StorageError, Transaction};
-
-fn registration(incarnation: u128, port: u16, disks: &[u128]) -> Registration {
-    Registration {
-        incarnation: Incarnation(incarnation),
-        name: format!("chunk{incarnation}"),
-        address: SocketAddr::from(([127, 0, 0, 1], port)),
-        failure_domain: "rack".into(),
-        disks: disks.iter().map(|uuid| RegisteredDisk { uuid: DiskUuid(*uuid), capacity_bytes: 1 << 30 }).collect(),
-    }
-}
 
 fn register(machine: &mut Machine, new: Registration) -> (u32, Vec<u32>) {
     match machine.act(Action::RegisterChunkServer(new)) {
@@ -42,15 +29,6 @@ fn install(machine: &mut Machine, base: u64, rows: Vec<(PartitionId, PartitionRo
         Outcome::TableInstalled { epoch, installed } => (epoch.0, installed),
         other => panic!("{other:?}"),
     }
-}
-
-fn row(current: &[u32], next: &[u32]) -> PartitionRow {
-    let disks = |ids: &[u32]| ids.iter().map(|id| DiskId(*id)).collect();
-    PartitionRow { current: disks(current), next: disks(next) }
-}
-
-fn block(first: u8) -> BlockId {
-    BlockId { pool: PoolId::DEFAULT, hash: BlockHash([first; 32]) }
 }
 
 #[test]
@@ -99,54 +77,39 @@ fn rows_go_in_against_the_epoch_and_only_if_they_are_sound() {
 /// A quorum of owners that were: nobody would ever give the block to those that are (`docs/design/placement.md`).
 #[test]
 fn a_commit_by_owners_that_were_is_refused() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
+    let (mut machine, session) = Machine::with_session();
     register(&mut machine, registration(1, 7001, &[11, 12, 13, 14]));
     let everywhere = |row: PartitionRow| (0..1024).map(|partition| (PartitionId(partition), row.clone())).collect();
-    let inode = machine.create(session, InodeId::ROOT, "a", NewNode::File, None).inode;
-    let commit = |machine: &mut Machine, table: u64| {
-        let content = ExtentContent::Block(BlockReference { block: block(7), block_offset: 0, block_length: 5 });
-        let extent = Extent { offset: 0, length: 5, content };
-        let extents = vec![NewExtent { extent, missed: vec![], table: TableEpoch(table) }];
-        let commit =
-            Mutation::Commit { inode, extents, append: true, minimum_size: 0, mtime: None, clear_suid_sgid: true };
-        machine.mutate(session, commit).map(drop)
+    let inode = machine.create(session, ROOT, "a", NewNode::File, None).inode;
+    let append = |machine: &mut Machine, table: u64| {
+        let extents = vec![new_extent(whole_block(0, block(7), 5), table, &[])];
+        machine.mutate(session, commit(inode, extents, true, None)).map(drop)
     };
     install(&mut machine, 0, everywhere(row(&[1, 2], &[])));
-    assert_eq!(commit(&mut machine, 1), Ok(()));
+    assert_eq!(append(&mut machine, 1), Ok(()));
     install(&mut machine, 1, everywhere(row(&[1, 2], &[3, 4])));
-    assert_eq!(commit(&mut machine, 1), Err(FsError::PutAgain), "it is on no quorum of the owners to be");
-    assert_eq!(commit(&mut machine, 2), Ok(()));
+    assert_eq!(append(&mut machine, 1), Err(FsError::PutAgain), "it is on no quorum of the owners to be");
+    assert_eq!(append(&mut machine, 2), Ok(()));
     install(&mut machine, 2, everywhere(row(&[3, 4], &[])));
-    assert_eq!(commit(&mut machine, 1), Err(FsError::PutAgain), "the end of the move makes no difference");
-    assert_eq!(commit(&mut machine, 2), Ok(()), "a quorum of both is one of the new owners");
+    assert_eq!(append(&mut machine, 1), Err(FsError::PutAgain), "the end of the move makes no difference");
+    assert_eq!(append(&mut machine, 2), Ok(()), "a quorum of both is one of the new owners");
     install(&mut machine, 3, everywhere(row(&[3, 4], &[1, 2])));
     install(&mut machine, 4, everywhere(row(&[3, 4], &[])));
-    assert_eq!(commit(&mut machine, 3), Err(FsError::PutAgain));
-    assert_eq!(commit(&mut machine, 4), Ok(()), "so is one of a move that was cancelled");
+    assert_eq!(append(&mut machine, 3), Err(FsError::PutAgain));
+    assert_eq!(append(&mut machine, 4), Ok(()), "so is one of a move that was cancelled");
     machine.check();
 }
 
 #[test]
 fn what_a_commit_missed_waits_for_repair_if_the_disk_is_an_owner() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
+    let (mut machine, session) = Machine::with_session();
     register(&mut machine, registration(1, 7001, &[11, 12, 13, 14]));
     let all = (0..1024).map(|partition| (PartitionId(partition), row(&[1, 2], &[3]))).collect();
     install(&mut machine, 0, all);
-    let inode = machine.create(session, InodeId::ROOT, "a", NewNode::File, None).inode;
-    let new = |at: u64, block: BlockId, missed: &[u32]| NewExtent {
-        extent: Extent {
-            offset: at,
-            length: 5,
-            content: ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 5 }),
-        },
-        missed: missed.iter().map(|disk| DiskId(*disk)).collect(),
-        table: TableEpoch(1),
-    };
+    let inode = machine.create(session, ROOT, "a", NewNode::File, None).inode;
+    let new = |at: u64, block: BlockId, missed: &[u32]| new_extent(whole_block(at, block, 5), 1, missed);
     let extents = vec![new(0, block(7), &[2, 3, 4]), new(5, block(9), &[]), new(10, block(3), &[1])];
-    let commit = Mutation::Commit { inode, extents, append: true, minimum_size: 0, mtime: None, clear_suid_sgid: true };
-    machine.mutate(session, commit).unwrap();
+    machine.mutate(session, commit(inode, extents, true, None)).unwrap();
     let queue = |machine: &Machine, after| cluster::repair_queue(&machine.base, after, 2).unwrap();
     // Disk 3 is being filled: it is asked for every block, for the sender may not know.
     assert_eq!(queue(&machine, None), [(block(3), DiskId(1)), (block(3), DiskId(3))]);
@@ -195,11 +158,8 @@ fn node_ids_and_feature_levels_only_grow() {
 fn a_level_of_a_newer_program_is_not_applied() {
     let machine = Machine::new();
     feature_level::check_state(&machine.base).unwrap();
-    let command = Command {
-        request: RequestId(1),
-        time: Timestamp { seconds: 1, nanos: 0 },
-        action: Action::RaiseFeatureLevel { level: NEWEST_FEATURE_LEVEL + 1 },
-    };
+    let action = Action::RaiseFeatureLevel { level: NEWEST_FEATURE_LEVEL + 1 };
+    let command = Command { request: RequestId(1), time: Timestamp { seconds: 1, nanos: 0 }, action };
     let refused = apply(&mut Transaction::new(&machine.base), &command);
     assert!(matches!(refused, Err(StorageError::TooNew { .. })), "{refused:?}");
 }

@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{DiskId, DiskUuid, Incarnation, InodeId, PartitionId, PoolId, SessionId};
-use cairn_proto::partition_table::PartitionRow;
-use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
-use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
+use cairn_proto::ids::{InodeId, PartitionId, PoolId, SessionId};
+use cairn_proto::protocol::metadata::{Mutation, NewNode};
 use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, copy, inline_extent, row, truncate, unlink};
+use super::machine::Machine;
 use super::model_defrag::{command, is_done};
 use super::model_snapshots::create;
 use crate::namespace::command::{Action, ConvertedBlocks, Defragmented, Outcome};
@@ -42,20 +41,14 @@ impl Files {
 
     fn at_level(level: u32) -> Self {
         let mut machine = Machine::with(1, 3);
-        machine.act(Action::RaiseFeatureLevel { level });
-        machine.act(Action::RegisterChunkServer(Registration {
-            incarnation: Incarnation(1),
-            name: "a".into(),
-            address: ([127, 0, 0, 1], 7000).into(),
-            failure_domain: String::new(),
-            disks: vec![RegisteredDisk { uuid: DiskUuid(1), capacity_bytes: 1000 }],
-        }));
+        machine.raise_to(level);
+        machine.register(1, "a", &[1]);
         Self { session: machine.open_session(), machine, last_number: 0 }
     }
 
     fn create(&mut self) -> InodeId {
         self.last_number += 1;
-        self.machine.create(self.session, InodeId::ROOT, &self.last_number.to_string(), NewNode::File, None).inode
+        self.machine.create(self.session, ROOT, &self.last_number.to_string(), NewNode::File, None).inode
     }
 
     /// Commits one new block that holds these ranges of the file, each given by its offset and length.
@@ -73,36 +66,16 @@ impl Files {
     }
 
     fn commit(&mut self, inode: InodeId, extents: Vec<Extent>) {
-        let table = cluster::table_epoch(&self.machine.base).unwrap();
-        let generations = vec![condemned::watermark(&self.machine.base).unwrap().generation; extents.len()];
-        let extents = extents.into_iter().map(|extent| NewExtent { extent, missed: Vec::new(), table }).collect();
-        let (append, minimum_size, clear_suid_sgid) = Default::default();
-        let mtime = Some(Timestamp { seconds: self.machine.clock, nanos: 0 });
-        self.mutate(Mutation::CommitStored {
-            inode,
-            extents,
-            generations,
-            append,
-            minimum_size,
-            mtime,
-            clear_suid_sgid,
-        });
+        self.mutate(self.machine.stored_commit(inode, extents, Some(self.machine.now())));
     }
 
     fn mutate(&mut self, mutation: Mutation) {
         self.machine.mutate(self.session, mutation).unwrap();
     }
 
-    fn truncate(&mut self, inode: InodeId, size: u64) {
-        self.mutate(Mutation::SetAttributes {
-            inode,
-            changes: AttributeChanges { size: Some(size), ..Default::default() },
-        });
-    }
-
     fn copy(&mut self, source: InodeId, length: u64) -> InodeId {
         let inode = self.create();
-        self.mutate(Mutation::CopyRange { source, source_offset: 0, inode, offset: 0, length, clear_suid_sgid: false });
+        self.mutate(copy(source, inode, 0, length));
         inode
     }
 
@@ -142,14 +115,9 @@ impl Files {
         command(&self.machine.base, &self.step_after(100, true), |recipe| recipe.digest().unwrap())
     }
 
-    fn condemn(&mut self) {
-        let blocks = condemned::unreferenced(&self.machine.base, None, usize::MAX).unwrap();
-        self.machine.act(Action::CondemnBlocks { blocks });
-    }
-
     fn defragment(&mut self) {
         for _ in 0..100 {
-            self.condemn();
+            self.machine.condemn(usize::MAX);
             self.machine.act(Action::ScanForDefrag);
             self.machine.act(Action::Defragment(self.plan()));
             if is_done(&self.machine.base) {
@@ -160,9 +128,8 @@ impl Files {
     }
 
     fn assign(&mut self, pool: PoolId) {
-        let row = PartitionRow { current: vec![DiskId(1)], next: Vec::new() };
-        let (base, rows) =
-            (cluster::table_epoch(&self.machine.base).unwrap(), vec![(PartitionId(pool.partitions(1).start), row)]);
+        let base = cluster::table_epoch(&self.machine.base).unwrap();
+        let rows = vec![(PartitionId(pool.partitions(1).start), row(&[1], &[]))];
         self.machine.act(Action::InstallRows { base, rows });
     }
 }
@@ -204,9 +171,9 @@ fn a_full_range_is_merged_from_ten_pieces_on() {
 fn inline_extents_are_merged_unless_the_file_is_small() {
     for (count, left) in [(2, 2), (3, 1), (1000, 1)] {
         let mut files = Files::new();
-        let (file, content) = (files.create(), ExtentContent::Inline(vec![7; 2048].into()));
+        let file = files.create();
         for number in 0..count {
-            files.commit(file, vec![Extent { offset: number * 2048, length: 2048, content: content.clone() }]);
+            files.commit(file, vec![inline_extent(number * 2048, &[7; 2048])]);
         }
         assert!(files.step_after(100, true).rewrites.iter().all(|(_, recipe)| recipe.length() <= 1 << 20));
         files.defragment();
@@ -240,7 +207,7 @@ fn a_block_is_relocated_below_four_fifths_and_its_sharers_keep_sharing() {
         let file = files.create();
         let old = files.write(file, &[(0, 1000)]);
         let (same, shorter) = (files.copy(file, size), files.copy(file, 10));
-        files.truncate(file, size);
+        files.mutate(truncate(file, size));
         let sequence = |files: &Files| {
             read::latest::<StoredExtent>(&files.machine.base, &keys::extent(file, 0)).unwrap().unwrap().0
         };
@@ -258,7 +225,7 @@ fn a_block_with_more_references_than_one_command_changes_is_relocated_completely
     let file = files.create();
     let ranges: Vec<_> = (0..count).map(|number| (number * 1024, 8)).chain([(RANGE, 1 << 20)]).collect();
     files.write(file, &ranges);
-    files.truncate(file, RANGE);
+    files.mutate(truncate(file, RANGE));
     files.defragment();
     assert_eq!((files.blocks(file).len(), files.space(file)), (2, count * 8));
 }
@@ -281,8 +248,8 @@ fn a_file_is_left_alone_after_a_change() {
     let mut files = Files::new();
     let (merged, cut) = (files.fragmented(), files.create());
     files.write(cut, &[(0, 1000)]);
-    files.truncate(cut, 1);
-    files.condemn();
+    files.mutate(truncate(cut, 1));
+    files.machine.condemn(usize::MAX);
     files.machine.clock += 100;
     // These writes queue nothing, so only the times of the files can delay the work.
     files.write(cut, &[(RANGE, RANGE)]);
@@ -298,7 +265,7 @@ fn an_outdated_rewrite_changes_nothing() {
     let events: [(Event, bool); 7] = [
         (|files, file, _| _ = files.write(file, &[(RANGE, 1)]), true),
         (|files, file, _| _ = files.write(file, &[(0, 5000)]), false),
-        (|files, file, _| files.truncate(file, 9999), false),
+        (|files, file, _| files.mutate(truncate(file, 9999)), false),
         (|files, _, step| _ = files.machine.act(Action::CondemnBlocks { blocks: vec![step.rewrites[0].block] }), false),
         (|files, _, _| files.assign(PoolId::DEFAULT), false),
         (|files, _, _| _ = files.machine.open_session(), false),
@@ -339,7 +306,7 @@ fn the_items_of_removed_files_leave_the_queue_even_while_nothing_may_be_rewritte
         let name = (files.last_number + 1).to_string();
         let file = files.create();
         files.write(file, &[(0, 1), (2, 1)]);
-        files.mutate(Mutation::Unlink { parent: InodeId::ROOT, name: named(&name) });
+        files.mutate(unlink(ROOT, &name));
     }
     files.fragmented();
     for (finished, is_last) in [(256, false), (256, false), (88, true), (0, true)] {
@@ -357,8 +324,8 @@ fn new_blocks_are_in_the_pool_of_their_file() {
     let (merged, cut) = (files.fragmented(), files.create());
     let planned = files.plan();
     files.write(cut, &[(0, 1000)]);
-    files.truncate(cut, 1);
-    files.machine.act(Action::SetReplicas { folder: InodeId::ROOT, replicas: Some(4) });
+    files.mutate(truncate(cut, 1));
+    files.machine.act(Action::SetReplicas { folder: ROOT, replicas: Some(4) });
     files.assign(pool);
     files.machine.act(Action::Defragment(planned));
     assert!(files.plan().rewrites.is_empty() && files.extents(merged).len() == 2, "a merge waits for the conversion");
@@ -370,10 +337,8 @@ fn new_blocks_are_in_the_pool_of_their_file() {
     files.machine.act(Action::ConvertFiles { files: vec![merged, cut], stored });
     files.defragment();
     for (file, length) in [(merged, 10_000), (cut, 1)] {
-        assert_eq!(
-            Vec::from_iter(files.blocks(file).into_iter().map(|(block, length)| (block.pool, length))),
-            [(pool, length)]
-        );
+        let found = Vec::from_iter(files.blocks(file).into_iter().map(|(block, length)| (block.pool, length)));
+        assert_eq!(found, [(pool, length)]);
     }
 }
 
@@ -382,7 +347,7 @@ fn a_backup_keeps_the_old_blocks() {
     let mut files = Files::new();
     let (merged, cut) = (files.fragmented(), files.create());
     files.write(cut, &[(0, 1000)]);
-    files.truncate(cut, 1);
+    files.mutate(truncate(cut, 1));
     let old = [files.blocks(merged), files.blocks(cut)];
     files.machine.act(Action::BeginBackup { until: Timestamp { seconds: i64::MAX, nanos: 0 } });
     files.defragment();
@@ -396,11 +361,11 @@ fn files_from_before_the_feature_level_are_found_by_one_scan() {
     let (sparse, merged, cut) = (files.create(), files.fragmented(), files.create());
     files.write(sparse, &(0..tunables().defrag_step as u64).map(|number| (number * 2, 1)).collect::<Vec<_>>());
     files.write(cut, &[(0, 1000)]);
-    files.truncate(cut, 1);
-    files.condemn();
+    files.mutate(truncate(cut, 1));
+    files.machine.condemn(usize::MAX);
     files.machine.act(Action::SetDefrag { enabled: false });
     assert!(is_done(&files.machine.base) && queue::is_enabled(&files.machine.base).unwrap());
-    files.machine.act(Action::RaiseFeatureLevel { level: Feature::Defragmentation.level() });
+    files.machine.raise_to(Feature::Defragmentation.level());
     files.machine.act(Action::ScanForDefrag);
     assert!(queue::is_scanning(&files.machine.base).unwrap());
     files.defragment();
@@ -412,15 +377,15 @@ fn defragmentation_makes_no_history_and_waits_for_snapshots_that_share_the_data(
     let mut files = Files::new();
     let (fragmented, sparse, overwritten) = (files.fragmented(), files.create(), files.create());
     let [wasteful, pinned] = [sparse, overwritten].map(|file| files.write(file, &[(0, RANGE)]));
-    files.truncate(sparse, 5000);
+    files.mutate(truncate(sparse, 5000));
     let planned = files.plan();
-    let Outcome::Snapshot(Ok(snapshot)) = files.machine.act(create(InodeId::ROOT, "kept")) else { panic!() };
-    files.truncate(overwritten, 5000);
+    let Outcome::Snapshot(Ok(snapshot)) = files.machine.act(create(ROOT, "kept")) else { panic!() };
+    files.mutate(truncate(overwritten, 5000));
     let history = |files: &Files| catalog::summary(&files.machine.base).unwrap().history;
     let before = history(&files);
     files.machine.act(Action::Defragment(planned));
     for _ in 0..3 {
-        files.condemn();
+        files.machine.condemn(usize::MAX);
         files.machine.act(Action::Defragment(files.plan()));
     }
     assert!(files.plan().rewrites.is_empty(), "the leader does not store blocks that would be skipped");

@@ -2,15 +2,14 @@
 //! state holds together. An entry that it cannot apply would end every server, and again after each restart.
 //! `CAIRN_CASES` sets the number of runs.
 
-use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::ids::{SessionEpoch, SessionId, SlotId};
 use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Query, Stamp,
-};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, Stamp};
 use proptest::prelude::*;
 use proptest::test_runner::Config;
 
+use super::builders::{ROOT, allocation, stamp, truncate};
 use super::extreme_messages::{mutation, number, query};
 use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
@@ -53,7 +52,7 @@ proptest! {
         let sessions = [machine.open_session(), machine.open_session()];
         let mut sequences = [0; 2];
         for name in ["a", "b"] {
-            machine.create(sessions[0], InodeId::ROOT, name, NewNode::File, None);
+            machine.create(sessions[0], ROOT, name, NewNode::File, None);
             sequences[0] += 1;
         }
         for step in steps {
@@ -61,8 +60,7 @@ proptest! {
                 Step::Change { session, mutation } => {
                     let own = usize::from(session);
                     let (session, sequence) = (sessions[own], sequences[own] + 1);
-                    let stamp = Stamp { session, epoch: SessionEpoch(1), slot: SlotId(0), sequence };
-                    match machine.change(stamp, mutation.clone()) {
+                    match machine.change(stamp(session, 0, sequence), mutation.clone()) {
                         Outcome::Mutated { .. } => sequences[own] = sequence,
                         other => prop_assert!(matches!(other, Outcome::OutsideFence { .. }), "{mutation:?}: {other:?}"),
                     }
@@ -90,40 +88,27 @@ proptest! {
 /// for.
 #[test]
 fn more_is_allocated_than_can_be_counted() {
-    let mut machine = Machine::new();
+    let (mut machine, session) = Machine::with_session();
     machine.max_removals = 2;
-    let session = machine.open_session();
-    let inode = machine.create(session, InodeId::ROOT, "a", NewNode::File, Some(OpenMode::Write)).inode;
-    let allocate = |offset: u64, length: u64| Mutation::Allocate {
-        inode,
-        offset,
-        length,
-        mode: AllocateMode::Fill,
-        keep_size: false,
-        clear_suid_sgid: false,
-    };
-    let truncate = || {
-        let changes = AttributeChanges { size: Some(0), ..AttributeChanges::default() };
-        Mutation::SetAttributes { inode, changes }
-    };
+    let inode = machine.create(session, ROOT, "a", NewNode::File, Some(OpenMode::Write)).inode;
     for hole in 0..3 {
-        machine.mutate(session, allocate(hole * 2, 1)).unwrap();
+        machine.mutate(session, allocation(inode, hole * 2, 1)).unwrap();
     }
     let mut refused = None;
     for round in 0..4 {
         let offset = 1 << (20 + round);
-        refused = machine.mutate(session, allocate(offset, FILE_MAX_BYTES - offset)).err();
+        refused = machine.mutate(session, allocation(inode, offset, FILE_MAX_BYTES - offset)).err();
         if refused.is_some() {
             break;
         }
-        machine.mutate(session, truncate()).unwrap();
+        machine.mutate(session, truncate(inode, 0)).unwrap();
         machine.check();
     }
     assert_eq!(refused, Some(FsError::NoSpace));
     machine.check();
     // Once the garbage is collected there is room again.
     machine.act(Action::CollectGarbage { limit: 100 });
-    let again = machine.mutate(session, allocate(0, FILE_MAX_BYTES)).unwrap();
+    let again = machine.mutate(session, allocation(inode, 0, FILE_MAX_BYTES)).unwrap();
     assert!(matches!(again, MutationResult::Ranged { done: FILE_MAX_BYTES, .. }), "{again:?}");
     machine.check();
 }

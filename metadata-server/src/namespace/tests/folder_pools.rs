@@ -3,20 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{
-    DiskId, DiskUuid, Generation, Incarnation, InodeId, PartitionId, PoolId, SessionId, TableEpoch,
-};
-use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::{Generation, InodeId, PartitionId, PoolId, SessionId, TableEpoch};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
 use cairn_proto::protocol::metadata::{Mutation, NewNode, OpenMode, Query, QueryResult, RenameMode};
 use cairn_proto::tunables::tunables;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, copy, named, row, unlink, whole_block};
+use super::machine::Machine;
 use super::model_snapshots::create;
 use crate::namespace::command::{Action, ConvertedBlocks};
 use crate::namespace::feature_level::Feature;
@@ -24,7 +21,6 @@ use crate::namespace::folder_pools;
 use crate::namespace::snapshots::catalog;
 use crate::namespace::{cluster, condemned, read};
 
-const ROOT: InodeId = InodeId::ROOT;
 const HASH: BlockHash = BlockHash([7; 32]);
 
 struct Tree {
@@ -35,14 +31,8 @@ struct Tree {
 impl Tree {
     fn new() -> Self {
         let mut machine = Machine::with(1, 3);
-        machine.act(Action::RaiseFeatureLevel { level: Feature::DirectoryPools.level() });
-        machine.act(Action::RegisterChunkServer(Registration {
-            incarnation: Incarnation(1),
-            name: "a".into(),
-            address: ([127, 0, 0, 1], 7000).into(),
-            failure_domain: String::new(),
-            disks: vec![RegisteredDisk { uuid: DiskUuid(1), capacity_bytes: 1000 }],
-        }));
+        machine.raise_to(Feature::DirectoryPools.level());
+        machine.register(1, "a", &[1]);
         Self { session: machine.open_session(), machine }
     }
 
@@ -56,8 +46,7 @@ impl Tree {
 
     fn set(&mut self, folder: InodeId, replicas: Option<u8>) {
         self.machine.act(Action::SetReplicas { folder, replicas });
-        let row = PartitionRow { current: vec![DiskId(1)], next: Vec::new() };
-        let rows = self.pools().iter().map(|pool| (PartitionId(pool.partitions(1).start), row.clone())).collect();
+        let rows = self.pools().iter().map(|pool| (PartitionId(pool.partitions(1).start), row(&[1], &[]))).collect();
         self.machine.act(Action::InstallRows { base: self.stored().table, rows });
     }
 
@@ -71,13 +60,8 @@ impl Tree {
     }
 
     fn write(&mut self, inode: InodeId, offset: u64, pool: PoolId) -> Result<(), FsError> {
-        let ConvertedBlocks { table, generation, .. } = self.stored();
-        let reference = BlockReference { block: BlockId { pool, hash: HASH }, block_offset: 0, block_length: 5 };
-        let extent = Extent { offset, length: 5, content: ExtentContent::Block(reference) };
-        let (extents, generations) = (vec![NewExtent { extent, missed: Vec::new(), table }], vec![generation]);
-        let (append, minimum_size, mtime, clear_suid_sgid) = Default::default();
-        let commit =
-            Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid };
+        let extent = whole_block(offset, BlockId { pool, hash: HASH }, 5);
+        let commit = self.machine.stored_commit(inode, vec![extent], None);
         self.machine.mutate(self.session, commit).map(drop)
     }
 
@@ -133,14 +117,7 @@ fn every_file_ends_with_the_replicas_of_its_folder() {
                 9 => attempt(Mutation::Link { inode, parent, name }),
                 10 => attempt(Mutation::Unlink { parent, name }),
                 11 => attempt(Mutation::RemoveDirectory { parent, name }),
-                12 => attempt(Mutation::CopyRange {
-                    source,
-                    source_offset: 0,
-                    inode,
-                    offset,
-                    length: 9,
-                    clear_suid_sgid: false,
-                }),
+                12 => attempt(copy(source, inode, offset, 9)),
                 _ => {
                     let mut stored = tree.stored();
                     stored.blocks.retain(|_| rng.random_bool(0.8));
@@ -233,18 +210,18 @@ fn open_files_without_a_name_leave_a_pool_that_no_folder_asks_for() {
         tree.write(file, 0, pool).unwrap();
         file
     };
-    let unlink = |tree: &mut Tree| tree.machine.mutate(tree.session, Mutation::Unlink { parent, name: named("file") });
+    let remove = |tree: &mut Tree| tree.machine.mutate(tree.session, unlink(parent, "file"));
     let mut files = Vec::new();
     for _ in 0..2 * tunables().conversion_step + 5 {
         files.push(make(&mut tree));
-        unlink(&mut tree).unwrap();
+        remove(&mut tree).unwrap();
     }
     files.push(make(&mut tree));
     tree.convert_all();
     assert!(files.iter().all(|file| tree.replicas(*file) == [1].into()), "temporary files are not copied");
     tree.set(parent, None);
     tree.convert(tree.stored());
-    unlink(&mut tree).unwrap();
+    remove(&mut tree).unwrap();
     tree.convert_all();
     assert!(files.iter().all(|file| tree.replicas(*file) == [3].into()));
     assert_eq!(tree.write(files[0], 0, pool), Err(FsError::TooFewReplicas));
@@ -253,7 +230,7 @@ fn open_files_without_a_name_leave_a_pool_that_no_folder_asks_for() {
 #[test]
 fn a_snapshot_gains_replicas_with_its_files_but_never_loses_any() {
     let mut tree = Tree::new();
-    tree.machine.act(Action::RaiseFeatureLevel { level: Feature::Snapshots.level() });
+    tree.machine.raise_to(Feature::Snapshots.level());
     let directory = tree.make(ROOT, "directory", NewNode::Directory);
     let file = tree.make(directory, "file", NewNode::File);
     tree.write(file, 0, PoolId::DEFAULT).unwrap();

@@ -1,16 +1,14 @@
 //! Files with very many extents: removing them takes bounded commands, and nobody sees the rest.
 
-use bytes::Bytes;
 use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{InodeId, PoolId, SessionId, TableEpoch};
+use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::ids::{InodeId, PoolId, SessionId};
 use cairn_proto::limits::MAX_EXTENTS_PER_MESSAGE;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{
-    AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
-};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult};
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, commit, inline_extent, new_extent, truncate, unlink, whole_block};
+use super::machine::Machine;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
 use crate::namespace::keys::{self, CLUSTER_WIDE, Table, VOLUME};
@@ -21,19 +19,10 @@ const LENGTH: u64 = 10;
 fn write(machine: &mut Machine, session: SessionId, inode: InodeId, first: u64, count: u64) {
     let extent = |number: u64| {
         let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&number.to_be_bytes()) };
-        let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: LENGTH as u32 });
-        let extent = Extent { offset: number * LENGTH, length: LENGTH, content };
-        NewExtent { extent, missed: Vec::new(), table: TableEpoch(0) }
+        new_extent(whole_block(number * LENGTH, block, LENGTH as u32), 0, &[])
     };
     let extents = (first..first + count).map(extent).collect();
-    let commit =
-        Mutation::Commit { inode, extents, append: false, minimum_size: 0, mtime: None, clear_suid_sgid: true };
-    machine.mutate(session, commit).unwrap();
-}
-
-fn resize(machine: &mut Machine, session: SessionId, inode: InodeId, size: u64) {
-    let changes = AttributeChanges { size: Some(size), ..AttributeChanges::default() };
-    machine.mutate(session, Mutation::SetAttributes { inode, changes }).unwrap();
+    machine.mutate(session, commit(inode, extents, false, None)).unwrap();
 }
 
 fn extents(machine: &Machine, inode: InodeId) -> Vec<u64> {
@@ -53,10 +42,9 @@ fn count(machine: &Machine, table: Table) -> usize {
 
 /// A file of 20 extents on a machine that removes no more than 5 at once.
 fn with_file() -> (Machine, SessionId, InodeId) {
-    let mut machine = Machine::new();
+    let (mut machine, session) = Machine::with_session();
     machine.max_removals = 5;
-    let session = machine.open_session();
-    let inode = machine.create(session, InodeId::ROOT, "a", NewNode::File, Some(OpenMode::Write)).inode;
+    let inode = machine.create(session, ROOT, "a", NewNode::File, Some(OpenMode::Write)).inode;
     write(&mut machine, session, inode, 0, 20);
     (machine, session, inode)
 }
@@ -77,7 +65,7 @@ fn collect_all(machine: &mut Machine, limit: u32) -> usize {
 #[test]
 fn a_deleted_file_leaves_its_extents_to_be_collected() {
     let (mut machine, session, inode) = with_file();
-    machine.mutate(session, Mutation::Unlink { parent: InodeId::ROOT, name: named("a") }).unwrap();
+    machine.mutate(session, unlink(ROOT, "a")).unwrap();
     assert!(!cluster::has_garbage(&machine.base).unwrap(), "it is open");
     machine.mutate(session, Mutation::Release { opens: vec![(inode, OpenMode::Write)] }).unwrap();
     assert_eq!(machine.attributes(inode), Err(FsError::Stale));
@@ -89,13 +77,12 @@ fn a_deleted_file_leaves_its_extents_to_be_collected() {
 
 #[test]
 fn one_command_that_removes_several_files_has_one_bound() {
-    let mut machine = Machine::new();
+    let (mut machine, session) = Machine::with_session();
     machine.max_removals = 5;
-    let session = machine.open_session();
     for name in ["a", "b", "c"] {
-        let inode = machine.create(session, InodeId::ROOT, name, NewNode::File, Some(OpenMode::Write)).inode;
+        let inode = machine.create(session, ROOT, name, NewNode::File, Some(OpenMode::Write)).inode;
         write(&mut machine, session, inode, 0, 4);
-        machine.mutate(session, Mutation::Unlink { parent: InodeId::ROOT, name: named(name) }).unwrap();
+        machine.mutate(session, unlink(ROOT, name)).unwrap();
     }
     machine.act(Action::EndSession { session });
     assert_eq!(count(&machine, Table::Extent), 8, "the first file went at once");
@@ -106,13 +93,13 @@ fn one_command_that_removes_several_files_has_one_bound() {
 #[test]
 fn a_truncated_file_shows_at_once_only_what_is_left() {
     let (mut machine, session, inode) = with_file();
-    resize(&mut machine, session, inode, 35);
+    machine.mutate(session, truncate(inode, 35)).unwrap();
     assert_eq!(extents(&machine, inode), [0, 10, 20, 30]);
     assert_eq!(machine.attributes(inode).unwrap().size, 35);
     assert!(cluster::has_garbage(&machine.base).unwrap());
     machine.check();
     // Grown again, the cut bytes are a hole; new bytes show among hidden ones, at old offsets too.
-    resize(&mut machine, session, inode, 200);
+    machine.mutate(session, truncate(inode, 200)).unwrap();
     assert_eq!(extents(&machine, inode), [0, 10, 20, 30]);
     write(&mut machine, session, inode, 10, 2);
     assert_eq!(extents(&machine, inode), [0, 10, 20, 30, 100, 110]);
@@ -126,15 +113,15 @@ fn a_truncated_file_shows_at_once_only_what_is_left() {
 #[test]
 fn truncated_again_before_the_garbage_is_collected() {
     let (mut machine, session, inode) = with_file();
-    resize(&mut machine, session, inode, 100);
+    machine.mutate(session, truncate(inode, 100)).unwrap();
     write(&mut machine, session, inode, 12, 7);
     machine.act(Action::CollectGarbage { limit: 2 });
     // Higher than the first cut: what was written since goes at once, however much it is.
-    resize(&mut machine, session, inode, 145);
+    machine.mutate(session, truncate(inode, 145)).unwrap();
     assert_eq!(extents(&machine, inode), [0, 10, 20, 30, 40, 50, 60, 70, 80, 90, 120, 130, 140]);
     machine.check();
     // Lower: the second cut takes the first one in, and collection begins again.
-    resize(&mut machine, session, inode, 20);
+    machine.mutate(session, truncate(inode, 20)).unwrap();
     write(&mut machine, session, inode, 4, 1);
     assert_eq!(extents(&machine, inode), [0, 10, 40]);
     machine.check();
@@ -143,9 +130,9 @@ fn truncated_again_before_the_garbage_is_collected() {
     assert_eq!(count(&machine, Table::Extent), 3);
     // And a file that is deleted meanwhile.
     write(&mut machine, session, inode, 0, 20);
-    resize(&mut machine, session, inode, 10);
+    machine.mutate(session, truncate(inode, 10)).unwrap();
     machine.act(Action::CollectGarbage { limit: 3 });
-    machine.mutate(session, Mutation::Unlink { parent: InodeId::ROOT, name: named("a") }).unwrap();
+    machine.mutate(session, unlink(ROOT, "a")).unwrap();
     machine.act(Action::EndSession { session });
     machine.check();
     collect_all(&mut machine, 4);
@@ -155,13 +142,8 @@ fn truncated_again_before_the_garbage_is_collected() {
 #[test]
 fn a_page_has_all_needed_extents_and_a_limited_number_of_spare_ones() {
     let (machine, _, inode) = with_file();
-    let page = |needed_to, spare| match machine.ask(Query::SomeExtents {
-        inode,
-        from: LENGTH + 1,
-        to: u64::MAX,
-        needed_to,
-        spare,
-    }) {
+    let query = |needed_to, spare| Query::SomeExtents { inode, from: LENGTH + 1, to: u64::MAX, needed_to, spare };
+    let page = |needed_to, spare| match machine.ask(query(needed_to, spare)) {
         Ok(QueryResult::Extents { extents, complete_to, .. }) => (extents.len(), complete_to),
         other => panic!("{other:?}"),
     };
@@ -173,24 +155,17 @@ fn a_page_has_all_needed_extents_and_a_limited_number_of_spare_ones() {
 
 #[test]
 fn many_extents_come_in_pages() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
-    let inode = machine.create(session, InodeId::ROOT, "a", NewNode::File, None).inode;
+    let (mut machine, session) = Machine::with_session();
+    let inode = machine.create(session, ROOT, "a", NewNode::File, None).inode;
     let most = MAX_EXTENTS_PER_MESSAGE as u64;
     write(&mut machine, session, inode, 0, most);
     write(&mut machine, session, inode, most, 3);
-    let Ok(QueryResult::Extents { extents, complete_to, size, .. }) =
-        machine.ask(Query::Extents { inode, from: 5, to: u64::MAX })
-    else {
-        panic!()
+    let page = |from| match machine.ask(Query::Extents { inode, from, to: u64::MAX }) {
+        Ok(QueryResult::Extents { extents, complete_to, size, .. }) => (extents.len() as u64, complete_to, size),
+        other => panic!("{other:?}"),
     };
-    assert_eq!((extents.len() as u64, complete_to, size), (most, most * LENGTH, (most + 3) * LENGTH));
-    let Ok(QueryResult::Extents { extents, complete_to, .. }) =
-        machine.ask(Query::Extents { inode, from: complete_to, to: u64::MAX })
-    else {
-        panic!()
-    };
-    assert_eq!((extents.len(), complete_to), (3, u64::MAX));
+    assert_eq!(page(5), (most, most * LENGTH, (most + 3) * LENGTH));
+    assert_eq!(page(most * LENGTH), (3, u64::MAX, (most + 3) * LENGTH));
     let Ok(MutationResult::Opened { extents: None, .. }) =
         machine.mutate(session, Mutation::Open { inode, mode: OpenMode::Read, exclusive_lease: false })
     else {
@@ -198,14 +173,8 @@ fn many_extents_come_in_pages() {
     };
     // One long extent over all of them.
     let extent = Extent { offset: 5, length: 40_000, content: ExtentContent::Unwritten };
-    let extents = vec![NewExtent { extent, missed: Vec::new(), table: TableEpoch(0) }];
-    let commit =
-        Mutation::Commit { inode, extents, append: false, minimum_size: 0, mtime: None, clear_suid_sgid: true };
-    machine.mutate(session, commit).unwrap();
+    machine.mutate(session, commit(inode, vec![new_extent(extent, 0, &[])], false, None)).unwrap();
     machine.check();
-    let inline = Extent { offset: 0, length: 4097, content: ExtentContent::Inline(Bytes::from(vec![1; 4097])) };
-    let extents = vec![NewExtent { extent: inline, missed: Vec::new(), table: TableEpoch(0) }];
-    let commit =
-        Mutation::Commit { inode, extents, append: false, minimum_size: 0, mtime: None, clear_suid_sgid: true };
-    assert_eq!(machine.mutate(session, commit), Err(FsError::Invalid));
+    let extents = vec![new_extent(inline_extent(0, &[1; 4097]), 0, &[])];
+    assert_eq!(machine.mutate(session, commit(inode, extents, false, None)), Err(FsError::Invalid));
 }

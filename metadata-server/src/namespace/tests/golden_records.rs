@@ -227,25 +227,18 @@ fn what_slots_remember_is_what_it_was() {
     use cairn_proto::protocol::FsError;
     use cairn_proto::protocol::metadata::MutationResult;
 
-    type Outcome = Result<MutationResult, FsError>;
+    let stored = |outcome: Result<MutationResult, FsError>, golden| assert_golden(&encode(&outcome).unwrap(), golden);
     let attributes = Inode { allocated: 0x1000, ..inode(NodeKind::File) }.attributes(InodeId(5));
-    let committed: Outcome = Ok(MutationResult::Committed { attributes, appended_at: 7 });
     let golden = "00 04 05 00 fbed09 03 fbe803 64 00 fb3412 fb0010 01 fcffc99a3b 04 00 06 01 08 02 09 000001 07";
-    assert_golden(&encode(&committed).unwrap(), golden);
-    let done: Outcome = Ok(MutationResult::Done);
-    assert_golden(&encode(&done).unwrap(), "00 00");
-    let failed: Outcome = Err(FsError::NotEmpty);
-    assert_golden(&encode(&failed).unwrap(), "01 04");
-    let refused: Outcome = Ok(MutationResult::LockRefused);
-    assert_golden(&encode(&refused).unwrap(), "00 06");
-    let full: Outcome = Err(FsError::NoLocks);
-    assert_golden(&encode(&full).unwrap(), "01 17");
-    let node: Outcome = Ok(MutationResult::Node { attributes, created: true, exclusive: false });
+    stored(Ok(MutationResult::Committed { attributes, appended_at: 7 }), golden);
+    stored(Ok(MutationResult::Done), "00 00");
+    stored(Err(FsError::NotEmpty), "01 04");
+    stored(Ok(MutationResult::LockRefused), "00 06");
+    stored(Err(FsError::NoLocks), "01 17");
     let golden = "00 02 05 00 fbed09 03 fbe803 64 00 fb3412 fb0010 01 fcffc99a3b 04 00 06 01 08 02 09 000001 01 00";
-    assert_golden(&encode(&node).unwrap(), golden);
-    let opened: Outcome = Ok(MutationResult::Opened { attributes, exclusive: true, extents: None });
+    stored(Ok(MutationResult::Node { attributes, created: true, exclusive: false }), golden);
     let golden = "00 03 05 00 fbed09 03 fbe803 64 00 fb3412 fb0010 01 fcffc99a3b 04 00 06 01 08 02 09 000001 01 00";
-    assert_golden(&encode(&opened).unwrap(), golden);
+    stored(Ok(MutationResult::Opened { attributes, exclusive: true, extents: None }), golden);
 }
 
 #[test]

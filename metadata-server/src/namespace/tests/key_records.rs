@@ -13,17 +13,8 @@ use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{access_list, restored, tokens};
-use crate::storage::Transaction;
 
 const READ_ONLY: Grant = Grant { read_only: true, ..Grant::ALL };
-
-fn at_levels(levels: &[u32]) -> Machine {
-    let mut machine = Machine::new();
-    for level in levels {
-        machine.act(Action::RaiseFeatureLevel { level: *level });
-    }
-    machine
-}
 
 fn key(role: Role, name: &str, key: u128) -> NamedKey {
     NamedKey { role, name: name.to_owned(), key: KeyId(key) }
@@ -34,12 +25,8 @@ fn list(machine: &Machine) -> AccessList {
 }
 
 fn admit(machine: &Machine, key: &NamedKey) -> Result<(), NotAdmitted> {
-    list(machine).admit(&ShownCertificate {
-        cluster: ClusterId(1),
-        key: key.clone(),
-        valid_from_s: 0,
-        is_delegated: true,
-    })
+    let shown = ShownCertificate { cluster: ClusterId(1), key: key.clone(), valid_from_s: 0, is_delegated: true };
+    list(machine).admit(&shown)
 }
 
 fn record(machine: &mut Machine, key: &NamedKey, token: Option<TokenId>) -> Outcome {
@@ -61,9 +48,10 @@ fn token(machine: &mut Machine, uses: u32) -> Option<TokenId> {
 
 #[test]
 fn only_a_cluster_that_had_tokens_admits_keys_at_their_first_use() {
-    assert_eq!(list(&at_levels(&[Feature::Tokens.level()])).policy(), RecordPolicy::NotRecorded);
-    assert_eq!(list(&at_levels(&[Feature::KeyRecords.level()])).policy(), RecordPolicy::Required);
-    let mut upgraded = at_levels(&[Feature::Tokens.level(), Feature::KeyRecords.level()]);
+    assert_eq!(list(&Machine::at_level(Feature::Tokens.level())).policy(), RecordPolicy::NotRecorded);
+    assert_eq!(list(&Machine::at_level(Feature::KeyRecords.level())).policy(), RecordPolicy::Required);
+    let mut upgraded = Machine::at_level(Feature::Tokens.level());
+    upgraded.raise_to(Feature::KeyRecords.level());
     revoke(&mut upgraded, Role::Chunk, "c");
     assert_eq!(list(&upgraded).policy(), RecordPolicy::FirstUse);
     revoke(&mut upgraded, Role::Metadata, "m");
@@ -72,7 +60,7 @@ fn only_a_cluster_that_had_tokens_admits_keys_at_their_first_use() {
 
 #[test]
 fn a_revocation_covers_the_keys_of_one_name_for_good() {
-    let mut machine = at_levels(&[Feature::KeyRecords.level()]);
+    let mut machine = Machine::at_level(Feature::KeyRecords.level());
     let revoked = [key(Role::Mount, "a", 1), key(Role::Mount, "a", 2)];
     let others = [key(Role::Mount, "ab", 1), key(Role::Admin, "a", 1)];
     for key in revoked.iter().chain(&others) {
@@ -90,7 +78,7 @@ fn a_revocation_covers_the_keys_of_one_name_for_good() {
 
 #[test]
 fn joining_uses_the_token_and_replaces_earlier_keys() {
-    let mut machine = at_levels(&[Feature::KeyRecords.level()]);
+    let mut machine = Machine::at_level(Feature::KeyRecords.level());
     let (keys, token) = ([1, 2, 3].map(|number| key(Role::Mount, "a", number)), token(&mut machine, 2));
     let outcomes = keys.each_ref().map(|key| record(&mut machine, key, token));
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done, Outcome::Fenced]);
@@ -105,7 +93,7 @@ fn joining_uses_the_token_and_replaces_earlier_keys() {
 fn a_later_list_brings_a_backup_up_to_date() {
     let (stolen, late) = (key(Role::Admin, "stolen", 1), key(Role::Mount, "late", 2));
     let [mut backup, mut later] = [(); 2].map(|()| {
-        let mut machine = at_levels(&[Feature::KeyRecords.level()]);
+        let mut machine = Machine::at_level(Feature::KeyRecords.level());
         record(&mut machine, &stolen, None);
         token(&mut machine, 1);
         machine
@@ -114,11 +102,10 @@ fn a_later_list_brings_a_backup_up_to_date() {
     record(&mut later, &late, Some(TokenId(1)));
     later.act(Action::Grant { certificate: "narrowed".into(), grant: None });
 
-    let mut tx = Transaction::new(&backup.base);
-    restored::update_access(&mut tx, Timestamp::default(), &list(&later)).unwrap();
-    restored::start_new_group(&mut tx, Timestamp::default(), 1).unwrap();
-    let changes = tx.into_changes();
-    backup.base.take_in(changes);
+    backup.base.transact(|tx| {
+        restored::update_access(tx, Timestamp::default(), &list(&later)).unwrap();
+        restored::start_new_group(tx, Timestamp::default(), 1).unwrap();
+    });
     assert_eq!(list(&backup).entries(), list(&later).entries());
     assert!(tokens::all(&backup.base).unwrap().is_empty());
     backup.check();

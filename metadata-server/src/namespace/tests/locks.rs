@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, Stamp};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult};
 use proptest::prelude::*;
 
+use super::builders::{ROOT, stamp};
 use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::keys;
@@ -36,7 +37,7 @@ fn unlock(lock: LockRequest) -> Mutation {
 fn machine() -> (Machine, SessionId, SessionId, InodeId) {
     let mut machine = Machine::new();
     let (one, two) = (machine.open_session(), machine.open_session());
-    let inode = machine.create(one, InodeId::ROOT, "f", NewNode::File, Some(OpenMode::Write)).inode;
+    let inode = machine.create(one, ROOT, "f", NewNode::File, Some(OpenMode::Write)).inode;
     (machine, one, two, inode)
 }
 
@@ -106,42 +107,35 @@ proptest! {
 fn a_retried_lock_is_taken_once_and_its_refusal_is_remembered() {
     let (mut machine, one, two, inode) = machine();
     let wanted = lock(inode, LockKind::Posix, 1, (0, 9), true);
-    let stamp = |session, sequence| Stamp { session, epoch: SessionEpoch(1), slot: SlotId(2), sequence };
-    let outcome = |result: &Result<MutationResult, FsError>, remembered| Outcome::Mutated {
-        result: result.clone(),
-        changed: Vec::new(),
-        remembered,
-    };
-    assert_eq!(machine.change(stamp(one, 1), set(wanted)), outcome(&DONE, false));
-    assert_eq!(machine.change(stamp(two, 1), set(wanted)), outcome(&REFUSED, false));
-    assert_eq!(machine.change(stamp(one, 2), unlock(wanted)), outcome(&DONE, false));
-    assert_eq!(machine.change(stamp(two, 1), set(wanted)), outcome(&REFUSED, true), "a refusal does not turn");
-    assert_eq!(machine.change(stamp(two, 2), set(wanted)), outcome(&DONE, false));
-    assert_eq!(machine.change(stamp(one, 2), unlock(wanted)), outcome(&DONE, true));
+    let outcome = |result, remembered| Outcome::Mutated { result, changed: Vec::new(), remembered };
+    assert_eq!(machine.change(stamp(one, 2, 1), set(wanted)), outcome(DONE, false));
+    assert_eq!(machine.change(stamp(two, 2, 1), set(wanted)), outcome(REFUSED, false));
+    assert_eq!(machine.change(stamp(one, 2, 2), unlock(wanted)), outcome(DONE, false));
+    assert_eq!(machine.change(stamp(two, 2, 1), set(wanted)), outcome(REFUSED, true), "a refusal does not turn");
+    assert_eq!(machine.change(stamp(two, 2, 2), set(wanted)), outcome(DONE, false));
+    assert_eq!(machine.change(stamp(one, 2, 2), unlock(wanted)), outcome(DONE, true));
     assert_eq!(held(&machine.base, inode).unwrap().len(), 1, "a late unlock takes nothing from others");
-    assert_eq!(machine.change(stamp(two, 2), set(wanted)), outcome(&DONE, true));
+    assert_eq!(machine.change(stamp(two, 2, 2), set(wanted)), outcome(DONE, true));
     machine.check();
 }
 
 #[test]
 fn the_end_of_a_session_frees_its_locks_in_the_same_step() {
     let (mut machine, one, two, inode) = machine();
-    let other = machine.create(one, InodeId::ROOT, "g", NewNode::File, None).inode;
+    let other = machine.create(one, ROOT, "g", NewNode::File, None).inode;
     for file in [inode, other] {
         for (number, kind) in KINDS.into_iter().enumerate() {
             let place = 20 * number as u64;
             assert_eq!(machine.mutate(one, set(lock(file, kind, 1, (place, place + 9), true))), DONE);
         }
     }
-    let whole = LockRange { start: 0, end: 200 };
-    let wanted = LockRequest { range: whole, ..lock(inode, LockKind::Unseen, 1, (0, 0), true) };
+    let wanted = lock(inode, LockKind::Unseen, 1, (0, 200), true);
     assert_eq!(machine.mutate(two, set(wanted)), REFUSED);
     machine.act(Action::EndSession { session: one });
     assert_eq!(machine.mutate(two, set(wanted)), DONE);
     assert!(held(&machine.base, other).unwrap().is_empty());
     machine.check();
-    let stamp = Stamp { session: one, epoch: SessionEpoch(1), slot: SlotId(0), sequence: 99 };
-    assert_eq!(machine.change(stamp, set(wanted)), Outcome::Fenced, "an ended session locks nothing");
+    assert_eq!(machine.change(stamp(one, 0, 99), set(wanted)), Outcome::Fenced, "an ended session locks nothing");
 }
 
 #[test]
@@ -183,7 +177,7 @@ fn locks_need_a_file_a_range_and_room() {
     let gone = LockRequest { inode: InodeId(999), ..good };
     assert_eq!(machine.mutate(one, set(gone)), Err(FsError::Stale));
     assert_eq!(machine.mutate(one, unlock(gone)), DONE);
-    let directory = LockRequest { inode: InodeId::ROOT, ..good };
+    let directory = LockRequest { inode: ROOT, ..good };
     assert_eq!(machine.mutate(one, set(directory)), Err(FsError::IsDirectory));
     assert_eq!(machine.mutate(one, set(good)), DONE);
     let full = Number(cairn_proto::limits::MAX_LOCKS_PER_SESSION);

@@ -6,21 +6,22 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::{ClusterId, InodeId, RequestId, SessionEpoch, SessionId, SlotId};
-use cairn_proto::name::Name;
+use cairn_proto::extent::Extent;
+use cairn_proto::ids::{ClusterId, InodeId, RequestId, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     Attributes, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, Stamp,
 };
 use cairn_proto::tunables::tunables;
 
+use super::builders::{named, new_extent, registration, stamp, with_fences};
 use crate::namespace::command::{Action, Command, Outcome};
 use crate::namespace::keys::{self, KeyFields};
 use crate::namespace::plan::plan;
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Open};
-use crate::namespace::{answer, apply_within, invariants};
-use crate::storage::{ReadView, StorageError, Transaction};
+use crate::namespace::{answer, apply_within, cluster, condemned, invariants};
+use crate::storage::{ReadView, StorageError, Transaction, Visit};
 
 /// The base of a test.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -30,6 +31,15 @@ impl Base {
     pub(crate) fn range(&self, from: &[u8], to: &[u8]) -> btree_map::Range<'_, Bytes, Bytes> {
         let to = to.max(from);
         self.0.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+    }
+
+    /// Runs a transaction, and takes its changes in.
+    pub(crate) fn transact<T>(&mut self, work: impl FnOnce(&mut Transaction<'_>) -> T) -> T {
+        let mut tx = Transaction::new(&*self);
+        let result = work(&mut tx);
+        let changes = tx.into_changes();
+        self.take_in(changes);
+        result
     }
 
     pub(crate) fn take_in(&mut self, changes: BTreeMap<Bytes, Option<Bytes>>) {
@@ -47,31 +57,13 @@ impl ReadView for Base {
         Ok(self.0.get(key).cloned())
     }
 
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StorageError> {
-        for (key, value) in self.range(from, to) {
-            if visit(key, value).is_break() {
-                break;
-            }
-        }
+    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        let _ = self.range(from, to).try_for_each(|(key, value)| visit(key, value));
         Ok(())
     }
 
-    fn scan_reverse(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StorageError> {
-        for (key, value) in self.range(from, to).rev() {
-            if visit(key, value).is_break() {
-                break;
-            }
-        }
+    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
+        let _ = self.range(from, to).rev().try_for_each(|(key, value)| visit(key, value));
         Ok(())
     }
 }
@@ -90,6 +82,18 @@ impl Machine {
         Self::with(1024, 3)
     }
 
+    pub(crate) fn at_level(level: u32) -> Self {
+        let mut machine = Self::new();
+        machine.raise_to(level);
+        machine
+    }
+
+    pub(crate) fn with_session() -> (Self, SessionId) {
+        let mut machine = Self::new();
+        let session = machine.open_session();
+        (machine, session)
+    }
+
     /// An initialized cluster with so many partitions and replicas.
     pub(crate) fn with(partitions: u32, replicas: u8) -> Self {
         let mut machine = Self {
@@ -105,13 +109,31 @@ impl Machine {
     /// Applies one command, a second after the one before.
     pub(crate) fn act(&mut self, action: Action) -> Outcome {
         self.clock += 1;
-        let time = Timestamp { seconds: self.clock, nanos: 0 };
-        let command = Command { time, request: RequestId(1), action };
-        let mut tx = Transaction::new(&self.base);
-        let outcome = apply_within(&mut tx, &command, self.max_removals).unwrap();
-        let changes = tx.into_changes();
-        self.base.take_in(changes);
-        outcome
+        let command = Command { time: self.now(), request: RequestId(1), action };
+        self.base.transact(|tx| apply_within(tx, &command, self.max_removals).unwrap())
+    }
+
+    /// Returns the time of the last command.
+    pub(crate) fn now(&self) -> Timestamp {
+        Timestamp { seconds: self.clock, nanos: 0 }
+    }
+
+    pub(crate) fn raise_to(&mut self, level: u32) {
+        self.act(Action::RaiseFeatureLevel { level });
+    }
+
+    /// Registers a chunk server whose disks hold 1000 bytes each.
+    pub(crate) fn register(&mut self, incarnation: u128, name: &str, disks: &[u128]) {
+        let mut server = registration(incarnation, 7000, disks);
+        (server.name, server.failure_domain) = (name.into(), String::new());
+        server.disks.iter_mut().for_each(|disk| disk.capacity_bytes = 1000);
+        self.act(Action::RegisterChunkServer(server));
+    }
+
+    /// Condemns at most so many of the blocks that have lost a reference.
+    pub(crate) fn condemn(&mut self, limit: usize) -> Outcome {
+        let blocks = condemned::unreferenced(&self.base, None, limit).unwrap();
+        self.act(Action::CondemnBlocks { blocks })
     }
 
     pub(crate) fn open_session(&mut self) -> SessionId {
@@ -125,7 +147,7 @@ impl Machine {
     pub(crate) fn mutate(&mut self, session: SessionId, mutation: Mutation) -> Result<MutationResult, FsError> {
         let sequence = self.sequences.entry(session).or_insert(0);
         *sequence += 1;
-        let stamp = Stamp { session, epoch: SessionEpoch(1), slot: SlotId(0), sequence: *sequence };
+        let stamp = stamp(session, 0, *sequence);
         match self.change(stamp, mutation) {
             Outcome::Mutated { result, .. } => result,
             other => panic!("{other:?}"),
@@ -134,8 +156,8 @@ impl Machine {
 
     /// A mutation with all the fences that it needs; nobody has a file open without having registered.
     pub(crate) fn change(&mut self, stamp: Stamp, mutation: Mutation) -> Outcome {
-        let pinned = plan(&self.base, &mutation).unwrap().iter().map(|known| known.inode).collect();
-        self.act(Action::Mutate { stamp, mutation, pinned, keep_open: Some(Vec::new()), taken_for: Vec::new() })
+        let pinned: Vec<_> = plan(&self.base, &mutation).unwrap().iter().map(|known| known.inode).collect();
+        self.act(with_fences(stamp, mutation, &pinned, Some(&[])))
     }
 
     pub(crate) fn create(
@@ -150,10 +172,24 @@ impl Machine {
         let name = named(name);
         let exclusive_lease = false;
         let create = Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease };
-        match self.mutate(session, create).unwrap() {
-            MutationResult::Node { attributes, .. } => attributes,
+        self.make_node(session, create).unwrap()
+    }
+
+    /// Applies a mutation whose result is a node, and returns the node's attributes.
+    pub(crate) fn make_node(&mut self, session: SessionId, mutation: Mutation) -> Result<Attributes, FsError> {
+        match self.mutate(session, mutation)? {
+            MutationResult::Node { attributes, .. } => Ok(attributes),
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Returns a commit of extents whose blocks were stored just now.
+    pub(crate) fn stored_commit(&self, inode: InodeId, extents: Vec<Extent>, mtime: Option<Timestamp>) -> Mutation {
+        let table = cluster::table_epoch(&self.base).unwrap();
+        let generations = vec![condemned::watermark(&self.base).unwrap().generation; extents.len()];
+        let extents = extents.into_iter().map(|extent| new_extent(extent, table.0, &[])).collect();
+        let (append, minimum_size, clear_suid_sgid) = Default::default();
+        Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid }
     }
 
     pub(crate) fn ask(&self, query: Query) -> Result<QueryResult, FsError> {
@@ -188,9 +224,4 @@ pub(crate) fn writers_of(view: &dyn ReadView, inode: InodeId) -> Vec<SessionId> 
     })
     .unwrap();
     writers
-}
-
-/// A good name.
-pub(crate) fn named(name: &str) -> Name {
-    Name::new(name.as_bytes().to_vec()).unwrap()
 }

@@ -6,6 +6,7 @@ mod acls;
 mod ancestry;
 mod backups;
 mod block_gc;
+mod builders;
 mod catalog;
 mod claims;
 mod cluster_state;

@@ -9,6 +9,7 @@ use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query, QueryResult};
 
+use super::builders::named;
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
 use crate::namespace::keys::{self, Table, VOLUME};
 use crate::namespace::snapshots::{SnapshotView, catalog, reads};
@@ -37,13 +38,8 @@ pub(super) struct Copies(BTreeMap<SnapshotId, (InodeId, Tree)>);
 
 /// Returns the command that creates a snapshot with this name.
 pub(super) fn create(directory: InodeId, name: &str) -> Action {
-    Action::CreateSnapshot(NewSnapshot {
-        directory,
-        name: name.into(),
-        uuid: SnapshotUuid(1),
-        is_scheduled: false,
-        manager: None,
-    })
+    let (name, uuid) = (name.into(), SnapshotUuid(1));
+    Action::CreateSnapshot(NewSnapshot { directory, name, uuid, is_scheduled: false, manager: None })
 }
 
 impl Copies {
@@ -115,7 +111,7 @@ fn copy(
                 node.entries.push((Bytes::copy_from_slice(entry.name.as_bytes()), entry.cookie, entry.inode));
                 pending.push(entry.inode);
             }
-            let names = ask(&Query::Neighbors { parent: inode, name: super::machine::named("b"), limit: 4096 });
+            let names = ask(&Query::Neighbors { parent: inode, name: named("b"), limit: 4096 });
             assert!(matches!(&names, Ok(QueryResult::Neighbors { names, .. }) if names.len() == node.entries.len()));
         }
         // A range that begins inside the file makes the query scan backwards.

@@ -1,19 +1,16 @@
 //! What `apply` refuses because the leader has not recalled it: the last line of the lease rules.
 
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{
-    AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, Stamp, TakenFor,
-};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, OpenMode, TakenFor};
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, batch, chmod, link, named, remove_directory, rename_in, stamp, unlink, with_fences};
+use super::machine::Machine;
 use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::plan::{AffectedInode, plan};
-
-const ROOT: InodeId = InodeId::ROOT;
 
 struct Two {
     machine: Machine,
@@ -36,16 +33,8 @@ impl Two {
     /// A change of the second session in slot 1 with these fences. A refused one leaves nothing behind.
     fn apply(&mut self, mutation: &Mutation, pinned: &[InodeId], keep_open: Option<&[SessionId]>) -> Outcome {
         let sequence = self.sequence + 1;
-        let stamp = Stamp { session: self.two, epoch: SessionEpoch(1), slot: SlotId(1), sequence };
         let before = self.machine.base.clone();
-        let keep_open = keep_open.map(<[_]>::to_vec);
-        let outcome = self.machine.act(Action::Mutate {
-            stamp,
-            mutation: mutation.clone(),
-            pinned: pinned.to_vec(),
-            keep_open,
-            taken_for: Vec::new(),
-        });
+        let outcome = self.machine.act(with_fences(stamp(self.two, 1, sequence), mutation.clone(), pinned, keep_open));
         match &outcome {
             Outcome::OutsideFence { .. } => {
                 assert!(self.machine.base == before, "a refused change leaves nothing behind")
@@ -77,41 +66,18 @@ fn is_made(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Mutated { result: Ok(_), .. })
 }
 
-fn chmod(inode: InodeId) -> Mutation {
-    Mutation::SetAttributes { inode, changes: AttributeChanges { mode: Some(0o600), ..Default::default() } }
-}
-
-fn unlink(name: &str) -> Mutation {
-    Mutation::Unlink { parent: ROOT, name: named(name) }
-}
-
 #[test]
 fn every_inode_that_was_there_and_changes_must_have_a_fence() {
     let mut two = Two::new();
     let (a, b) = (two.file("a"), two.file("b"));
-    assert_eq!(two.apply(&chmod(a), &[b, ROOT], None), refused(&[a]));
-    let rename = Mutation::Rename {
-        parent: ROOT,
-        name: named("a"),
-        new_parent: ROOT,
-        new_name: named("b"),
-        mode: RenameMode::Replace,
-    };
+    assert_eq!(two.apply(&chmod(a, 0o600), &[b, ROOT], None), refused(&[a]));
+    let rename = rename_in(ROOT, "a", "b");
     assert_eq!(two.apply(&rename, &[], Some(&[])), refused(&[ROOT, a, b]));
     assert_eq!(two.apply(&rename, &[ROOT, a], Some(&[])), refused(&[b]));
     assert!(is_made(&two.apply(&rename, &[ROOT, a, b], Some(&[]))));
-    let create = Mutation::Create {
-        parent: ROOT,
-        name: named("c"),
-        node: NewNode::File,
-        mode: 0o600,
-        umask: 0,
-        uid: 0,
-        gid: 0,
-        exclusive: true,
-        open: Some(OpenMode::Write),
-        exclusive_lease: true,
-    };
+    let (parent, name, node, open) = (ROOT, named("c"), NewNode::File, Some(OpenMode::Write));
+    let (mode, umask, uid, gid, exclusive, exclusive_lease) = (0o600, 0, 0, 0, true, true);
+    let create = Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease };
     assert_eq!(two.apply(&create, &[], None), refused(&[ROOT]));
     let Outcome::Mutated { result: Ok(MutationResult::Node { attributes, exclusive: true, .. }), changed, .. } =
         two.apply(&create, &[ROOT], None)
@@ -125,7 +91,7 @@ fn every_inode_that_was_there_and_changes_must_have_a_fence() {
 fn a_change_that_fails_needs_no_pin() {
     let mut two = Two::new();
     let failed = Outcome::Mutated { result: Err(FsError::NotFound), changed: Vec::new(), remembered: false };
-    assert_eq!(two.apply(&unlink("a"), &[], None), failed);
+    assert_eq!(two.apply(&unlink(ROOT, "a"), &[], None), failed);
 }
 
 #[test]
@@ -133,15 +99,14 @@ fn the_last_name_goes_only_after_everybody_was_asked() {
     let mut two = Two::new();
     let a = two.file("a");
     let fenced = [ROOT, a];
-    let link = Mutation::Link { inode: a, parent: ROOT, name: named("b") };
-    assert!(is_made(&two.apply(&link, &fenced, None)));
+    assert!(is_made(&two.apply(&link(a, ROOT, "b"), &fenced, None)));
     let touch = |last_name| AffectedInode { inode: a, change: true, take: false, last_name, exclusive: None };
-    assert!(plan(&two.machine.base, &unlink("a")).unwrap().contains(&touch(false)));
-    assert!(is_made(&two.apply(&unlink("a"), &fenced, None)), "another name is left");
-    assert!(plan(&two.machine.base, &unlink("b")).unwrap().contains(&touch(true)));
-    assert_eq!(two.apply(&unlink("b"), &fenced, None), refused(&[a]));
+    assert!(plan(&two.machine.base, &unlink(ROOT, "a")).unwrap().contains(&touch(false)));
+    assert!(is_made(&two.apply(&unlink(ROOT, "a"), &fenced, None)), "another name is left");
+    assert!(plan(&two.machine.base, &unlink(ROOT, "b")).unwrap().contains(&touch(true)));
+    assert_eq!(two.apply(&unlink(ROOT, "b"), &fenced, None), refused(&[a]));
     let (one, gone) = (two.one, SessionId(77));
-    assert!(is_made(&two.apply(&unlink("b"), &fenced, Some(&[one, gone]))));
+    assert!(is_made(&two.apply(&unlink(ROOT, "b"), &fenced, Some(&[one, gone]))));
     assert_eq!(two.machine.attributes(a).unwrap().links, 0, "who said so keeps it open");
     two.machine.mutate(one, Mutation::Release { opens: vec![(a, OpenMode::Read)] }).unwrap();
     assert_eq!(two.machine.attributes(a), Err(FsError::Stale));
@@ -152,7 +117,7 @@ fn what_another_session_holds_exclusively_is_neither_changed_nor_told_about() {
     let mut two = Two::new();
     let (a, one, session) = (two.file("a"), two.one, two.two);
     assert!(two.open_exclusively(one, a));
-    assert_eq!(two.apply(&chmod(a), &[a], None), refused(&[a]));
+    assert_eq!(two.apply(&chmod(a, 0o600), &[a], None), refused(&[a]));
     let open = |exclusive_lease| Mutation::Open { inode: a, mode: OpenMode::Write, exclusive_lease };
     assert_eq!(two.apply(&open(false), &[a], None), refused(&[a]), "the answer would show its size");
     assert_eq!(two.apply(&open(true), &[a], None), refused(&[a]));
@@ -195,7 +160,7 @@ fn what_gives_back_needs_no_fence() {
     let mut two = Two::new();
     let (a, session) = (two.file("a"), two.two);
     two.open_exclusively(session, a);
-    two.machine.mutate(session, unlink("a")).unwrap();
+    two.machine.mutate(session, unlink(ROOT, "a")).unwrap();
     let give_up = Mutation::GiveUpExclusive { inodes: vec![a, ROOT, InodeId(99)] };
     assert!(is_made(&two.apply(&give_up, &[], None)));
     let release = Mutation::Release { opens: vec![(a, OpenMode::Write)] };
@@ -206,14 +171,13 @@ fn what_gives_back_needs_no_fence() {
 /// Linux would mark the directory as removed that it took the name for, and not the one that was.
 #[test]
 fn a_name_that_is_another_directory_by_now_is_left_alone() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
+    let (mut machine, session) = Machine::with_session();
     let make = |machine: &mut Machine, name: &str| machine.create(session, ROOT, name, NewNode::Directory, None).inode;
     let (old, new) = (make(&mut machine, "old"), make(&mut machine, "name"));
     let mut sequence = 0;
     let mut change = |mutation: Mutation, name: &str, inode: InodeId| {
         sequence += 1;
-        let stamp = Stamp { session, epoch: SessionEpoch(1), slot: SlotId(1), sequence };
+        let stamp = stamp(session, 1, sequence);
         let taken_for = vec![TakenFor { parent: ROOT, name: named(name), inode }];
         let action = Action::Mutate { stamp, mutation, pinned: vec![ROOT, old, new], keep_open: None, taken_for };
         match machine.act(action) {
@@ -221,33 +185,26 @@ fn a_name_that_is_another_directory_by_now_is_left_alone() {
             other => panic!("{other:?}"),
         }
     };
-    let remove = |name: &str| Mutation::RemoveDirectory { parent: ROOT, name: named(name) };
-    let rename = |name: &str, new_name: &str| {
-        let (name, new_name) = (named(name), named(new_name));
-        Mutation::Rename { parent: ROOT, name, new_parent: ROOT, new_name, mode: RenameMode::Replace }
-    };
-    assert_eq!(change(remove("name"), "name", old), Err(FsError::Stale));
-    assert_eq!(change(rename("old", "name"), "name", old), Err(FsError::Stale));
-    assert_eq!(change(rename("old", "gone"), "gone", new), Err(FsError::Stale), "it was moved away");
-    assert_eq!(change(remove("gone"), "gone", old), Err(FsError::NotFound));
-    assert_eq!(change(rename("gone", "name"), "gone", old), Err(FsError::NotFound));
-    assert_eq!(change(rename("old", "name"), "name", new), Ok(MutationResult::Done));
-    assert_eq!(change(remove("name"), "name", old), Ok(MutationResult::Done));
+    assert_eq!(change(remove_directory(ROOT, "name"), "name", old), Err(FsError::Stale));
+    assert_eq!(change(rename_in(ROOT, "old", "name"), "name", old), Err(FsError::Stale));
+    assert_eq!(change(rename_in(ROOT, "old", "gone"), "gone", new), Err(FsError::Stale), "it was moved away");
+    assert_eq!(change(remove_directory(ROOT, "gone"), "gone", old), Err(FsError::NotFound));
+    assert_eq!(change(rename_in(ROOT, "gone", "name"), "gone", old), Err(FsError::NotFound));
+    assert_eq!(change(rename_in(ROOT, "old", "name"), "name", new), Ok(MutationResult::Done));
+    assert_eq!(change(remove_directory(ROOT, "name"), "name", old), Ok(MutationResult::Done));
 }
 
 /// A file without a name goes with its last open: in a batch that is a change like others.
 #[test]
 fn a_batch_that_closes_removed_files_is_planned_with_them() {
     let mut two = Two::new();
-    two.machine.act(Action::RaiseFeatureLevel { level: Feature::OperationLog.level() });
+    two.machine.raise_to(Feature::OperationLog.level());
     let (a, user) = (two.file("a"), two.two);
     for (session, mode) in [(two.one, OpenMode::Read), (user, OpenMode::Write)] {
         two.machine.mutate(session, Mutation::Open { inode: a, mode, exclusive_lease: false }).unwrap();
     }
-    assert!(is_made(&two.apply(&unlink("a"), &[ROOT, a], Some(&[]))));
-    let close = Mutation::Release { opens: vec![(a, OpenMode::Write)] };
-    let close = LoggedOperation { time: Timestamp::default(), inode: None, user: None, mutation: close };
-    let batch = Mutation::Batch { operations: vec![close] };
+    assert!(is_made(&two.apply(&unlink(ROOT, "a"), &[ROOT, a], Some(&[]))));
+    let batch = batch(Timestamp::default(), vec![Mutation::Release { opens: vec![(a, OpenMode::Write)] }]);
     let planned = |two: &Two| -> Vec<InodeId> {
         plan(&two.machine.base, &batch).unwrap().iter().map(|known| known.inode).collect()
     };
@@ -264,13 +221,13 @@ fn a_batch_that_closes_removed_files_is_planned_with_them() {
 #[test]
 fn to_change_names_a_session_holds_what_nobody_else_uses() {
     let mut two = Two::new();
-    two.machine.act(Action::RaiseFeatureLevel { level: Feature::OperationLog.level() });
+    two.machine.raise_to(Feature::OperationLog.level());
     let (one, session) = (two.one, two.two);
     let [free, open, held, linked, unfenced] =
         ["free", "open", "held", "linked", "unfenced"].map(|name| two.file(name));
     two.machine.mutate(one, Mutation::Open { inode: open, mode: OpenMode::Read, exclusive_lease: false }).unwrap();
     assert!(two.open_exclusively(one, held));
-    two.machine.mutate(one, Mutation::Link { inode: linked, parent: ROOT, name: named("second") }).unwrap();
+    two.machine.mutate(one, link(linked, ROOT, "second")).unwrap();
     let inodes = vec![ROOT, free, open, held, linked, unfenced, InodeId(99)];
     let hold = Mutation::Hold { inodes };
     let Outcome::Mutated { result: Ok(MutationResult::Held { inodes }), changed, .. } =
@@ -282,7 +239,7 @@ fn to_change_names_a_session_holds_what_nobody_else_uses() {
     assert_eq!([free, open, held, linked].map(|inode| two.holder(inode)), [Some(session), None, Some(one), None]);
     let open_files = [session, one].map(|session| cluster::open_files(&two.machine.base, session).unwrap());
     assert_eq!(open_files, [0, 2], "what a session only holds is not open");
-    assert!(is_made(&two.apply(&unlink("free"), &[ROOT, free], Some(&[one]))), "another one has it open by now");
+    assert!(is_made(&two.apply(&unlink(ROOT, "free"), &[ROOT, free], Some(&[one]))), "another one has it open by now");
     assert_eq!(two.holder(free), Some(session));
     two.machine.mutate(one, Mutation::Release { opens: vec![(free, OpenMode::Read)] }).unwrap();
     assert_eq!(two.holder(free), None, "it is gone");

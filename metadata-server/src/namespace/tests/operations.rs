@@ -2,39 +2,26 @@
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{InodeId, SessionId, TableEpoch};
+use cairn_proto::ids::InodeId;
 use cairn_proto::limits::{LINK_MAX, MAX_STAMP_AHEAD};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{
     AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult, RenameMode, XattrMode,
 };
 
-use super::machine::{Machine, named};
-
-const ROOT: InodeId = InodeId::ROOT;
-
-fn setup() -> (Machine, SessionId) {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
-    (machine, session)
-}
-
-fn rename(from: (InodeId, &str), to: (InodeId, &str), mode: RenameMode) -> Mutation {
-    let (parent, new_parent) = (from.0, to.0);
-    Mutation::Rename { parent, name: named(from.1), new_parent, new_name: named(to.1), mode }
-}
+use super::builders::{
+    ROOT, chmod, commit, inline_extent, link, named, new_extent, remove_directory, rename, rename_in, unlink,
+};
+use super::machine::Machine;
+use crate::namespace::{keys, read, records};
 
 fn inline(inode: InodeId, offset: u64, bytes: &'static [u8], append: bool) -> Mutation {
-    let content = ExtentContent::Inline(Bytes::from_static(bytes));
-    let extent = Extent { offset, length: bytes.len() as u64, content };
-    let extents = vec![NewExtent { extent, missed: Vec::new(), table: TableEpoch(0) }];
-    Mutation::Commit { inode, extents, append, minimum_size: 0, mtime: None, clear_suid_sgid: true }
+    commit(inode, vec![new_extent(inline_extent(offset, bytes), 0, &[])], append, None)
 }
 
 #[test]
 fn a_directory_cannot_move_into_itself() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let a = machine.create(session, ROOT, "a", NewNode::Directory, None).inode;
     let b = machine.create(session, a, "b", NewNode::Directory, None).inode;
     let c = machine.create(session, b, "c", NewNode::Directory, None).inode;
@@ -53,9 +40,9 @@ fn a_directory_cannot_move_into_itself() {
 
 #[test]
 fn renaming_one_of_two_names_of_a_file_onto_the_other_does_nothing() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let inode = machine.create(session, ROOT, "a", NewNode::File, None).inode;
-    machine.mutate(session, Mutation::Link { inode, parent: ROOT, name: named("b") }).unwrap();
+    machine.mutate(session, link(inode, ROOT, "b")).unwrap();
     let before = machine.attributes(ROOT).unwrap();
     let both = ((ROOT, "a"), (ROOT, "b"));
     for mode in [RenameMode::Replace, RenameMode::Exchange] {
@@ -68,7 +55,7 @@ fn renaming_one_of_two_names_of_a_file_onto_the_other_does_nothing() {
 
 #[test]
 fn a_replaced_file_stays_for_those_who_have_it_open() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let old = machine.create(session, ROOT, "a", NewNode::File, Some(OpenMode::Read)).inode;
     machine.mutate(session, inline(old, 0, b"old", false)).unwrap();
     let new = machine.create(session, ROOT, "b", NewNode::File, None).inode;
@@ -79,14 +66,13 @@ fn a_replaced_file_stays_for_those_who_have_it_open() {
     assert_eq!(found.inode, new);
     assert_eq!(machine.attributes(old).unwrap().links, 0);
     assert!(machine.mutate(session, inline(old, 3, b"er", false)).is_ok(), "it can still be written");
-    let link = Mutation::Link { inode: old, parent: ROOT, name: named("c") };
-    assert_eq!(machine.mutate(session, link), Err(FsError::NotFound), "but not named again");
+    assert_eq!(machine.mutate(session, link(old, ROOT, "c")), Err(FsError::NotFound), "but not named again");
     machine.check();
 }
 
 #[test]
 fn a_file_without_a_name_gets_one_or_goes_with_its_last_release() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let make = |machine: &mut Machine, may_be_named| {
         let (parent, mode, umask, uid, gid) = (ROOT, 0o666, 0o022, 10, 20);
         let (open, exclusive_lease) = (OpenMode::Write, true);
@@ -101,10 +87,9 @@ fn a_file_without_a_name_gets_one_or_goes_with_its_last_release() {
     assert_eq!((named.links, named.mode), (0, 0o644));
     assert_eq!(machine.attributes(ROOT), Ok(before), "its directory knows nothing of it");
     machine.check();
-    let link = |inode: InodeId, name| Mutation::Link { inode, parent: ROOT, name: super::machine::named(name) };
-    assert!(machine.mutate(session, link(named.inode, "a")).is_ok());
-    assert!(machine.mutate(session, link(named.inode, "b")).is_ok());
-    assert_eq!(machine.mutate(session, link(sealed.inode, "c")), Err(FsError::NotFound), "O_EXCL");
+    assert!(machine.mutate(session, link(named.inode, ROOT, "a")).is_ok());
+    assert!(machine.mutate(session, link(named.inode, ROOT, "b")).is_ok());
+    assert_eq!(machine.mutate(session, link(sealed.inode, ROOT, "c")), Err(FsError::NotFound), "O_EXCL");
     assert_eq!(machine.attributes(named.inode).unwrap().links, 2);
     machine.check();
     let opens = [named, lost, sealed].map(|file| (file.inode, OpenMode::Write)).to_vec();
@@ -119,7 +104,7 @@ fn a_file_without_a_name_gets_one_or_goes_with_its_last_release() {
 /// Its maker opens it once it knows that: a second count would keep the file until the session ends.
 #[test]
 fn a_create_that_finds_its_file_does_not_open_it() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let other = machine.open_session();
     let file = machine.create(other, ROOT, "file", NewNode::File, None).inode;
     let (parent, node, open) = (ROOT, NewNode::File, Some(OpenMode::Write));
@@ -129,7 +114,7 @@ fn a_create_that_finds_its_file_does_not_open_it() {
     let found = machine.mutate(session, create);
     assert!(matches!(found, Ok(MutationResult::Node { created: false, exclusive: false, .. })), "{found:?}");
     machine.mutate(session, Mutation::Open { inode: file, mode: OpenMode::Write, exclusive_lease: false }).unwrap();
-    machine.mutate(other, Mutation::Unlink { parent, name: named("file") }).unwrap();
+    machine.mutate(other, unlink(parent, "file")).unwrap();
     machine.mutate(session, Mutation::Release { opens: vec![(file, OpenMode::Write)] }).unwrap();
     assert_eq!(machine.attributes(file), Err(FsError::Stale));
     machine.check();
@@ -137,7 +122,7 @@ fn a_create_that_finds_its_file_does_not_open_it() {
 
 #[test]
 fn a_session_is_told_what_it_reads() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let modes = [Some(OpenMode::Read), Some(OpenMode::Write), None, Some(OpenMode::Read), Some(OpenMode::Read)];
     let files: Vec<InodeId> = (0..)
         .zip(modes)
@@ -156,7 +141,7 @@ fn a_session_is_told_what_it_reads() {
 
 #[test]
 fn exchange_takes_parents_and_link_counts_along() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let one = machine.create(session, ROOT, "one", NewNode::Directory, None).inode;
     let two = machine.create(session, ROOT, "two", NewNode::Directory, None).inode;
     let directory = machine.create(session, one, "x", NewNode::Directory, None).inode;
@@ -165,7 +150,7 @@ fn exchange_takes_parents_and_link_counts_along() {
     assert_eq!((machine.attributes(one).unwrap().links, machine.attributes(two).unwrap().links), (2, 3));
     let Ok(QueryResult::Attributes(parent)) = machine.ask(Query::Parent { inode: directory }) else { panic!() };
     assert_eq!(parent.inode, two);
-    let now = Timestamp { seconds: machine.clock, nanos: 0 };
+    let now = machine.now();
     for inode in [one, two, directory, file] {
         assert_eq!(machine.attributes(inode).unwrap().ctime, now);
     }
@@ -175,20 +160,11 @@ fn exchange_takes_parents_and_link_counts_along() {
 
 #[test]
 fn a_write_of_who_has_not_the_right_clears_suid_and_sgid_of_what_runs() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     for (before, after) in [(0o6755, 0o755), (0o6745, 0o2745), (0o2644, 0o2644), (0o4711, 0o711)] {
         let inode = machine.create(session, ROOT, &format!("{before:o}"), NewNode::File, None).inode;
-        let changes = AttributeChanges { mode: Some(before), ..AttributeChanges::default() };
-        machine.mutate(session, Mutation::SetAttributes { inode, changes }).unwrap();
-        let nothing = Mutation::Commit {
-            inode,
-            extents: Vec::new(),
-            append: false,
-            minimum_size: 0,
-            mtime: None,
-            clear_suid_sgid: true,
-        };
-        machine.mutate(session, nothing).unwrap();
+        machine.mutate(session, chmod(inode, before)).unwrap();
+        machine.mutate(session, commit(inode, Vec::new(), false, None)).unwrap();
         assert_eq!(machine.attributes(inode).unwrap().mode, before, "no byte was written");
         let mut write = inline(inode, 0, b"x", false);
         if let Mutation::Commit { clear_suid_sgid, .. } = &mut write {
@@ -203,7 +179,7 @@ fn a_write_of_who_has_not_the_right_clears_suid_and_sgid_of_what_runs() {
 
 #[test]
 fn a_setgid_directory_hands_its_group_down() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let shared = machine.create(session, ROOT, "shared", NewNode::Directory, None).inode;
     let changes = AttributeChanges { mode: Some(0o2775), gid: Some(77), ..AttributeChanges::default() };
     machine.mutate(session, Mutation::SetAttributes { inode: shared, changes }).unwrap();
@@ -215,7 +191,7 @@ fn a_setgid_directory_hands_its_group_down() {
 
 #[test]
 fn appends_land_at_the_end_and_stamps_are_cut() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let inode = machine.create(session, ROOT, "a", NewNode::File, None).inode;
     for expected in [0, 3, 6] {
         let Ok(MutationResult::Committed { appended_at, attributes }) =
@@ -226,22 +202,13 @@ fn appends_land_at_the_end_and_stamps_are_cut() {
         assert_eq!((appended_at, attributes.size), (expected, expected + 3));
     }
     let far = Timestamp { seconds: i64::MAX, nanos: 0 };
-    let touch = Mutation::Commit {
-        inode,
-        extents: Vec::new(),
-        append: false,
-        minimum_size: 0,
-        mtime: Some(far),
-        clear_suid_sgid: true,
-    };
-    machine.mutate(session, touch).unwrap();
-    let now = Timestamp { seconds: machine.clock, nanos: 0 };
-    assert_eq!(machine.attributes(inode).unwrap().mtime, now.plus(MAX_STAMP_AHEAD));
+    machine.mutate(session, commit(inode, Vec::new(), false, Some(far))).unwrap();
+    assert_eq!(machine.attributes(inode).unwrap().mtime, machine.now().plus(MAX_STAMP_AHEAD));
 }
 
 #[test]
 fn wrong_kinds_are_refused() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let file = machine.create(session, ROOT, "f", NewNode::File, None).inode;
     let directory = machine.create(session, ROOT, "d", NewNode::Directory, None).inode;
     let fifo = machine.create(session, ROOT, "p", NewNode::Fifo, None).inode;
@@ -251,37 +218,32 @@ fn wrong_kinds_are_refused() {
     assert_eq!(change(open(fifo)), FsError::Invalid);
     assert_eq!(change(open(InodeId(99))), FsError::Stale);
     assert_eq!(change(inline(directory, 0, b"x", false)), FsError::IsDirectory);
-    let unlink = |name| Mutation::Unlink { parent: ROOT, name: named(name) };
-    let remove = |name| Mutation::RemoveDirectory { parent: ROOT, name: named(name) };
-    assert_eq!(change(unlink("d")), FsError::IsDirectory);
-    assert_eq!(change(remove("f")), FsError::NotDirectory);
-    assert_eq!(change(Mutation::Unlink { parent: file, name: named("x") }), FsError::NotDirectory);
-    assert_eq!(change(Mutation::Link { inode: directory, parent: ROOT, name: named("x") }), FsError::NotPermitted);
-    let replace = |from, to| rename((ROOT, from), (ROOT, to), RenameMode::Replace);
-    assert_eq!(change(replace("f", "d")), FsError::IsDirectory);
-    assert_eq!(change(replace("d", "f")), FsError::NotDirectory);
-    assert_eq!(change(replace("x", "f")), FsError::NotFound);
+    assert_eq!(change(unlink(ROOT, "d")), FsError::IsDirectory);
+    assert_eq!(change(remove_directory(ROOT, "f")), FsError::NotDirectory);
+    assert_eq!(change(unlink(file, "x")), FsError::NotDirectory);
+    assert_eq!(change(link(directory, ROOT, "x")), FsError::NotPermitted);
+    assert_eq!(change(rename_in(ROOT, "f", "d")), FsError::IsDirectory);
+    assert_eq!(change(rename_in(ROOT, "d", "f")), FsError::NotDirectory);
+    assert_eq!(change(rename_in(ROOT, "x", "f")), FsError::NotFound);
     assert_eq!(machine.ask(Query::ReadLink { inode: file }), Err(FsError::Invalid));
     assert_eq!(machine.ask(Query::Parent { inode: file }), Err(FsError::NotDirectory));
 }
 
 #[test]
 fn links_have_a_limit() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let inode = machine.create(session, ROOT, "a", NewNode::File, None).inode;
-    let key = super::super::keys::inode(inode);
-    let (sequence, mut record): (_, super::super::records::Inode) =
-        super::super::read::latest(&machine.base, &key).unwrap().unwrap();
+    let key = keys::inode(inode);
+    let (sequence, mut record): (_, records::Inode) = read::latest(&machine.base, &key).unwrap().unwrap();
     record.links = LINK_MAX;
-    let value = super::super::records::encode_versioned(sequence, &record);
+    let value = records::encode_versioned(sequence, &record);
     machine.base.0.insert(key.into(), value.into());
-    let link = Mutation::Link { inode, parent: ROOT, name: named("b") };
-    assert_eq!(machine.mutate(session, link), Err(FsError::TooManyLinks));
+    assert_eq!(machine.mutate(session, link(inode, ROOT, "b")), Err(FsError::TooManyLinks));
 }
 
 #[test]
 fn extended_attributes_have_limits() {
-    let (mut machine, session) = setup();
+    let (mut machine, session) = Machine::with_session();
     let inode = machine.create(session, ROOT, "a", NewNode::File, None).inode;
     let set = |name: String, bytes: usize, mode| Mutation::SetXattr {
         inode,
@@ -303,6 +265,6 @@ fn extended_attributes_have_limits() {
     assert_eq!(machine.mutate(session, set("x".repeat(255), 0, any)), Err(FsError::NoSpace));
     assert_eq!(machine.mutate(session, set(format!("{:0>255}", 3), 9, any)), Ok(MutationResult::Done));
     machine.check();
-    machine.mutate(session, Mutation::Unlink { parent: ROOT, name: named("a") }).unwrap();
+    machine.mutate(session, unlink(ROOT, "a")).unwrap();
     machine.check();
 }

@@ -3,25 +3,25 @@
 use std::collections::BTreeSet;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{Mutation, NewNode};
+use cairn_proto::protocol::metadata::NewNode;
 
+use super::builders::{ROOT, link};
 use super::generated::Generated;
-use super::machine::{Machine, named};
+use super::machine::Machine;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::paths::paths_of;
 
 #[test]
 fn every_name_of_a_file_is_found_whatever_the_size_of_the_parts() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
+    let (mut machine, session) = Machine::with_session();
     let mut make = |parent, name, node| machine.create(session, parent, name, node, None).inode;
-    let a = make(InodeId::ROOT, "a", NewNode::Directory);
+    let a = make(ROOT, "a", NewNode::Directory);
     let b = make(a, "b", NewNode::Directory);
     let file = make(b, "file", NewNode::File);
-    let top = make(InodeId::ROOT, "top", NewNode::File);
+    let top = make(ROOT, "top", NewNode::File);
     make(a, "other", NewNode::File);
-    machine.mutate(session, Mutation::Link { inode: file, parent: InodeId::ROOT, name: named("link") }).unwrap();
+    machine.mutate(session, link(file, ROOT, "link")).unwrap();
     let wanted = BTreeSet::from([file, top, InodeId(99_999)]);
     // The names are found without the index, while the index is being built, and with the complete index.
     let raise = Action::RaiseFeatureLevel { level: Feature::AccessControl.level() };
@@ -46,13 +46,12 @@ fn every_name_of_a_file_is_found_whatever_the_size_of_the_parts() {
 
 #[test]
 fn the_cost_of_a_path_does_not_depend_on_other_names() {
-    let mut machine = Machine::new();
-    machine.act(Action::RaiseFeatureLevel { level: Feature::AccessControl.level() });
+    let mut machine = Machine::at_level(Feature::AccessControl.level());
     let session = machine.open_session();
     for number in 0..200 {
-        machine.create(session, InodeId::ROOT, &number.to_string(), NewNode::File, None);
+        machine.create(session, ROOT, &number.to_string(), NewNode::File, None);
     }
-    let directory = machine.create(session, InodeId::ROOT, "z", NewNode::Directory, None).inode;
+    let directory = machine.create(session, ROOT, "z", NewNode::Directory, None).inode;
     let file = machine.create(session, directory, "file", NewNode::File, None).inode;
     let paths = paths_of(&Generated::new(&machine.base, 0, 10), &BTreeSet::from([file]), None, 1000).unwrap();
     assert_eq!((paths.found, paths.next), (vec![(file, b"/z/file".to_vec())], None));
@@ -60,15 +59,13 @@ fn the_cost_of_a_path_does_not_depend_on_other_names() {
 
 #[test]
 fn a_file_with_many_links_takes_several_pages() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
-    let file = machine.create(session, InodeId::ROOT, "file", NewNode::File, None).inode;
+    let (mut machine, session) = Machine::with_session();
+    let file = machine.create(session, ROOT, "file", NewNode::File, None).inode;
     for number in 1..600 {
-        let name = named(&number.to_string());
-        machine.mutate(session, Mutation::Link { inode: file, parent: InodeId::ROOT, name }).unwrap();
+        machine.mutate(session, link(file, ROOT, &number.to_string())).unwrap();
     }
     for level in [1, Feature::AccessControl.level()] {
-        machine.act(Action::RaiseFeatureLevel { level });
+        machine.raise_to(level);
         machine.act(Action::IndexNames { limit: 1000 });
         let first = paths_of(&machine.base, &BTreeSet::from([file]), None, 1000).unwrap();
         let (parent, name) = first.next.unwrap();

@@ -7,7 +7,7 @@ use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{DataVersion, InodeId};
 use cairn_proto::limits::XATTR_VALUE_MAX_BYTES;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{Attributes, Mutation, MutationResult, NodeKind, OpenMode, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Attributes, Mutation, NodeKind, OpenMode, Query, QueryResult};
 use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, LABEL_MAX_BYTES, Publication};
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::tunables::{Tunables, tunables};
@@ -15,43 +15,29 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::machine::named;
-use super::tree::{Files, ROOT};
+use super::builders::{ROOT, named};
+use super::tree::Files;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 
 const NAMES: [&str; 6] = ["a", "a-b", "a.b", "ab", "b", "é"];
 
 fn publication(name: &str, content: Content, condition: Condition) -> Publication {
-    let (xattrs, label) = (Vec::new(), Bytes::new());
-    Publication {
-        parent: ROOT,
-        name: named(name),
-        content,
-        condition,
-        mode: 0o644,
-        umask: 0,
-        uid: 1,
-        gid: 2,
-        xattrs,
-        label,
-    }
+    let (parent, name, (umask, xattrs, label)) = (ROOT, named(name), Default::default());
+    Publication { parent, name, content, condition, mode: 0o644, umask, uid: 1, gid: 2, xattrs, label }
 }
 
 impl Files {
     fn publish(&mut self, new: Publication) -> Result<Attributes, FsError> {
-        match self.machine.mutate(self.session, Mutation::Publish(Box::new(new)))? {
-            MutationResult::Node { attributes, .. } => Ok(attributes),
-            other => panic!("{other:?}"),
-        }
+        self.machine.make_node(self.session, Mutation::Publish(Box::new(new)))
     }
 
     fn unnamed(&mut self, may_be_named: bool) -> InodeId {
         let (parent, open, (mode, umask, uid, gid, exclusive_lease)) = (ROOT, OpenMode::Write, Default::default());
         let create = Mutation::CreateUnnamed { parent, mode, umask, uid, gid, open, exclusive_lease, may_be_named };
-        let Ok(MutationResult::Node { attributes, .. }) = self.machine.mutate(self.session, create) else { panic!() };
-        self.write(attributes.inode, 0);
-        attributes.inode
+        let inode = self.machine.make_node(self.session, create).unwrap().inode;
+        self.write(inode, 0);
+        inode
     }
 
     /// Lists the root by name, and returns the entries and the number of pages.
@@ -143,7 +129,7 @@ fn publications_and_removals_follow_the_model() {
                 1 => drop(files.snapshot(ROOT)),
                 2..5 => {
                     let removal = Mutation::RemoveIf { parent: ROOT, name: named(name), condition };
-                    let result = files.machine.mutate(files.session, removal).map(drop);
+                    let result = files.attempt(removal);
                     assert_eq!(result, checked.and(kind.map(drop).ok_or(FsError::NotFound)));
                     result.iter().for_each(|()| _ = model.remove(name));
                 }

@@ -16,6 +16,7 @@ use cairn_proto::tunables::Tunables;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 
+use super::builders::with_fences;
 use super::machine::{Base, writers_of};
 use super::model::{Answer, Model};
 use super::model_defrag::{self, Defragmenter};
@@ -33,7 +34,7 @@ const COMPARE_EVERY: usize = 16;
 
 /// A mutation without fences.
 fn bare(stamp: Stamp, mutation: Mutation) -> Action {
-    Action::Mutate { stamp, mutation, pinned: Vec::new(), keep_open: None, taken_for: Vec::new() }
+    with_fences(stamp, mutation, &[], None)
 }
 
 /// Both sides of the comparison, and what slots last did.
@@ -491,17 +492,11 @@ fn run(steps: &[Step], max_removals: usize, condemns: bool, defrag_step: Option<
     run.compare(&base);
     prop_assert_eq!(invariants::check(&base).unwrap(), Vec::<String>::new());
     // Then every name must be recorded.
-    let mut tx = Transaction::new(&base);
-    run.apply(&mut tx, Action::IndexNames { limit: u32::MAX });
-    let changes = tx.into_changes();
-    base.take_in(changes);
+    base.transact(|tx| run.apply(tx, Action::IndexNames { limit: u32::MAX }));
     prop_assert_eq!(invariants::check(&base).unwrap(), Vec::<String>::new());
     let mut again = Base::default();
     for command in &run.commands {
-        let mut tx = Transaction::new(&again);
-        apply_within(&mut tx, command, max_removals).unwrap();
-        let changes = tx.into_changes();
-        again.take_in(changes);
+        again.transact(|tx| apply_within(tx, command, max_removals).unwrap());
     }
     prop_assert!(again == base, "the bytes depend on how commands are gathered");
     let end = Action::CollectGarbage { limit: u32::MAX };

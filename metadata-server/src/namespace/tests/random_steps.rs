@@ -6,7 +6,7 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::codec;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{InodeId, PoolId, TableEpoch};
+use cairn_proto::ids::{InodeId, PoolId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
 use cairn_proto::protocol::metadata::{
@@ -14,6 +14,7 @@ use cairn_proto::protocol::metadata::{
 };
 use proptest::prelude::*;
 
+use super::builders::new_extent;
 use super::model::Model;
 
 #[derive(Clone, Debug)]
@@ -411,11 +412,7 @@ fn extents(model: &mut Model, start: u64, pieces: &[Piece]) -> Vec<NewExtent> {
                 ExtentContent::Block(reference)
             }
         };
-        extents.push(NewExtent {
-            extent: Extent { offset, length, content },
-            missed: Vec::new(),
-            table: TableEpoch(0),
-        });
+        extents.push(new_extent(Extent { offset, length, content }, 0, &[]));
         offset = offset.saturating_add(length);
     }
     extents

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::metadata::{Mutation, NewNode, Query, QueryResult, RenameMode};
 use proptest::prelude::*;
 
-use super::machine::{Machine, named};
+use super::builders::{ROOT, named, rename, unlink};
+use super::machine::Machine;
 
 #[derive(Clone, Debug)]
 enum Meanwhile {
@@ -65,35 +66,24 @@ impl Reader {
         }
     }
 
-    fn create(&mut self, name: &str) {
-        let create = Mutation::Create {
-            parent: InodeId::ROOT,
-            name: named(name),
-            node: NewNode::File,
-            mode: 0o600,
-            umask: 0,
-            uid: 0,
-            gid: 0,
-            exclusive: true,
-            open: None,
-            exclusive_lease: false,
-        };
+    fn create(&mut self, text: &str) {
+        let (parent, node, mode, exclusive) = (ROOT, NewNode::File, 0o600, true);
+        let (name, (umask, uid, gid, open, exclusive_lease)) = (named(text), Default::default());
+        let create = Mutation::Create { parent, name, node, mode, umask, uid, gid, exclusive, open, exclusive_lease };
         if self.change(create) {
-            self.came(name);
+            self.came(text);
         }
     }
 
     fn rename(&mut self, from: &str, to: &str, mode: RenameMode) {
-        let (parent, new_parent) = (InodeId::ROOT, InodeId::ROOT);
-        let rename = Mutation::Rename { parent, name: named(from), new_parent, new_name: named(to), mode };
-        if self.change(rename) && mode == RenameMode::Replace && from != to {
+        if self.change(rename((ROOT, from), (ROOT, to), mode)) && mode == RenameMode::Replace && from != to {
             self.gone(from);
             self.came(to);
         }
     }
 
     fn read(&mut self, limit: u32) {
-        let (inode, after, up_to) = (InodeId::ROOT, self.after, self.up_to);
+        let (inode, after, up_to) = (ROOT, self.after, self.up_to);
         let query = Query::ReadDirectory { inode, after, up_to, limit, attributes: false };
         let Ok(QueryResult::Entries { entries, end, last_cookie }) = self.machine.ask(query) else { panic!() };
         assert!(entries.len() <= limit as usize && (end || entries.len() == limit as usize));
@@ -109,8 +99,7 @@ impl Reader {
         match meanwhile {
             Meanwhile::Create(number) => self.create(&name(*number)),
             Meanwhile::Unlink(number) => {
-                let unlink = Mutation::Unlink { parent: InodeId::ROOT, name: named(&name(*number)) };
-                if self.change(unlink) {
+                if self.change(unlink(ROOT, &name(*number))) {
                     self.gone(&name(*number));
                 }
             }
@@ -138,8 +127,7 @@ proptest! {
         during in prop::collection::vec(meanwhile(), 0..60),
         bounded in any::<bool>(),
     ) {
-        let mut machine = Machine::new();
-        let session = machine.open_session();
+        let (machine, session) = Machine::with_session();
         let (present, stayed) = (BTreeSet::new(), BTreeSet::new());
         let (seen, made) = (BTreeMap::new(), BTreeMap::new());
         let mut reader =
@@ -147,8 +135,7 @@ proptest! {
         before.iter().for_each(|step| reader.step(step));
         if bounded {
             // This imitates an opendir that shows no entries created after it.
-            let query =
-                Query::ReadDirectory { inode: InodeId::ROOT, after: 0, up_to: 0, limit: 1, attributes: false };
+            let query = Query::ReadDirectory { inode: ROOT, after: 0, up_to: 0, limit: 1, attributes: false };
             let Ok(QueryResult::Entries { last_cookie, .. }) = reader.machine.ask(query) else { panic!() };
             reader.up_to = last_cookie;
         }
@@ -171,13 +158,12 @@ proptest! {
 
 #[test]
 fn a_page_says_what_is_behind_it() {
-    let mut machine = Machine::new();
-    let session = machine.open_session();
+    let (mut machine, session) = Machine::with_session();
     for number in 0..5 {
-        machine.create(session, InodeId::ROOT, &name(number), NewNode::File, None);
+        machine.create(session, ROOT, &name(number), NewNode::File, None);
     }
     let page = |after, up_to, limit| {
-        let query = Query::ReadDirectory { inode: InodeId::ROOT, after, up_to, limit, attributes: true };
+        let query = Query::ReadDirectory { inode: ROOT, after, up_to, limit, attributes: true };
         let Ok(QueryResult::Entries { entries, end, last_cookie }) = machine.ask(query) else { panic!() };
         assert!(entries.iter().all(|e| e.attributes.is_some_and(|a| a.inode == e.inode && a.kind == e.kind)));
         (entries.iter().map(|entry| entry.cookie).collect::<Vec<_>>(), end, last_cookie)

@@ -3,33 +3,22 @@
 
 use std::collections::BTreeMap;
 
-use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, RenameMode};
+use cairn_proto::protocol::metadata::{Mutation, NewNode};
 use proptest::prelude::*;
 
-use super::machine::{Machine, named};
-
-const ROOT: InodeId = InodeId::ROOT;
+use super::builders::{ROOT, chmod, rename_in, truncate};
+use super::machine::Machine;
 
 /// Changes the first file in one of several ways; the directory changes with some.
 fn change(file: InodeId, kind: u8, name: &mut u64) -> Mutation {
-    let old = named(&format!("name{name}"));
-    *name += 1;
-    let new = named(&format!("name{name}"));
     match kind {
-        0 => {
-            *name -= 1;
-            Mutation::SetAttributes {
-                inode: file,
-                changes: AttributeChanges { mode: Some(0o600), ..Default::default() },
-            }
+        0 => chmod(file, 0o600),
+        1 => truncate(file, 0),
+        _ => {
+            *name += 1;
+            rename_in(ROOT, &format!("name{}", *name - 1), &format!("name{name}"))
         }
-        1 => {
-            *name -= 1;
-            Mutation::SetAttributes { inode: file, changes: AttributeChanges { size: Some(0), ..Default::default() } }
-        }
-        _ => Mutation::Rename { parent: ROOT, name: old, new_parent: ROOT, new_name: new, mode: RenameMode::Replace },
     }
 }
 
@@ -45,7 +34,7 @@ proptest! {
             machine.clock += jump;
             machine.mutate(session, change(file, kind, &mut name)).unwrap();
             let new = machine.create(session, ROOT, &format!("new{number}"), NewNode::File, None);
-            prop_assert_eq!(new.ctime, Timestamp { seconds: machine.clock, nanos: 0 });
+            prop_assert_eq!(new.ctime, machine.now());
             for inode in [ROOT, file] {
                 let ctime = machine.attributes(inode).unwrap().ctime;
                 let before = seen.insert(inode, ctime);

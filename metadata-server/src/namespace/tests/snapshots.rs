@@ -3,25 +3,24 @@
 
 use std::cell::Cell;
 
-use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, NewNode, NodeKind, Query, QueryResult};
+use cairn_proto::protocol::metadata::{Mutation, NewNode, NodeKind, Query, QueryResult};
 use cairn_proto::protocol::snapshots::{HistorySize, Schedule};
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::machine::{Base, named};
+use super::builders::{ROOT, link, move_to, named, remove_directory, truncate, unlink};
 use super::model_snapshots::{assert_no_history, create};
-use super::tree::{Files, ROOT, rename, unlink};
+use super::tree::Files;
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::{SnapshotView, catalog, reads};
 use crate::namespace::{backups, cluster, condemned, read};
-use crate::storage::{ReadView, StorageError, Visit};
+use crate::storage::test_support::Counting;
 
 #[test]
 fn snapshots_never_change_while_files_and_directories_move() {
@@ -47,8 +46,7 @@ fn snapshots_never_change_while_files_and_directories_move() {
                 8 => drop(files.machine.act(Action::CollectGarbage { limit: rng.random_range(1..4) })),
                 9 => {
                     let inode = files.inodes(NodeKind::File).choose(rng).copied().unwrap_or(ROOT);
-                    let changes = AttributeChanges { size: Some(rng.random_range(0..30)), ..Default::default() };
-                    let _ = files.machine.mutate(files.session, Mutation::SetAttributes { inode, changes });
+                    let _ = files.attempt(truncate(inode, rng.random_range(0..30)));
                 }
                 _ => {
                     let changes = (0..*[1, 1, 4, 16].choose(rng).unwrap()).map(|_| files.random_change(rng)).collect();
@@ -79,7 +77,7 @@ fn a_file_that_passes_through_a_moving_directory_in_one_batch_stays_in_the_snaps
     files.snapshot(kept);
     // The first write makes the command remember that no snapshot covers `carrier`.
     let write = files.commit(other, 0).1;
-    let moves = [rename(outside, "carrier", kept), rename(kept, "file", inner), rename(carrier, "inner", outside)];
+    let moves = [move_to(outside, "carrier", kept), move_to(kept, "file", inner), move_to(carrier, "inner", outside)];
     files.batch([write].into_iter().chain(moves).collect());
     files.write(file, 0);
     files.check();
@@ -92,17 +90,12 @@ fn a_snapshot_retains_only_its_own_data_and_only_until_it_is_deleted() {
     let ((file, block), (_, temporary)) = (files.file(kept, "file"), files.file(scratch, "file"));
     let snapshot = files.snapshot(kept);
     files.mutate(unlink(scratch, "file"));
-    files.mutate(Mutation::AccessedStrictly {
-        accesses: vec![(file, Timestamp { seconds: files.machine.clock, nanos: 0 })],
-    });
-    assert_ne!(
-        files.machine.attributes(file).map(|file| file.atime),
-        files.machine.attributes(file).map(|file| file.btime)
-    );
+    files.mutate(Mutation::AccessedStrictly { accesses: vec![(file, files.machine.now())] });
+    let accessed = files.machine.attributes(file).unwrap();
+    assert_ne!(accessed.atime, accessed.btime);
     assert_eq!(files.history(), HistorySize::default());
-    assert!(
-        !files.is_retained(&temporary) && !catalog::has_changed_since(&files.machine.base, kept, snapshot).unwrap()
-    );
+    assert!(!files.is_retained(&temporary));
+    assert!(!catalog::has_changed_since(&files.machine.base, kept, snapshot).unwrap());
     let between = files.write(file, 0);
     assert!(catalog::has_changed_since(&files.machine.base, kept, snapshot).unwrap());
     files.write(file, 0);
@@ -123,8 +116,8 @@ fn a_search_is_exact_up_to_each_limit_and_safe_beyond_it() {
         |files: &mut Files, size: usize| (3..size).fold(files.directory(ROOT, "top"), |at, _| files.directory(at, "d"));
     let linked = |files: &mut Files, size: usize| {
         let (top, (inode, _)) = (files.directory(ROOT, "top"), files.file(ROOT, "file"));
-        (4..size).for_each(|name| files.mutate(Mutation::Link { inode, parent: ROOT, name: named(&name.to_string()) }));
-        files.mutate(Mutation::Link { inode, parent: top, name: named("file") });
+        (4..size).for_each(|name| files.mutate(link(inode, ROOT, &name.to_string())));
+        files.mutate(link(inode, top, "file"));
         top
     };
     let nested = |files: &mut Files, size: usize| {
@@ -184,29 +177,6 @@ fn old_versions_count_against_the_removals_of_one_command() {
     }
 }
 
-/// Counts the records that scans visit.
-struct Counting<'b>(&'b Base, Cell<usize>);
-
-impl ReadView for Counting<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.0.scan(from, to, &mut |key, value| {
-            self.1.set(self.1.get() + 1);
-            visit(key, value)
-        })
-    }
-
-    fn scan_reverse(&self, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), StorageError> {
-        self.0.scan_reverse(from, to, &mut |key, value| {
-            self.1.set(self.1.get() + 1);
-            visit(key, value)
-        })
-    }
-}
-
 #[test]
 fn a_listing_in_a_snapshot_does_not_read_the_entries_that_were_created_later() {
     let mut files = Files::new();
@@ -246,21 +216,16 @@ fn a_snapshot_needs_a_free_name_room_and_an_upgraded_cluster() {
     let mut files = Files::at_level(Feature::BlockGc.level());
     let (directory, (file, _)) = (files.directory(ROOT, "directory"), files.file(ROOT, "file"));
     assert_eq!(files.try_snapshot(ROOT, "first"), Err(FsError::NotSupported));
-    files.machine.act(Action::RaiseFeatureLevel { level: Feature::Snapshots.level() });
+    files.machine.raise_to(Feature::Snapshots.level());
     assert_eq!(files.try_snapshot(ROOT, "first"), Err(FsError::NotSupported), "the names are not indexed");
     files.machine.act(Action::IndexNames { limit: 9 });
     let first = files.try_snapshot(ROOT, "first").unwrap();
     assert_eq!(files.machine.act(create(ROOT, "first")), Outcome::Snapshot(Ok(first)), "a retry");
-    let other = NewSnapshot {
-        directory: ROOT,
-        name: "first".into(),
-        uuid: SnapshotUuid(2),
-        is_scheduled: false,
-        manager: None,
-    };
+    let (name, uuid) = ("first".into(), SnapshotUuid(2));
+    let other = NewSnapshot { directory: ROOT, name, uuid, is_scheduled: false, manager: None };
     assert_eq!(files.machine.act(Action::CreateSnapshot(other)), Outcome::Snapshot(Err(FsError::Exists)));
     assert_eq!(files.try_snapshot(file, "first"), Err(FsError::NotDirectory));
-    files.mutate(rename(ROOT, "file", directory));
+    files.mutate(move_to(ROOT, "file", directory));
     files.check();
     let empty = files.directory(ROOT, "empty");
     (0..tunables().snapshots_per_directory).for_each(|_| _ = files.snapshot(empty));
@@ -279,7 +244,7 @@ fn a_removed_directory_loses_its_schedule_but_keeps_its_snapshots() {
     }
     files.file(removed, "file");
     [removed, both].into_iter().for_each(|directory| _ = files.snapshot(directory));
-    files.batch(vec![unlink(removed, "file"), Mutation::RemoveDirectory { parent: ROOT, name: named("removed") }]);
+    files.batch(vec![unlink(removed, "file"), remove_directory(ROOT, "removed")]);
     files.check();
     let page = |after, limit, path_bytes| {
         let page = catalog::page(&files.machine.base, after, limit, path_bytes).unwrap().into_iter();

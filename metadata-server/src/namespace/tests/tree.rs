@@ -2,24 +2,21 @@
 
 use bytes::Bytes;
 use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::clock::Timestamp;
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-use cairn_proto::ids::{InodeId, PoolId, SessionEpoch, SessionId, SlotId, SnapshotId, TableEpoch};
+use cairn_proto::ids::{InodeId, PoolId, SessionId, SnapshotId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{LoggedOperation, Mutation, NewNode, NodeKind, OpenMode, RenameMode, Stamp};
+use cairn_proto::protocol::metadata::{Mutation, NewNode, NodeKind, OpenMode, RenameMode};
 use cairn_proto::protocol::snapshots::HistorySize;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::machine::{Machine, named};
+use super::builders::{batch, named, stamp, whole_block, with_fences};
+use super::machine::Machine;
 use super::model_snapshots::{Blocks, Copies, create};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::catalog;
 use crate::namespace::{access, condemned, read};
-
-pub(super) const ROOT: InodeId = InodeId::ROOT;
 
 pub(super) struct Files {
     pub(super) machine: Machine,
@@ -35,8 +32,10 @@ impl Files {
     }
 
     pub(super) fn at_level(level: u32) -> Self {
-        let mut machine = Machine::new();
-        machine.act(Action::RaiseFeatureLevel { level });
+        Self::on(Machine::at_level(level))
+    }
+
+    pub(super) fn on(mut machine: Machine) -> Self {
         Self { session: machine.open_session(), machine, sequence: 0, blocks: Blocks::new(), copies: Copies::default() }
     }
 
@@ -55,7 +54,11 @@ impl Files {
     }
 
     pub(super) fn mutate(&mut self, mutation: Mutation) {
-        self.machine.mutate(self.session, mutation).unwrap();
+        self.attempt(mutation).unwrap();
+    }
+
+    pub(super) fn attempt(&mut self, mutation: Mutation) -> Result<(), FsError> {
+        self.machine.mutate(self.session, mutation).map(drop)
     }
 
     /// Returns a new block of eight bytes, and the commit that writes it.
@@ -63,12 +66,7 @@ impl Files {
         let bytes = Bytes::copy_from_slice(&(self.blocks.len() as u64 * 0x0101_0101_0101).to_le_bytes());
         let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) };
         self.blocks.insert(block, bytes);
-        let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 8 });
-        let extent =
-            NewExtent { extent: Extent { offset, length: 8, content }, missed: Vec::new(), table: TableEpoch(0) };
-        let (extents, generations) = (vec![extent], vec![condemned::watermark(&self.machine.base).unwrap().generation]);
-        let (append, minimum_size, mtime, clear_suid_sgid) = Default::default();
-        (block, Mutation::CommitStored { inode, extents, generations, append, minimum_size, mtime, clear_suid_sgid })
+        (block, self.machine.stored_commit(inode, vec![whole_block(offset, block, 8)], None))
     }
 
     pub(super) fn write(&mut self, inode: InodeId, offset: u64) -> BlockId {
@@ -79,15 +77,10 @@ impl Files {
 
     /// Applies mutations as one command. Any of them may fail.
     pub(super) fn batch(&mut self, mutations: Vec<Mutation>) {
-        let time = Timestamp { seconds: self.machine.clock, nanos: 0 };
-        let operations =
-            mutations.into_iter().map(|mutation| LoggedOperation { time, inode: None, user: None, mutation });
-        let mutation = Mutation::Batch { operations: operations.collect() };
         self.sequence += 1;
-        let stamp = Stamp { session: self.session, epoch: SessionEpoch(1), slot: SlotId(1), sequence: self.sequence };
-        let pinned = (0..=access::last_inode(&self.machine.base).unwrap().0).map(InodeId).collect();
-        let action = Action::Mutate { stamp, mutation, pinned, keep_open: Some(Vec::new()), taken_for: Vec::new() };
-        let outcome = self.machine.act(action);
+        let (stamp, mutation) = (stamp(self.session, 1, self.sequence), batch(self.machine.now(), mutations));
+        let pinned: Vec<_> = (0..=access::last_inode(&self.machine.base).unwrap().0).map(InodeId).collect();
+        let outcome = self.machine.act(with_fences(stamp, mutation, &pinned, Some(&[])));
         assert!(matches!(outcome, Outcome::Mutated { result: Ok(_), .. }), "{outcome:?}");
     }
 
@@ -157,12 +150,4 @@ impl Files {
             _ => self.commit(inode, rng.random_range(0..40)).1,
         }
     }
-}
-
-pub(super) fn rename(parent: InodeId, name: &str, new_parent: InodeId) -> Mutation {
-    Mutation::Rename { parent, name: named(name), new_parent, new_name: named(name), mode: RenameMode::Replace }
-}
-
-pub(super) fn unlink(parent: InodeId, name: &str) -> Mutation {
-    Mutation::Unlink { parent, name: named(name) }
 }

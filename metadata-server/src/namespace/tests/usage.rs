@@ -5,17 +5,15 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
-use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Mutation, MutationResult, NewNode, NodeKind, OpenMode, RenameMode,
-};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, NodeKind, OpenMode};
 use cairn_proto::protocol::quotas::{Limit, MAX_FULLEST, Quota, QuotaReply, Usage};
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::machine::named;
-use super::tree::{Files, ROOT, rename, unlink};
+use super::builders::{ROOT, allocation, creation, link, move_to, remove_directory, rename_in, truncate, unlink};
+use super::tree::Files;
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::snapshots::{SnapshotView, catalog};
@@ -25,10 +23,6 @@ use crate::namespace::{access, ancestry, cluster, read};
 const REFUSED: Result<(), FsError> = Err(FsError::QuotaExceeded);
 
 impl Files {
-    fn attempt(&mut self, mutation: Mutation) -> Result<(), FsError> {
-        self.machine.mutate(self.session, mutation).map(drop)
-    }
-
     fn try_to_write(&mut self, file: InodeId, offset: u64) -> Result<(), FsError> {
         let (_, commit) = self.commit(file, offset);
         self.attempt(commit)
@@ -61,15 +55,6 @@ impl Files {
         self.mutate(Mutation::Hold { inodes: vec![inode] });
         cluster::exclusive_holder(&self.machine.base, inode).unwrap().is_some()
     }
-}
-
-fn creation(parent: InodeId, name: &str, node: NewNode) -> Mutation {
-    let (mode, umask, uid, gid, exclusive, open, exclusive_lease) = Default::default();
-    Mutation::Create { parent, name: named(name), node, mode, umask, uid, gid, exclusive, open, exclusive_lease }
-}
-
-fn allocation(inode: InodeId, offset: u64, length: u64) -> Mutation {
-    Mutation::Allocate { inode, offset, length, mode: AllocateMode::Fill, keep_size: false, clear_suid_sgid: false }
 }
 
 /// Compares the usage of each directory with what the names show. The two agree once no file has several names or none.
@@ -124,9 +109,9 @@ fn usage_equals_a_recount_after_any_changes_during_and_after_an_upgrade() {
                     Action::SetQuota { directory, quota, manager: None }
                 }
                 choice => {
-                    let changes = AttributeChanges { size: Some(rng.random_range(0..900)), ..Default::default() };
+                    let size = rng.random_range(0..900);
                     let change = match choice {
-                        7 => Mutation::SetAttributes { inode, changes },
+                        7 => truncate(inode, size),
                         8..11 => allocation(inode, rng.random_range(0..2000), 600),
                         _ => files.random_change(rng),
                     };
@@ -169,13 +154,13 @@ fn a_quota_refuses_growth_beyond_its_limits_and_nothing_else() {
 
     // A lower limit refuses no rename within the directory, and no link to a file that counts already.
     files.set_quota(limited, Some(1), Some(1));
-    files.mutate(rename(inner, "file", limited));
-    files.mutate(rename(inner, "third", limited));
-    files.mutate(Mutation::Link { inode: file, parent: inner, name: named("link") });
+    files.mutate(move_to(inner, "file", limited));
+    files.mutate(move_to(inner, "third", limited));
+    files.mutate(link(file, inner, "link"));
     files.file(free, "other");
-    assert_eq!(files.attempt(rename(free, "other", inner)), REFUSED);
-    assert_eq!(files.attempt(rename(ROOT, "free", inner)), REFUSED);
-    files.mutate(rename(ROOT, "limited", free));
+    assert_eq!(files.attempt(move_to(free, "other", inner)), REFUSED);
+    assert_eq!(files.attempt(move_to(ROOT, "free", inner)), REFUSED);
+    files.mutate(move_to(ROOT, "limited", free));
     assert_eq!((files.used(limited), files.used(free)), ((1024, 3), (1536, 5)));
     files.check();
 }
@@ -187,13 +172,12 @@ fn a_removal_moves_its_charge_into_a_full_directory() {
     files.set_quota(limited, Some(0), Some(0));
     for name in ["unlinked", "replaced"] {
         let (inode, _) = files.file(free, name);
-        files.mutate(Mutation::Link { inode, parent: limited, name: named(name) });
+        files.mutate(link(inode, limited, name));
     }
     assert_eq!(files.used(limited), (0, 0));
     files.mutate(unlink(free, "unlinked"));
     files.file(free, "new");
-    let (name, new_name) = (named("new"), named("replaced"));
-    files.mutate(Mutation::Rename { parent: free, name, new_parent: free, new_name, mode: RenameMode::Replace });
+    files.mutate(rename_in(free, "new", "replaced"));
     assert_eq!((files.used(limited), files.used(free)), ((1024, 2), (512, 1)));
     files.check();
 }
@@ -207,7 +191,7 @@ fn a_file_without_a_name_counts_under_its_last_directory() {
     let (file, _) = files.file(inner, "file");
     assert!(!files.lease(file));
     files.mutate(unlink(inner, "file"));
-    files.mutate(Mutation::RemoveDirectory { parent: limited, name: named("inner") });
+    files.mutate(remove_directory(limited, "inner"));
     assert_eq!(files.attempt(allocation(file, 0, 513)), REFUSED);
     assert_eq!(files.used(limited), (512, 2));
     files.check();
@@ -334,7 +318,7 @@ fn a_manager_reaches_only_what_lies_strictly_below_its_directory() {
     let Outcome::Snapshot(Ok(own)) = files.machine.act(snapshot(volume, "b", 2, manager)) else { panic!("refused") };
     assert_eq!(files.machine.act(snapshot(volume, "b", 3, manager)), Outcome::Snapshot(Ok(own)));
 
-    files.mutate(Mutation::RemoveDirectory { parent: granted, name: named("volume") });
+    files.mutate(remove_directory(granted, "volume"));
     let base = &files.machine.base;
     let is_visible = |id, to| SnapshotView::open(base, id).unwrap().unwrap().is_visible(volume, to).unwrap();
     assert!(is_visible(own, granted) && !is_visible(own, outside) && !is_visible(foreign, granted));

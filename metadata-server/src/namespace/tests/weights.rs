@@ -2,28 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cairn_proto::ids::{ChunkNodeId, DiskId, DiskUuid, Incarnation, PartitionId, TableEpoch};
-use cairn_proto::partition_table::PartitionRow;
-use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
+use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation, PartitionId, TableEpoch};
 use cairn_proto::protocol::weights::Weighed;
 
+use super::builders::row;
 use super::machine::Machine;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, weights};
-
-fn register(machine: &mut Machine, incarnation: u128, name: &str, disks: &[u128]) {
-    let disks = disks.iter().map(|uuid| RegisteredDisk { uuid: DiskUuid(*uuid), capacity_bytes: 1000 }).collect();
-    let (address, failure_domain) = (([127, 0, 0, 1], 7000).into(), String::new());
-    let incarnation = Incarnation(incarnation);
-    machine.act(Action::RegisterChunkServer(Registration {
-        incarnation,
-        name: name.into(),
-        address,
-        failure_domain,
-        disks,
-    }));
-}
 
 fn weigh(machine: &mut Machine, of: Weighed, percent: u32, partitions: u32) {
     assert_eq!(machine.act(Action::SetWeight { of, percent, partitions }), Outcome::Done);
@@ -41,12 +27,12 @@ fn disks(machine: &Machine) -> BTreeMap<u32, u64> {
 #[test]
 fn a_server_and_its_disks_count_for_what_was_said() {
     let mut machine = Machine::new();
-    register(&mut machine, 1, "a", &[11, 12]);
-    register(&mut machine, 2, "b", &[21]);
+    machine.register(1, "a", &[11, 12]);
+    machine.register(2, "b", &[21]);
     let server = || Weighed::Server("a".into());
     weigh(&mut machine, server(), 0, 5);
     assert_eq!(disks(&machine)[&1], 1000, "below the feature level nothing changes");
-    machine.act(Action::RaiseFeatureLevel { level: Feature::Weights.level() });
+    machine.raise_to(Feature::Weights.level());
     weigh(&mut machine, server(), 50, 5);
     weigh(&mut machine, Weighed::Disk(DiskId(2)), 10, 3);
     assert_eq!(disks(&machine), BTreeMap::from([(1, 500), (2, 50), (3, 1000)]));
@@ -55,7 +41,7 @@ fn a_server_and_its_disks_count_for_what_was_said() {
     let known = weights::weights(&machine.base).unwrap();
     assert_eq!(known, [(server(), 0, 7), (Weighed::Disk(DiskId(2)), 10, 3)], "the first number is what it had");
     // Another data folder under the same name is drained, too.
-    register(&mut machine, 3, "a", &[31]);
+    machine.register(3, "a", &[31]);
     assert_eq!(disks(&machine), BTreeMap::from([(1, 0), (2, 0), (3, 1000), (4, 0)]));
     weigh(&mut machine, server(), 100, 0);
     weigh(&mut machine, Weighed::Disk(DiskId(2)), 100, 0);
@@ -67,8 +53,8 @@ fn a_server_and_its_disks_count_for_what_was_said() {
 #[test]
 fn a_removed_server_does_not_come_back() {
     let mut machine = Machine::new();
-    register(&mut machine, 1, "a", &[11]);
-    register(&mut machine, 2, "b", &[21]);
+    machine.register(1, "a", &[11]);
+    machine.register(2, "b", &[21]);
     let remove = |machine: &mut Machine, base: u64| {
         let (base, nodes) = (TableEpoch(base), vec![ChunkNodeId(1)]);
         match machine.act(Action::RemoveChunkServer { base, name: "a".into(), nodes }) {
@@ -77,7 +63,7 @@ fn a_removed_server_does_not_come_back() {
         }
     };
     assert_eq!(remove(&mut machine, 0), (0, false), "below the feature level");
-    machine.act(Action::RaiseFeatureLevel { level: Feature::Weights.level() });
+    machine.raise_to(Feature::Weights.level());
     weigh(&mut machine, Weighed::Server("a".into()), 0, 0);
     assert_eq!(remove(&mut machine, 3), (0, false), "the table is another");
     assert_eq!(remove(&mut machine, 0), (1, true));
@@ -85,16 +71,15 @@ fn a_removed_server_does_not_come_back() {
     assert!(weights::was_removed(&machine.base, Incarnation(1)).unwrap());
     assert!(!weights::was_removed(&machine.base, Incarnation(2)).unwrap());
     // Rows that were computed before.
-    let row = PartitionRow { current: vec![DiskId(1)], next: vec![] };
-    let late = machine.act(Action::InstallRows { base: TableEpoch(0), rows: vec![(PartitionId(0), row)] });
+    let late = machine.act(Action::InstallRows { base: TableEpoch(0), rows: vec![(PartitionId(0), row(&[1], &[]))] });
     assert_eq!(late, Outcome::TableInstalled { epoch: TableEpoch(1), installed: false });
     // Its data folder stays out; an empty one of that name is a new server.
-    register(&mut machine, 1, "a", &[11]);
+    machine.register(1, "a", &[11]);
     assert_eq!(disks(&machine), BTreeMap::from([(2, 1000)]));
-    register(&mut machine, 3, "a", &[31]);
+    machine.register(3, "a", &[31]);
     assert_eq!(disks(&machine), BTreeMap::from([(2, 1000), (3, 1000)]));
     // So does a disk of it in another server.
-    register(&mut machine, 2, "b", &[21, 11]);
+    machine.register(2, "b", &[21, 11]);
     assert_eq!(disks(&machine), BTreeMap::from([(1, 1000), (2, 1000), (3, 1000)]));
     machine.check();
 }

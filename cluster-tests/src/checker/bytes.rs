@@ -124,6 +124,7 @@ impl Model for FileBytes {
         let life = event.life;
         // A call sees only the durable writes of other clients, so whatever it has seen can no longer be lost.
         let seen_by_other = !state.only(life);
+        let observed = |is_right: bool| Vec::from_iter(is_right.then(|| state.clone().settle_if(seen_by_other)));
         match (&event.call, &event.reply) {
             (_, Reply::Refused(_)) => vec![state.clone()],
             (Call::Write { cell, cells, value, .. }, _) => {
@@ -144,18 +145,13 @@ impl Model for FileBytes {
                 // This checks only the length. Each cell that the read saw is a separate event.
                 let from = (*cell as usize).min(state.cells.len());
                 let to = ((cell + cells) as usize).min(state.cells.len());
-                let right = to - from == found.len();
-                right.then(|| state.clone().settle_if(seen_by_other)).into_iter().collect()
+                observed(to - from == found.len())
             }
             (Call::Cell { cell, .. }, Reply::Cells(found)) => {
                 // A cell beyond the end reads as zero, because the read may have observed the length at another moment.
-                let right = found[..] == [state.cells.get(*cell as usize).copied().unwrap_or(0)];
-                right.then(|| state.clone().settle_if(seen_by_other)).into_iter().collect()
+                observed(found[..] == [state.cells.get(*cell as usize).copied().unwrap_or(0)])
             }
-            (Call::Size { .. }, Reply::Size(found)) => {
-                let right = state.cells.len() == *found as usize;
-                right.then(|| state.clone().settle_if(seen_by_other)).into_iter().collect()
-            }
+            (Call::Size { .. }, Reply::Size(found)) => observed(state.cells.len() == *found as usize),
             // If another client has buffered writes, they came later, so this sync does not cover them.
             (Call::Sync { .. }, Reply::Done) => vec![state.clone().settle_if(state.only(life))],
             (Call::Lose, _) => state.lose(life),

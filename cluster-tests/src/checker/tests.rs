@@ -291,10 +291,8 @@ fn buffered_writes_are_withheld_only_during_a_revocation() {
     // that they have seen never disappears.
     could_not_happen(&after_revocation(false, &[sees(1, &[1])]));
     could_not_happen(&after_revocation(false, &[sees(2, &[])]));
-    could_not_happen(&after_revocation(
-        false,
-        &[(2, Call::Size { inode: FILE }, Reply::Size(2)), (2, read(1), seen(&[1]))],
-    ));
+    let grown = (2, Call::Size { inode: FILE }, Reply::Size(2));
+    could_not_happen(&after_revocation(false, &[grown, (2, read(1), seen(&[1]))]));
     could_not_happen(&after_revocation(false, &[sees(2, &[2, 3]), sees(2, &[1])]));
 }
 
@@ -302,10 +300,8 @@ fn buffered_writes_are_withheld_only_during_a_revocation() {
 fn withheld_writes_that_conflict_are_discarded_and_reported() {
     let sync = |reply| (1, Call::Sync { inode: FILE }, reply);
     let after_conflict = |is_reported, events: &[(u32, Call, Reply)]| {
-        after_revocation(
-            is_reported,
-            &[&[sees(2, &[1]), (2, write(0, 4), Reply::Done), sees(2, &[4])], events].concat(),
-        )
+        let conflict = [sees(2, &[1]), (2, write(0, 4), Reply::Done), sees(2, &[4])];
+        after_revocation(is_reported, &[&conflict, events].concat())
     };
     could_happen(&after_conflict(true, &[RESTORE, sync(Reply::Unknown), sync(Reply::Done), sees(1, &[4])]));
     could_not_happen(&after_conflict(false, &[RESTORE]));

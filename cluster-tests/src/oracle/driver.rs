@@ -23,9 +23,7 @@ pub fn run(root: &Path, step: &Step) -> Result<(), i32> {
         Step::Truncate(path, size) => open(OpenOptions::new().write(true), path).and_then(|file| file.set_len(*size)),
         Step::Rename(from, to) => fs::rename(root.join(from), root.join(to)),
         Step::Link(from, to) => fs::hard_link(root.join(from), root.join(to)),
-        Step::Unlink(path) => {
-            rustix::fs::unlinkat(rustix::fs::CWD, root.join(path), rustix::fs::AtFlags::empty()).map_err(Into::into)
-        }
+        Step::Unlink(path) => fs::remove_file(root.join(path)),
         Step::RemoveDirectory(path) => fs::remove_dir(root.join(path)),
         Step::ChangeMode(path, mode) => fs::set_permissions(root.join(path), fs::Permissions::from_mode(*mode)),
     };

@@ -273,26 +273,21 @@ fn check_slotted(path: &Path, file: u64, state: &mut Slotted, faults: &mut Vec<S
     state.synced_slots = found.min(state.slots.len());
 }
 
+/// Returns the version and the number of slots of a file that a single write has produced.
+fn whole_version(file: u64, bytes: &[u8]) -> Result<(u64, u64), String> {
+    let slots: Vec<Slot> =
+        bytes.chunks(SLOT_BYTES).map(Slot::decode).collect::<Result<_, _>>().map_err(|none| none.to_string())?;
+    let version = slots.first().ok_or("empty, which no write made")?.version;
+    let is_whole = (0..).zip(&slots).all(|(index, slot)| *slot == Slot { file, index, version });
+    if is_whole { Ok((version, slots.len() as u64)) } else { Err("a mixture of versions or files".to_owned()) }
+}
+
 fn check_replaced(path: &Path, file: u64, state: &mut Replaced, faults: &mut Vec<String>) {
     let found = match fs::read(path) {
-        Ok(bytes) => {
-            let slots: Result<Vec<Slot>, _> = bytes.chunks(SLOT_BYTES).map(Slot::decode).collect();
-            match slots {
-                Ok(slots) if !slots.is_empty() => {
-                    let version = slots[0].version;
-                    let whole = slots
-                        .iter()
-                        .enumerate()
-                        .all(|(index, slot)| *slot == Slot { file, index: index as u64, version });
-                    if !whole {
-                        return faults.push(format!("{}: a mixture of versions or files", path.display()));
-                    }
-                    Some((version, slots.len() as u64))
-                }
-                Ok(_) => return faults.push(format!("{}: empty, which no write made", path.display())),
-                Err(none) => return faults.push(format!("{}: {none}", path.display())),
-            }
-        }
+        Ok(bytes) => match whole_version(file, &bytes) {
+            Ok(found) => Some(found),
+            Err(fault) => return faults.push(format!("{}: {fault}", path.display())),
+        },
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return faults.push(format!("{}: {error}", path.display())),
     };

@@ -52,6 +52,18 @@ pub fn differences(expected: &[String], found: &[String], ignored: impl Fn(&str)
     all
 }
 
+/// Fills the buffer from a file, and returns the number of bytes read. Beyond the end of the file, the buffer stays as it is.
+pub fn read_fully(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut done = 0;
+    while done < buffer.len() {
+        match file.read_at(&mut buffer[done..], offset + done as u64)? {
+            0 => break,
+            count => done += count,
+        }
+    }
+    Ok(done)
+}
+
 fn line(path: &Path, full: &Path, metadata: &Metadata) -> io::Result<String> {
     let kind = metadata.file_type();
     let content = if kind.is_file() {
@@ -97,13 +109,7 @@ fn hash(path: &Path) -> io::Result<String> {
             Err(Errno::NXIO) => break,
             Err(error) => return Err(error.into()),
         };
-        let mut filled = 0;
-        while filled < PIECE {
-            match file.read_at(&mut piece[filled..], at + filled as u64)? {
-                0 => break,
-                count => filled += count,
-            }
-        }
+        let filled = read_fully(&file, at, &mut piece)?;
         let bytes = &piece[..filled];
         if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
             hasher.update(&at.to_le_bytes()).update(&bytes[..=last]);

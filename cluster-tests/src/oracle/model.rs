@@ -98,19 +98,9 @@ impl Model {
         match step {
             Step::Create(path) => self.add(path, Content::File(Vec::new()), 0o644),
             Step::MakeDirectory(path) => self.add(path, Content::Directory(BTreeMap::new()), 0o755),
-            Step::Write(path, offset, bytes) => {
-                let file = self.file_mut(path)?;
-                write(file, *offset as usize, bytes);
-                Ok(())
-            }
-            Step::Append(path, bytes) => {
-                self.file_mut(path)?.extend(bytes);
-                Ok(())
-            }
-            Step::Truncate(path, size) => {
-                self.file_mut(path)?.resize(*size as usize, 0);
-                Ok(())
-            }
+            Step::Write(path, offset, bytes) => self.file_mut(path).map(|file| write(file, *offset as usize, bytes)),
+            Step::Append(path, bytes) => self.file_mut(path).map(|file| file.extend(bytes)),
+            Step::Truncate(path, size) => self.file_mut(path).map(|file| file.resize(*size as usize, 0)),
             Step::Rename(from, to) => self.rename(from, to),
             Step::Link(from, to) => {
                 let id = self.lookup(from)?;
@@ -142,11 +132,7 @@ impl Model {
                 self.directory_mut(parent)?.remove(&name);
                 Ok(())
             }
-            Step::ChangeMode(path, mode) => {
-                let id = self.lookup(path)?;
-                self.inode_mut(id).mode = *mode;
-                Ok(())
-            }
+            Step::ChangeMode(path, mode) => self.lookup(path).map(|id| self.inode_mut(id).mode = *mode),
         }
     }
 

@@ -129,7 +129,7 @@ pub fn copy(from: &Path, to: &Path) -> (bool, String) {
 
 #[derive(Debug, PartialEq, Eq)]
 struct Traits {
-    kind: &'static str,
+    /// The file type and the permissions.
     mode: u32,
     owner: (u32, u32),
     size: u64,
@@ -153,15 +153,8 @@ fn survey(root: &Path) -> io::Result<BTreeMap<PathBuf, Traits>> {
             names.sort();
             paths.extend(names.into_iter().rev().map(|name| path.join(name)));
         }
-        let kind = match metadata.file_type() {
-            kind if kind.is_file() => "file",
-            kind if kind.is_dir() => "folder",
-            kind if kind.is_symlink() => "symlink",
-            _ => "other",
-        };
         let same_as = first.entry(metadata.ino()).or_insert_with(|| path.clone()).clone();
         let traits = Traits {
-            kind,
             mode: metadata.mode(),
             owner: (metadata.uid(), metadata.gid()),
             size: if is_folder { 0 } else { metadata.len() },

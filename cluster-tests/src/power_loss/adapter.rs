@@ -19,8 +19,8 @@ use fuser::{
 use parking_lot::RwLock;
 
 use super::file_data::FileData;
-use super::layer::{Layer, OpenFile, Stat};
-use super::namespace::{Form, errno};
+use super::layer::{Layer, OpenFile};
+use super::namespace::{Directory, Kind, errno};
 use super::operation::NodeId;
 
 const NAME_TTL: Duration = Duration::ZERO;
@@ -62,7 +62,7 @@ struct Adapter {
 #[derive(Clone)]
 enum Handle {
     File { file: OpenFile, sync: bool },
-    Directory(Arc<Vec<(NodeId, Form, OsString)>>),
+    Directory(Arc<Vec<(NodeId, FileType, OsString)>>),
 }
 
 impl Adapter {
@@ -104,41 +104,15 @@ impl Adapter {
         Err(errno(libc::EIO))
     }
 
-    fn attributes(&self, stat: &Stat) -> FileAttr {
-        FileAttr {
-            ino: INodeNo(stat.node),
-            size: stat.size,
-            blocks: stat.size.div_ceil(512),
-            atime: stat.modified,
-            mtime: stat.modified,
-            ctime: stat.changed.max(stat.modified),
-            crtime: stat.modified,
-            kind: file_type(stat.form),
-            perm: stat.mode as u16,
-            nlink: stat.links,
-            uid: stat.owner.0,
-            gid: stat.owner.1,
-            rdev: 0,
-            blksize: 4096,
-            flags: 0,
-        }
-    }
-
-    fn entry(&self, stat: io::Result<Stat>, reply: ReplyEntry) {
-        match stat {
-            Ok(stat) => {
-                reply.entry_with_ttls(&ATTRIBUTE_TTL, &NAME_TTL, &self.attributes(&stat), Generation(0));
-            }
-            Err(error) => reply.error(error.into()),
-        }
+    fn make_file(&self, parent: INodeNo, name: &OsStr, mode: u32, owner: Owner) -> io::Result<FileAttr> {
+        self.layer.make(parent.0, name, |names| names.create(parent.0, name, names.new_file(mode)?, mode, owner))
     }
 }
 
-fn file_type(form: Form) -> FileType {
-    match form {
-        Form::File => FileType::RegularFile,
-        Form::Directory => FileType::Directory,
-        Form::Symlink => FileType::Symlink,
+fn entry(result: io::Result<FileAttr>, reply: ReplyEntry) {
+    match result {
+        Ok(stat) => reply.entry_with_ttls(&ATTRIBUTE_TTL, &NAME_TTL, &stat, Generation(0)),
+        Err(error) => reply.error(error.into()),
     }
 }
 
@@ -159,12 +133,12 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.entry(self.layer.lookup(parent.0, name), reply);
+        entry(self.layer.lookup(parent.0, name), reply);
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.layer.stat(ino.0) {
-            Ok(stat) => reply.attr(&ATTRIBUTE_TTL, &self.attributes(&stat)),
+            Ok(stat) => reply.attr(&ATTRIBUTE_TTL, &stat),
             Err(error) => reply.error(error.into()),
         }
     }
@@ -193,7 +167,7 @@ impl Filesystem for Adapter {
             TimeOrNow::Now => SystemTime::now(),
         });
         match self.layer.change(ino.0, mode, (uid, gid), size, modified) {
-            Ok(stat) => reply.attr(&ATTRIBUTE_TTL, &self.attributes(&stat)),
+            Ok(stat) => reply.attr(&ATTRIBUTE_TTL, &stat),
             Err(error) => reply.error(error.into()),
         }
     }
@@ -219,10 +193,7 @@ impl Filesystem for Adapter {
         if mode & libc::S_IFMT != libc::S_IFREG {
             return reply.error(Errno::EPERM);
         }
-        let made = self
-            .layer
-            .make(parent.0, name, |names| names.create(parent.0, name, mode & !umask & 0o7777, (owner.uid, owner.gid)));
-        self.entry(made, reply);
+        entry(self.make_file(parent, name, mode & !umask, owner), reply);
     }
 
     fn mkdir(
@@ -235,9 +206,8 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let made =
-            self.layer.make(parent.0, name, |names| names.mkdir(parent.0, name, mode & !umask, (owner.uid, owner.gid)));
-        self.entry(made, reply);
+        let kind = Kind::Directory(Directory::default());
+        entry(self.layer.make(parent.0, name, |names| names.create(parent.0, name, kind, mode & !umask, owner)), reply);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -249,9 +219,8 @@ impl Filesystem for Adapter {
     }
 
     fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
-        let made =
-            self.layer.make(parent.0, name, |names| names.symlink(parent.0, name, target, (owner.uid, owner.gid)));
-        self.entry(made, reply);
+        let kind = Kind::Symlink(target.to_owned());
+        entry(self.layer.make(parent.0, name, |names| names.create(parent.0, name, kind, 0o777, owner)), reply);
     }
 
     fn rename(
@@ -275,7 +244,7 @@ impl Filesystem for Adapter {
 
     fn link(&self, _: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let linked = self.layer.make(parent.0, name, |names| names.link(ino.0, parent.0, name).map(|()| ino.0));
-        self.entry(linked, reply);
+        entry(linked, reply);
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -297,14 +266,9 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let made = self
-            .layer
-            .make(parent.0, name, |names| names.create(parent.0, name, mode & !umask, (owner.uid, owner.gid)));
-        match made.and_then(|stat| Ok((self.open_file(stat.node, flags)?, stat))) {
-            Ok((handle, stat)) => {
-                let flags = FopenFlags::FOPEN_KEEP_CACHE;
-                reply.created(&NAME_TTL, &self.attributes(&stat), Generation(0), handle, flags);
-            }
+        let made = self.make_file(parent, name, mode & !umask, owner);
+        match made.and_then(|stat| Ok((self.open_file(stat.ino.0, flags)?, stat))) {
+            Ok((handle, stat)) => reply.created(&NAME_TTL, &stat, Generation(0), handle, FopenFlags::FOPEN_KEEP_CACHE),
             Err(error) => reply.error(error.into()),
         }
     }
@@ -386,8 +350,8 @@ impl Filesystem for Adapter {
         let Some(Handle::Directory(list)) = self.handles.read().get(&handle.0).cloned() else {
             return reply.error(Errno::EBADF);
         };
-        for (index, (node, form, name)) in list.iter().enumerate().skip(offset as usize) {
-            if reply.add(INodeNo(*node), index as u64 + 1, file_type(*form), name) {
+        for (index, (node, kind, name)) in list.iter().enumerate().skip(offset as usize) {
+            if reply.add(INodeNo(*node), index as u64 + 1, *kind, name) {
                 break;
             }
         }

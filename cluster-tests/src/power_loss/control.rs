@@ -80,14 +80,6 @@ impl Control {
         }
     }
 
-    /// What a power loss would take at most: operations on names, bytes.
-    pub fn volatile(&self) -> io::Result<(u64, u64)> {
-        match self.command("volatile")?[..] {
-            [operations, bytes] => Ok((operations, bytes)),
-            _ => Err(io::Error::other("the power-loss layer gave a strange answer")),
-        }
-    }
-
     /// In each folder the next syncs fail, so many of them: their pages are clean then, and in memory only.
     pub fn fail_syncs(&self, count: u64) -> io::Result<()> {
         self.command(&format!("fail {count}")).map(|_| ())

@@ -6,13 +6,15 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
 
 use super::range_set::RangeSet;
+use crate::oracle::listing::read_fully;
 
 /// Bytes copied at once.
 const COPY_BYTES: u64 = 1 << 20;
@@ -27,7 +29,7 @@ const PAGE_BYTES: u64 = 4096;
 pub(super) struct FileData {
     durable: File,
     scratch: Option<File>,
-    make_scratch: Box<dyn Fn() -> io::Result<File> + Send + Sync>,
+    scratch_folder: PathBuf,
     /// Ranges that are in the scratch file.
     dirty: RangeSet,
     /// Bytes of the durable file below this offset are visible; a truncation lowers it.
@@ -41,15 +43,11 @@ pub(super) struct FileData {
 
 impl FileData {
     /// Wraps a durable file that has no unsynced changes.
-    pub(super) fn new(
-        durable: File,
-        make_scratch: impl Fn() -> io::Result<File> + Send + Sync + 'static,
-    ) -> io::Result<Self> {
+    pub(super) fn new(durable: File, scratch_folder: PathBuf) -> io::Result<Self> {
         let metadata = durable.metadata()?;
         let (size, modified) = (metadata.len(), metadata.modified()?);
-        let make_scratch = Box::new(make_scratch);
         let dirty = RangeSet::default();
-        Ok(Self { durable, scratch: None, make_scratch, dirty, visible: size, size, scratched: 0, modified })
+        Ok(Self { durable, scratch: None, scratch_folder, dirty, visible: size, size, scratched: 0, modified })
     }
 
     /// Length as the running system sees it, in bytes.
@@ -76,13 +74,13 @@ impl FileData {
         let mut bytes = vec![0; (end - offset) as usize];
         let visible = end.min(self.visible);
         if offset < visible {
-            read_at(&self.durable, &mut bytes[..(visible - offset) as usize], offset)?;
+            read_fully(&self.durable, offset, &mut bytes[..(visible - offset) as usize])?;
         }
         if let Some(scratch) = &self.scratch {
             for range in self.dirty.within(offset..end) {
                 let part = &mut bytes[(range.start - offset) as usize..(range.end - offset) as usize];
                 part.fill(0);
-                read_at(scratch, part, range.start)?;
+                read_fully(scratch, range.start, part)?;
             }
         }
         Ok(bytes)
@@ -141,11 +139,8 @@ impl FileData {
         let mut pages = Vec::new();
         for range in self.dirty.all() {
             let end = range.end.next_multiple_of(PAGE_BYTES);
-            let mut at = range.start / PAGE_BYTES * PAGE_BYTES;
-            while at < end {
-                let length = COPY_BYTES.min(end - at);
-                pages.push((at, self.read(at, length)?));
-                at += length;
+            for at in (range.start / PAGE_BYTES * PAGE_BYTES..end).step_by(COPY_BYTES as usize) {
+                pages.push((at, self.read(at, COPY_BYTES.min(end - at))?));
             }
         }
         self.apply_truncation()?;
@@ -183,7 +178,7 @@ impl FileData {
 
     fn scratch(&mut self) -> io::Result<&File> {
         if self.scratch.is_none() {
-            self.scratch = Some((self.make_scratch)()?);
+            self.scratch = Some(temporary_file(&self.scratch_folder)?);
         }
         Ok(self.scratch.as_ref().expect("the scratch file was just made"))
     }
@@ -197,15 +192,10 @@ impl FileData {
 
     fn copy_to_durable(&self, range: Range<u64>) -> io::Result<()> {
         let Some(scratch) = &self.scratch else { return Ok(()) };
-        let mut buffer = Vec::new();
-        let mut at = range.start;
-        while at < range.end {
-            let length = COPY_BYTES.min(range.end - at);
-            buffer.clear();
-            buffer.resize(length as usize, 0);
-            read_at(scratch, &mut buffer, at)?;
+        for at in range.clone().step_by(COPY_BYTES as usize) {
+            let mut buffer = vec![0; COPY_BYTES.min(range.end - at) as usize];
+            read_fully(scratch, at, &mut buffer)?;
             self.durable.write_all_at(&buffer, at)?;
-            at += length;
         }
         Ok(())
     }
@@ -219,14 +209,8 @@ impl FileData {
     }
 }
 
-/// Fills the buffer from a file; what lies behind its end stays as it is.
-fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-    let mut done = 0;
-    while done < buffer.len() {
-        match file.read_at(&mut buffer[done..], offset + done as u64)? {
-            0 => break,
-            read => done += read,
-        }
-    }
-    Ok(())
+/// A file without a name.
+pub(super) fn temporary_file(folder: &Path) -> io::Result<File> {
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    Ok(File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?))
 }

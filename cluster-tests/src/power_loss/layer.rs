@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
+use fuser::{FileAttr, FileType, INodeNo};
 use parking_lot::{Mutex, RwLock};
 use rand::Rng;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::file_data::FileData;
-use super::namespace::{Form, Kind, Namespace, errno};
+use super::namespace::{Kind, Namespace, errno};
 use super::operation::NodeId;
 
 /// What a loss of power took, and what happened to be written already.
@@ -38,18 +39,6 @@ impl AddAssign for Loss {
         self.bytes_kept += other.bytes_kept;
         self.bytes_lost += other.bytes_lost;
     }
-}
-
-/// What `stat` shows, without FUSE's types.
-pub(super) struct Stat {
-    pub(super) node: NodeId,
-    pub(super) form: Form,
-    pub(super) size: u64,
-    pub(super) mode: u32,
-    pub(super) owner: (u32, u32),
-    pub(super) links: u32,
-    pub(super) modified: SystemTime,
-    pub(super) changed: SystemTime,
 }
 
 /// An open file.
@@ -118,14 +107,14 @@ impl Layer {
         (namespace.pending(), files.iter().map(|data| data.lock().dirty_bytes()).sum())
     }
 
-    pub(super) fn lookup(&self, parent: NodeId, name: &OsStr) -> io::Result<Stat> {
+    pub(super) fn lookup(&self, parent: NodeId, name: &OsStr) -> io::Result<FileAttr> {
         let _power = self.power.read();
         let namespace = self.namespace.lock();
         let node = namespace.lookup(parent, name)?;
         stat(&namespace, node)
     }
 
-    pub(super) fn stat(&self, node: NodeId) -> io::Result<Stat> {
+    pub(super) fn stat(&self, node: NodeId) -> io::Result<FileAttr> {
         let _power = self.power.read();
         stat(&self.namespace.lock(), node)
     }
@@ -137,7 +126,7 @@ impl Layer {
         owner: (Option<u32>, Option<u32>),
         size: Option<u64>,
         modified: Option<SystemTime>,
-    ) -> io::Result<Stat> {
+    ) -> io::Result<FileAttr> {
         let _power = self.power.read();
         let mut namespace = self.namespace.lock();
         let target = namespace.node_mut(node)?;
@@ -166,7 +155,7 @@ impl Layer {
         parent: NodeId,
         name: &OsStr,
         make: impl FnOnce(&mut Namespace) -> io::Result<NodeId>,
-    ) -> io::Result<Stat> {
+    ) -> io::Result<FileAttr> {
         let _power = self.power.read();
         if name.len() > 255 {
             return Err(errno(libc::ENAMETOOLONG));
@@ -204,13 +193,14 @@ impl Layer {
         }
     }
 
-    pub(super) fn list(&self, node: NodeId) -> io::Result<Vec<(NodeId, Form, OsString)>> {
+    pub(super) fn list(&self, node: NodeId) -> io::Result<Vec<(NodeId, FileType, OsString)>> {
         let _power = self.power.read();
         let namespace = self.namespace.lock();
         let directory = namespace.directory(node)?;
-        let mut list = vec![(node, Form::Directory, ".".into()), (directory.parent, Form::Directory, "..".into())];
+        let mut list =
+            vec![(node, FileType::Directory, ".".into()), (directory.parent, FileType::Directory, "..".into())];
         for (name, id) in &directory.entries {
-            list.push((*id, namespace.node(*id)?.kind.form(), name.clone()));
+            list.push((*id, namespace.node(*id)?.kind.file_type(), name.clone()));
         }
         Ok(list)
     }
@@ -259,7 +249,7 @@ impl Layer {
     }
 }
 
-fn stat(namespace: &Namespace, id: NodeId) -> io::Result<Stat> {
+fn stat(namespace: &Namespace, id: NodeId) -> io::Result<FileAttr> {
     let node = namespace.node(id)?;
     let (size, modified) = match &node.kind {
         Kind::File(data) => {
@@ -269,15 +259,22 @@ fn stat(namespace: &Namespace, id: NodeId) -> io::Result<Stat> {
         Kind::Directory(directory) => (directory.entries.len() as u64, node.changed),
         Kind::Symlink(target) => (target.as_os_str().len() as u64, node.changed),
     };
-    let form = node.kind.form();
-    Ok(Stat {
-        node: id,
-        form,
+    let kind = node.kind.file_type();
+    Ok(FileAttr {
+        ino: INodeNo(id),
         size,
-        mode: node.mode,
-        owner: node.owner,
-        links: if form == Form::Directory { 2 } else { node.links },
-        modified,
-        changed: node.changed,
+        blocks: size.div_ceil(512),
+        atime: modified,
+        mtime: modified,
+        ctime: node.changed.max(modified),
+        crtime: modified,
+        kind,
+        perm: node.mode as u16,
+        nlink: if kind == FileType::Directory { 2 } else { node.links },
+        uid: node.owner.0,
+        gid: node.owner.1,
+        rdev: 0,
+        blksize: 4096,
+        flags: 0,
     })
 }

@@ -6,18 +6,18 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use fuser::{FileType, Owner};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags};
 
-use super::file_data::FileData;
+use super::file_data::{FileData, temporary_file};
 use super::operation::{Change, NodeId, Operation};
 
 /// The root directory; FUSE fixes the number.
@@ -33,29 +33,19 @@ pub(super) enum Kind {
     Symlink(PathBuf),
 }
 
-/// The kinds without their contents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
-    /// A regular file.
-    File,
-    /// A directory.
-    Directory,
-    /// A symlink.
-    Symlink,
-}
-
 impl Kind {
     /// The kind without its contents.
-    pub(super) fn form(&self) -> Form {
+    pub(super) fn file_type(&self) -> FileType {
         match self {
-            Self::File(_) => Form::File,
-            Self::Directory(_) => Form::Directory,
-            Self::Symlink(_) => Form::Symlink,
+            Self::File(_) => FileType::RegularFile,
+            Self::Directory(_) => FileType::Directory,
+            Self::Symlink(_) => FileType::Symlink,
         }
     }
 }
 
 /// A directory.
+#[derive(Default)]
 pub(super) struct Directory {
     /// Its entries.
     pub(super) entries: BTreeMap<OsString, NodeId>,
@@ -152,40 +142,27 @@ impl Namespace {
         self.directory(directory)?.entries.get(name).copied().ok_or_else(|| errno(libc::ENOENT))
     }
 
-    /// Makes a regular file.
-    pub(super) fn create(&mut self, parent: NodeId, name: &OsStr, mode: u32, owner: (u32, u32)) -> io::Result<NodeId> {
-        self.refuse_existing(parent, name)?;
+    /// Returns the contents of a new regular file.
+    pub(super) fn new_file(&self, mode: u32) -> io::Result<Kind> {
         let durable = temporary_file(&self.durable)?;
         durable.set_permissions(std::fs::Permissions::from_mode(mode & 0o7777))?;
-        let data = Arc::new(Mutex::new(self.file_data(durable)?));
-        let node = self.add_node(Kind::File(data), mode, owner);
-        self.add_entry(parent, name, node)?;
-        self.log(parent, name, node, Change::Link { creates: true });
-        Ok(node)
+        self.file(durable)
     }
 
-    /// Makes a symlink.
-    pub(super) fn symlink(
+    /// Makes an inode and its first name.
+    pub(super) fn create(
         &mut self,
         parent: NodeId,
         name: &OsStr,
-        target: &Path,
-        owner: (u32, u32),
+        kind: Kind,
+        mode: u32,
+        owner: Owner,
     ) -> io::Result<NodeId> {
         self.refuse_existing(parent, name)?;
-        let node = self.add_node(Kind::Symlink(target.to_owned()), 0o777, owner);
+        let is_directory = matches!(kind, Kind::Directory(_));
+        let node = self.add_node(kind, mode, (owner.uid, owner.gid));
         self.add_entry(parent, name, node)?;
-        self.log(parent, name, node, Change::Link { creates: true });
-        Ok(node)
-    }
-
-    /// Makes a directory.
-    pub(super) fn mkdir(&mut self, parent: NodeId, name: &OsStr, mode: u32, owner: (u32, u32)) -> io::Result<NodeId> {
-        self.refuse_existing(parent, name)?;
-        let directory = Directory { entries: BTreeMap::new(), parent, durable: None };
-        let node = self.add_node(Kind::Directory(directory), mode, owner);
-        self.add_entry(parent, name, node)?;
-        self.log(parent, name, node, Change::MakeDirectory);
+        self.log(parent, name, node, if is_directory { Change::MakeDirectory } else { Change::Link { creates: true } });
         Ok(node)
     }
 
@@ -404,9 +381,8 @@ impl Namespace {
         self.pending.push(Operation { directory, name: name.to_owned(), node, change });
     }
 
-    fn file_data(&self, durable: File) -> io::Result<FileData> {
-        let scratch = self.scratch.clone();
-        FileData::new(durable, move || temporary_file(&scratch))
+    fn file(&self, durable: File) -> io::Result<Kind> {
+        Ok(Kind::File(Arc::new(Mutex::new(FileData::new(durable, self.scratch.clone())?))))
     }
 
     fn read_directory(
@@ -431,8 +407,7 @@ impl Namespace {
                 *known
             } else if found.is_file() {
                 let durable = File::options().read(true).write(true).open(&path)?;
-                let data = Arc::new(Mutex::new(self.file_data(durable)?));
-                self.add_node(Kind::File(data), found.mode(), owner)
+                self.add_node(self.file(durable)?, found.mode(), owner)
             } else if found.is_symlink() {
                 self.add_node(Kind::Symlink(std::fs::read_link(&path)?), 0o777, owner)
             } else {
@@ -442,7 +417,7 @@ impl Namespace {
             if let Some(node) = self.nodes.get_mut(&node) {
                 node.links += 1;
             }
-            entries.insert(OsString::from_vec(name.into_vec()), node);
+            entries.insert(name, node);
         }
         let durable = Some(OwnedFd::from(File::open(path)?));
         let node = Node {
@@ -456,10 +431,4 @@ impl Namespace {
         self.nodes.insert(id, node);
         Ok(())
     }
-}
-
-/// A file without a name.
-fn temporary_file(folder: &Path) -> io::Result<File> {
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    Ok(File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?))
 }

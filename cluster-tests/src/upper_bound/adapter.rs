@@ -15,7 +15,7 @@ use fuser::{
 use parking_lot::Mutex;
 
 use super::contents::Contents;
-use super::tree::{Body, Directory, Error, Tree};
+use super::tree::{Body, Directory, Tree};
 
 /// As many as Cairn's mount has.
 const THREADS: usize = 2;
@@ -44,21 +44,17 @@ struct UpperBound {
     ttl: Duration,
 }
 
-fn errno(error: Error) -> Errno {
-    Errno::from_i32(error)
-}
-
-fn reply_entry(reply: ReplyEntry, ttl: Duration, result: Result<FileAttr, Error>) {
+fn reply_entry(reply: ReplyEntry, ttl: Duration, result: Result<FileAttr, Errno>) {
     match result {
         Ok(attr) => reply.entry(&ttl, &attr, Generation(0)),
-        Err(error) => reply.error(errno(error)),
+        Err(error) => reply.error(error),
     }
 }
 
-fn empty(reply: ReplyEmpty, result: Result<(), Error>) {
+fn empty(reply: ReplyEmpty, result: Result<(), Errno>) {
     match result {
         Ok(()) => reply.ok(),
-        Err(error) => reply.error(errno(error)),
+        Err(error) => reply.error(error),
     }
 }
 
@@ -70,7 +66,7 @@ fn time(time: TimeOrNow) -> SystemTime {
 }
 
 impl Filesystem for UpperBound {
-    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let _ = config.set_max_write(1 << 20);
         let _ = config.set_max_background(128);
         let wanted = [
@@ -87,26 +83,26 @@ impl Filesystem for UpperBound {
         Ok(())
     }
 
-    fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let result = self.tree.lock().lookup(parent.0, name);
         reply_entry(reply, self.ttl, result);
     }
 
-    fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
+    fn forget(&self, _: &Request, ino: INodeNo, nlookup: u64) {
         self.tree.lock().forget(ino.0, nlookup);
     }
 
-    fn getattr(&self, _req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let result = self.tree.lock().inode(ino.0).map(|inode| inode.attr);
         match result {
             Ok(attr) => reply.attr(&self.ttl, &attr),
-            Err(error) => reply.error(errno(error)),
+            Err(error) => reply.error(error),
         }
     }
 
     fn setattr(
         &self,
-        _req: &Request,
+        _: &Request,
         ino: INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
@@ -114,13 +110,13 @@ impl Filesystem for UpperBound {
         size: Option<u64>,
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
-        _kill_suid_gid: bool,
+        _: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let mut tree = self.tree.lock();
@@ -142,36 +138,35 @@ impl Filesystem for UpperBound {
         reply.attr(&self.ttl, &attr);
     }
 
-    fn readlink(&self, _req: &Request, ino: INodeNo, reply: ReplyData) {
+    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
         let mut tree = self.tree.lock();
         match tree.inode(ino.0).map(|inode| &inode.body) {
             Ok(Body::Symlink(target)) => reply.data(target),
             Ok(_) => reply.error(Errno::EINVAL),
-            Err(error) => reply.error(errno(error)),
+            Err(error) => reply.error(error),
         }
     }
 
     fn mknod(
         &self,
-        _req: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        _: u32,
         rdev: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let kind = match mode & libc::S_IFMT {
-            libc::S_IFIFO => FileType::NamedPipe,
-            libc::S_IFSOCK => FileType::Socket,
-            libc::S_IFCHR => FileType::CharDevice,
-            libc::S_IFBLK => FileType::BlockDevice,
-            _ => FileType::RegularFile,
+        let body = match mode & libc::S_IFMT {
+            libc::S_IFIFO => Body::Other(FileType::NamedPipe),
+            libc::S_IFSOCK => Body::Other(FileType::Socket),
+            libc::S_IFCHR => Body::Other(FileType::CharDevice),
+            libc::S_IFBLK => Body::Other(FileType::BlockDevice),
+            _ => Body::File(Contents::default()),
         };
-        let body = if kind == FileType::RegularFile { Body::File(Contents::default()) } else { Body::Other };
         let mut tree = self.tree.lock();
-        let result = tree.make((parent.0, name), body, kind, mode, (owner.uid, owner.gid)).and_then(|attr| {
+        let result = tree.make(parent.0, name, body, mode, owner).and_then(|attr| {
             let inode = tree.inode(attr.ino.0)?;
             inode.attr.rdev = rdev;
             Ok(inode.attr)
@@ -179,46 +174,37 @@ impl Filesystem for UpperBound {
         reply_entry(reply, self.ttl, result);
     }
 
-    fn mkdir(
-        &self,
-        _req: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        owner: Owner,
-        reply: ReplyEntry,
-    ) {
+    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, owner: Owner, reply: ReplyEntry) {
         let body = Body::Directory(Directory::default());
-        let result = self.tree.lock().make((parent.0, name), body, FileType::Directory, mode, (owner.uid, owner.gid));
+        let result = self.tree.lock().make(parent.0, name, body, mode, owner);
         reply_entry(reply, self.ttl, result);
     }
 
-    fn symlink(&self, _req: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
+    fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry) {
         let body = Body::Symlink(target.as_os_str().as_bytes().to_vec());
-        let result = self.tree.lock().make((parent.0, name), body, FileType::Symlink, 0o777, (owner.uid, owner.gid));
+        let result = self.tree.lock().make(parent.0, name, body, 0o777, owner);
         reply_entry(reply, self.ttl, result);
     }
 
-    fn unlink(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let result = self.tree.lock().remove(parent.0, name, false);
         empty(reply, result);
     }
 
-    fn rmdir(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let result = self.tree.lock().remove(parent.0, name, true);
         empty(reply, result);
     }
 
     fn rename(
         &self,
-        _req: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
-        _owner: Option<Owner>,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if flags.contains(RenameFlags::RENAME_EXCHANGE) {
@@ -229,44 +215,44 @@ impl Filesystem for UpperBound {
         empty(reply, result);
     }
 
-    fn link(&self, _req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+    fn link(&self, _: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let result = self.tree.lock().link(ino.0, newparent.0, newname);
         reply_entry(reply, self.ttl, result);
     }
 
-    fn open(&self, _req: &Request, _ino: INodeNo, _flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         reply.opened(FileHandle(0), OPENED);
     }
 
     fn create(
         &self,
-        _req: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
-        _flags: i32,
-        _kill_suid_gid: bool,
+        _: u32,
+        _: i32,
+        _: bool,
         owner: Owner,
         reply: ReplyCreate,
     ) {
         let body = Body::File(Contents::default());
-        let result = self.tree.lock().make((parent.0, name), body, FileType::RegularFile, mode, (owner.uid, owner.gid));
+        let result = self.tree.lock().make(parent.0, name, body, mode, owner);
         match result {
             Ok(attr) => reply.created(&self.ttl, &attr, Generation(0), FileHandle(0), OPENED),
-            Err(error) => reply.error(errno(error)),
+            Err(error) => reply.error(error),
         }
     }
 
     fn read(
         &self,
-        _req: &Request,
+        _: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        _: FileHandle,
         offset: u64,
         size: u32,
-        _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let mut tree = self.tree.lock();
@@ -277,20 +263,20 @@ impl Filesystem for UpperBound {
                 reply.data(&bytes);
             }
             Ok(_) => reply.error(Errno::EINVAL),
-            Err(error) => reply.error(errno(error)),
+            Err(error) => reply.error(error),
         }
     }
 
     fn write(
         &self,
-        _req: &Request,
+        _: &Request,
         ino: INodeNo,
-        _fh: FileHandle,
+        _: FileHandle,
         offset: u64,
         data: &[u8],
-        _write_flags: WriteFlags,
-        _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let mut tree = self.tree.lock();
@@ -304,33 +290,20 @@ impl Filesystem for UpperBound {
         reply.written(data.len() as u32);
     }
 
-    fn fsync(&self, _req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         reply.ok();
     }
 
-    fn release(
-        &self,
-        _req: &Request,
-        _ino: INodeNo,
-        _fh: FileHandle,
-        _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
-        _flush: bool,
-        reply: ReplyEmpty,
-    ) {
-        reply.ok();
-    }
-
-    fn readdir(&self, _req: &Request, ino: INodeNo, _fh: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         let listed =
             self.tree.lock().list(ino.0, offset, |cookie, name, attr| !reply.add(attr.ino, cookie, attr.kind, name));
         match listed {
             Ok(()) => reply.ok(),
-            Err(error) => reply.error(errno(error)),
+            Err(error) => reply.error(error),
         }
     }
 
-    fn readdirplus(&self, _req: &Request, ino: INodeNo, _fh: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
+    fn readdirplus(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
         let mut tree = self.tree.lock();
         let mut told = Vec::new();
         let listed = tree.list(ino.0, offset, |cookie, name, attr| {
@@ -348,11 +321,11 @@ impl Filesystem for UpperBound {
         drop(tree);
         match listed {
             Ok(()) => reply.ok(),
-            Err(error) => reply.error(errno(error)),
+            Err(error) => reply.error(error),
         }
     }
 
-    fn statfs(&self, _req: &Request, _ino: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
         reply.statfs(1 << 30, 1 << 30, 1 << 30, 1 << 30, 1 << 30, 4096, 255, 4096);
     }
 }

@@ -1,15 +1,12 @@
-//! Names and inodes in memory. Errors are errno values.
+//! Names and inodes in memory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::time::SystemTime;
 
-use fuser::{FileAttr, FileType, INodeNo};
+use fuser::{Errno, FileAttr, FileType, INodeNo, Owner};
 
 use super::contents::Contents;
-
-/// An errno.
-pub(super) type Error = i32;
 
 /// A directory's entries, indexed by name and, for listings, by creation order. An entry keeps its cookie, so a listing
 /// continues correctly while entries are removed.
@@ -42,7 +39,7 @@ pub(super) enum Body {
     File(Contents),
     Directory(Directory),
     Symlink(Vec<u8>),
-    Other,
+    Other(FileType),
 }
 
 #[derive(Debug)]
@@ -63,29 +60,29 @@ pub(super) struct Tree {
 impl Tree {
     pub(super) fn new() -> Self {
         let mut tree = Self { inodes: HashMap::new(), next: 1 };
-        tree.add(Body::Directory(Directory { parent: 1, ..Directory::default() }), FileType::Directory, 0o755, (0, 0));
+        tree.add(Body::Directory(Directory { parent: 1, ..Directory::default() }), 0o755, (0, 0));
         tree
     }
 
-    pub(super) fn inode(&mut self, number: u64) -> Result<&mut Inode, Error> {
-        self.inodes.get_mut(&number).ok_or(libc::ESTALE)
+    pub(super) fn inode(&mut self, number: u64) -> Result<&mut Inode, Errno> {
+        self.inodes.get_mut(&number).ok_or(Errno::ESTALE)
     }
 
-    fn directory(&mut self, number: u64) -> Result<&mut Directory, Error> {
+    fn directory(&mut self, number: u64) -> Result<&mut Directory, Errno> {
         match &mut self.inode(number)?.body {
             Body::Directory(directory) => Ok(directory),
-            _ => Err(libc::ENOTDIR),
+            _ => Err(Errno::ENOTDIR),
         }
     }
 
     /// Attributes of a name's inode, counted as told to the kernel.
-    pub(super) fn lookup(&mut self, parent: u64, name: &OsStr) -> Result<FileAttr, Error> {
-        let number = self.directory(parent)?.find(name).ok_or(libc::ENOENT)?;
+    pub(super) fn lookup(&mut self, parent: u64, name: &OsStr) -> Result<FileAttr, Errno> {
+        let number = self.directory(parent)?.find(name).ok_or(Errno::ENOENT)?;
         self.tell(number)
     }
 
     /// Attributes of an inode, counted as told to the kernel.
-    pub(super) fn tell(&mut self, number: u64) -> Result<FileAttr, Error> {
+    pub(super) fn tell(&mut self, number: u64) -> Result<FileAttr, Errno> {
         let inode = self.inode(number)?;
         inode.lookups += 1;
         Ok(inode.attr)
@@ -100,30 +97,27 @@ impl Tree {
 
     pub(super) fn make(
         &mut self,
-        (parent, name): (u64, &OsStr),
+        parent: u64,
+        name: &OsStr,
         body: Body,
-        kind: FileType,
         mode: u32,
-        owner: (u32, u32),
-    ) -> Result<FileAttr, Error> {
+        owner: Owner,
+    ) -> Result<FileAttr, Errno> {
         if self.directory(parent)?.find(name).is_some() {
-            return Err(libc::EEXIST);
+            return Err(Errno::EEXIST);
         }
-        let body = match body {
-            Body::Directory(directory) => Body::Directory(Directory { parent, ..directory }),
-            body => body,
-        };
-        let number = self.add(body, kind, mode, owner);
+        let number = self.add(body, mode, (owner.uid, owner.gid));
         self.enter(parent, name, number)?;
-        if kind == FileType::Directory {
+        if let Ok(directory) = self.directory(number) {
+            directory.parent = parent;
             self.inode(parent)?.attr.nlink += 1;
         }
         self.tell(number)
     }
 
-    pub(super) fn link(&mut self, number: u64, parent: u64, name: &OsStr) -> Result<FileAttr, Error> {
+    pub(super) fn link(&mut self, number: u64, parent: u64, name: &OsStr) -> Result<FileAttr, Errno> {
         if self.directory(parent)?.find(name).is_some() {
-            return Err(libc::EEXIST);
+            return Err(Errno::EEXIST);
         }
         self.inode(number)?.attr.nlink += 1;
         self.enter(parent, name, number)?;
@@ -131,13 +125,13 @@ impl Tree {
     }
 
     /// Removes a name; `directory` says what it must be.
-    pub(super) fn remove(&mut self, parent: u64, name: &OsStr, directory: bool) -> Result<(), Error> {
-        let number = self.directory(parent)?.find(name).ok_or(libc::ENOENT)?;
+    pub(super) fn remove(&mut self, parent: u64, name: &OsStr, directory: bool) -> Result<(), Errno> {
+        let number = self.directory(parent)?.find(name).ok_or(Errno::ENOENT)?;
         match (&self.inode(number)?.body, directory) {
-            (Body::Directory(victim), true) if !victim.entries.is_empty() => return Err(libc::ENOTEMPTY),
-            (Body::Directory(_), false) => return Err(libc::EISDIR),
+            (Body::Directory(victim), true) if !victim.entries.is_empty() => return Err(Errno::ENOTEMPTY),
+            (Body::Directory(_), false) => return Err(Errno::EISDIR),
             (Body::Directory(_), true) => self.inode(parent)?.attr.nlink -= 1,
-            (_, true) => return Err(libc::ENOTDIR),
+            (_, true) => return Err(Errno::ENOTDIR),
             (_, false) => {}
         }
         self.leave(parent, name)?;
@@ -148,12 +142,12 @@ impl Tree {
         Ok(())
     }
 
-    pub(super) fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), replace: bool) -> Result<(), Error> {
-        let number = self.directory(from.0)?.find(from.1).ok_or(libc::ENOENT)?;
+    pub(super) fn rename(&mut self, from: (u64, &OsStr), to: (u64, &OsStr), replace: bool) -> Result<(), Errno> {
+        let number = self.directory(from.0)?.find(from.1).ok_or(Errno::ENOENT)?;
         let is_directory = matches!(self.inode(number)?.body, Body::Directory(_));
         if let Some(victim) = self.directory(to.0)?.find(to.1) {
             if !replace {
-                return Err(libc::EEXIST);
+                return Err(Errno::EEXIST);
             }
             if victim == number {
                 return Ok(());
@@ -176,7 +170,7 @@ impl Tree {
         number: u64,
         after: u64,
         mut take: impl FnMut(u64, &OsStr, &FileAttr) -> bool,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Errno> {
         let parent = self.directory(number)?.parent;
         for (cookie, name, of) in [(1, ".", number), (2, "..", parent)] {
             if after < cookie && !take(cookie, name.as_ref(), &self.inode(of)?.attr) {
@@ -184,7 +178,7 @@ impl Tree {
             }
         }
         let Some(Inode { body: Body::Directory(directory), .. }) = self.inodes.get(&number) else {
-            return Err(libc::ENOTDIR);
+            return Err(Errno::ENOTDIR);
         };
         for (cookie, (name, of)) in directory.entries.range(after.max(2) + 1..) {
             if !take(*cookie, name, &self.inodes[of].attr) {
@@ -194,10 +188,15 @@ impl Tree {
         Ok(())
     }
 
-    fn add(&mut self, body: Body, kind: FileType, mode: u32, (uid, gid): (u32, u32)) -> u64 {
+    fn add(&mut self, body: Body, mode: u32, (uid, gid): (u32, u32)) -> u64 {
         let (number, now) = (self.next, SystemTime::now());
         self.next += 1;
-        let size = if let Body::Symlink(target) = &body { target.len() as u64 } else { 0 };
+        let (kind, size) = match &body {
+            Body::File(_) => (FileType::RegularFile, 0),
+            Body::Directory(_) => (FileType::Directory, 0),
+            Body::Symlink(target) => (FileType::Symlink, target.len() as u64),
+            Body::Other(kind) => (*kind, 0),
+        };
         let attr = FileAttr {
             ino: INodeNo(number),
             size,
@@ -219,19 +218,19 @@ impl Tree {
         number
     }
 
-    fn enter(&mut self, parent: u64, name: &OsStr, number: u64) -> Result<(), Error> {
+    fn enter(&mut self, parent: u64, name: &OsStr, number: u64) -> Result<(), Errno> {
         let cookie = self.next + 2;
         self.next += 1;
         self.directory(parent)?.insert(name, number, cookie);
         self.touch(parent)
     }
 
-    fn leave(&mut self, parent: u64, name: &OsStr) -> Result<(), Error> {
-        self.directory(parent)?.remove(name).ok_or(libc::ENOENT)?;
+    fn leave(&mut self, parent: u64, name: &OsStr) -> Result<(), Errno> {
+        self.directory(parent)?.remove(name).ok_or(Errno::ENOENT)?;
         self.touch(parent)
     }
 
-    fn touch(&mut self, parent: u64) -> Result<(), Error> {
+    fn touch(&mut self, parent: u64) -> Result<(), Errno> {
         let now = SystemTime::now();
         let attr = &mut self.inode(parent)?.attr;
         (attr.mtime, attr.ctime) = (now, now);

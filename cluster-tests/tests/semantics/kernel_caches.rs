@@ -10,7 +10,7 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, SharedMapping, size, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, SharedMapping, open, size, sync, wait_for, wait_until};
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// Only turns a hang into a failure.
@@ -158,28 +158,15 @@ fn answers_on_their_way_bring_nothing_old() {
             looks.fetch_add(1, Ordering::Relaxed);
         }
     };
+    let path = a.join("counter");
+    let open_path = || File::options().read(true).custom_flags(libc::O_PATH).open(&path);
+    let list = || fs::read_dir(&a)?.next().unwrap_or_else(|| Err(io::Error::other("the folder is empty")))?.metadata();
     std::thread::scope(|scope| {
-        let (look, a) = (&look, &a);
-        let path = a.join("counter");
-        let counter = || path.clone();
-        let stat = counter();
-        scope.spawn(move || look("stat", &|| Ok(fs::metadata(&stat)?.len())));
-        let opened = counter();
-        scope.spawn(move || look("open and fstat", &|| Ok(File::open(&opened)?.metadata()?.len())));
-        let handle = counter();
-        scope.spawn(move || {
-            look("O_PATH and fstat", &|| {
-                Ok(File::options().read(true).custom_flags(libc::O_PATH).open(&handle)?.metadata()?.len())
-            });
-        });
-        let read = counter();
-        scope.spawn(move || look("read", &|| Ok(fs::read(&read)?.len() as u64)));
-        scope.spawn(move || {
-            look("a listing", &|| {
-                let mut lengths = fs::read_dir(a)?.map(|entry| Ok(entry?.metadata()?.len()));
-                lengths.next().unwrap_or_else(|| Err(io::Error::other("the folder is empty")))
-            });
-        });
+        scope.spawn(|| look("stat", &|| Ok(fs::metadata(&path)?.len())));
+        scope.spawn(|| look("open and fstat", &|| Ok(File::open(&path)?.metadata()?.len())));
+        scope.spawn(|| look("O_PATH and fstat", &|| Ok(open_path()?.metadata()?.len())));
+        scope.spawn(|| look("read", &|| Ok(fs::read(&path)?.len() as u64)));
+        scope.spawn(|| look("a listing", &|| Ok(list()?.len())));
         let file = File::options().write(true).open(b.join("counter")).expect("open");
         let rounds = size("CAIRN_ROUNDS", (50, 300, 1_000)) as u64;
         for round in 1..=rounds {
@@ -299,13 +286,10 @@ fn mapped_writers_in_turn_see_each_other() {
 fn a_file_that_grew_elsewhere_is_read_to_its_end_whenever_that_is() {
     const LONGEST: u64 = 1 << 19;
     let (_cluster, a, b) = two_mounts();
-    let open = |folder: &Path| {
-        File::options().read(true).write(true).create(true).truncate(false).open(folder.join("grows")).expect("open")
-    };
     // Alone when it opens the file, so it keeps pages.
-    let kept = open(&b);
+    let kept = open(&b.join("grows"));
     kept.write_all_at(&[1; 8192], 0).expect("write");
-    let (grows, mut length) = (open(&a), 8192);
+    let (grows, mut length) = (open(&a.join("grows")), 8192);
     for round in 0..size("CAIRN_ROUNDS", (150, 10_000)) as u64 {
         kept.write_all_at(&[2; 100], round % 4000).expect("write");
         // The read comes at any time from then on, up to some 20 ms.

@@ -2,9 +2,11 @@
 
 mod acls;
 mod beyond_limits;
+mod calls;
 mod copy_tree;
 mod differential;
 mod ext4_conformance;
+mod history;
 mod io_exerciser;
 mod kernel_caches;
 mod linearizable;

@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, drop_caches, size};
+use cairn_cluster_tests::harness::{Cases, DevCluster, SharedMapping, drop_caches, size};
 use rustix::fs::{CWD, RenameFlags, XattrFlags, renameat_with};
 
 /// A case, given the two mounts.
@@ -64,7 +63,7 @@ fn appends_from_two_mounts(one: &Path, two: &Path) {
 }
 
 fn truncation_and_overwriting(one: &Path, two: &Path) {
-    let file = File::options().read(true).write(true).create_new(true).open(one.join("file")).expect("create");
+    let file = File::create_new(one.join("file")).expect("create");
     file.write_all_at(&[1; 100_000], 0).expect("write");
     file.write_all_at(&[2; 10_000], 45_000).expect("overwrite");
     file.set_len(50_000).expect("truncate");
@@ -81,22 +80,16 @@ fn truncation_and_overwriting(one: &Path, two: &Path) {
 fn mapped_writes(one: &Path, two: &Path) {
     const BYTES: usize = 40_000;
     let path = one.join("mapped");
-    let file = File::options().read(true).write(true).create_new(true).open(&path).expect("create");
+    let file = File::create_new(&path).expect("create");
     file.write_all_at(&[5; BYTES], 0).expect("write");
-    // SAFETY: the mapping is used only here and is as long as the file.
-    unsafe {
-        let protection = libc::PROT_READ | libc::PROT_WRITE;
-        let start = libc::mmap(std::ptr::null_mut(), BYTES, protection, libc::MAP_SHARED, file.as_raw_fd(), 0);
-        assert!(start != libc::MAP_FAILED, "mmap: {}", io::Error::last_os_error());
-        let bytes = std::slice::from_raw_parts_mut(start.cast::<u8>(), BYTES);
-        assert!(bytes.iter().all(|byte| *byte == 5));
-        bytes[10_000..20_000].fill(6);
-        assert_eq!(libc::msync(start, BYTES, libc::MS_SYNC), 0);
-        let expected = [[5; 10_000].as_slice(), &[6; 10_000], &[5; 20_000]].concat();
-        assert!(fs::read(two.join("mapped")).expect("read") == expected, "seen after msync");
-        bytes[0] = 7;
-        libc::munmap(start, BYTES);
-    }
+    let mut mapping = SharedMapping::of(&file, BYTES).expect("mmap");
+    assert!(mapping.bytes_mut().iter().all(|byte| *byte == 5));
+    mapping.bytes_mut()[10_000..20_000].fill(6);
+    mapping.sync().expect("msync");
+    let expected = [[5; 10_000].as_slice(), &[6; 10_000], &[5; 20_000]].concat();
+    assert!(fs::read(two.join("mapped")).expect("read") == expected, "seen after msync");
+    mapping.bytes_mut()[0] = 7;
+    drop(mapping);
     drop(file);
     assert_eq!(fs::read(two.join("mapped")).expect("read")[0], 7, "seen after munmap and close");
 }
@@ -152,7 +145,7 @@ fn sparse_files(one: &Path, two: &Path) {
     file.read_exact_at(&mut bytes, (1 << 40) - 20).expect("read");
     assert_eq!(&bytes, b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0end");
     // As far as Linux allows, and no search walks through the nothing before it.
-    let far = File::options().read(true).write(true).create_new(true).open(one.join("far")).expect("create");
+    let far = File::create_new(one.join("far")).expect("create");
     let last = i64::MAX as u64 - 1;
     far.write_all_at(b"x", last).expect("write at the largest offset");
     let begun = std::time::Instant::now();
@@ -163,7 +156,7 @@ fn sparse_files(one: &Path, two: &Path) {
 }
 
 fn files_without_a_name(one: &Path, two: &Path) {
-    let mut file = File::options().read(true).write(true).create_new(true).open(one.join("gone")).expect("create");
+    let mut file = File::create_new(one.join("gone")).expect("create");
     file.write_all(&[3; 300_000]).expect("write");
     fs::remove_file(two.join("gone")).expect("unlink on the other mount");
     assert_eq!(fs::metadata(one.join("gone")).map_err(|e| e.kind()).err(), Some(io::ErrorKind::NotFound));

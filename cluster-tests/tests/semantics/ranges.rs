@@ -11,6 +11,8 @@ use cairn_cluster_tests::harness::{DevCluster, open, size};
 use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
 use rustix::io::Errno;
 
+use crate::calls::copy_fully;
+
 const MIB: u64 = 1 << 20;
 
 fn allocated(path: &Path) -> u64 {
@@ -101,10 +103,5 @@ fn copies(cluster: &DevCluster, one: &Path, two: &Path) {
 
 /// Copies the first bytes of a file with `copy_file_range`.
 pub(crate) fn copy(from: &File, to: &File, length: u64) {
-    let (mut from_at, mut to_at) = (0, 0);
-    while to_at < length {
-        let left = (length - to_at) as usize;
-        let copied = rustix::fs::copy_file_range(from, Some(&mut from_at), to, Some(&mut to_at), left).expect("copy");
-        assert!(copied > 0, "the copy ended after {to_at} bytes");
-    }
+    assert_eq!(copy_fully(from, 0, to, 0, length), Ok(length), "the number of bytes copied");
 }

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{ErrorKind, Seek, SeekFrom};
-use std::mem::MaybeUninit;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, allow_many_open_files, wait_until};
 use cairn_proto::tunables::Tunables;
-use rustix::fs::{CWD, FileType, Mode, RawDir};
+use rustix::fs::{CWD, FileType, Mode};
+
+use crate::calls::{Entry, LISTING_BYTES, next_entries};
 
 fn make_empty_file(path: &Path) {
     rustix::fs::mknodat(CWD, path, FileType::RegularFile, Mode::from_raw_mode(0o644), 0).expect("mknod");
@@ -59,29 +60,20 @@ fn open_files_survive_removal_during_a_failover() {
     assert_eq!(files.iter().filter(is_lost).count(), 0, "open files that cannot be read, of {FILES}");
 }
 
-/// The first entries of one `getdents64` call at an offset, each with the offset behind it.
-fn entries_at(mut directory: &File, offset: u64, most: usize) -> Vec<(String, u64)> {
+/// The first entries of one `getdents64` call at an offset.
+fn entries_at(mut directory: &File, offset: u64, most: usize) -> Vec<Entry> {
     directory.seek(SeekFrom::Start(offset)).expect("lseek");
-    let mut buffer = vec![MaybeUninit::uninit(); 32 << 10];
-    let (mut reader, mut entries) = (RawDir::new(directory, &mut buffer), Vec::new());
-    while let Some(entry) = reader.next() {
-        let entry = entry.expect("getdents64");
-        entries.push((entry.file_name().to_string_lossy().into_owned(), entry.next_entry_cookie()));
-        if entries.len() == most || reader.is_buffer_empty() {
-            break;
-        }
-    }
-    entries
+    next_entries(directory, LISTING_BYTES).expect("getdents64").into_iter().take(most).collect()
 }
 
 /// Reads a listing from an offset to its end, 100 entries at a time, and checks that each of the numbered names comes once.
-fn assert_lists_once(what: &str, names: usize, mut offset: u64, mut read: impl FnMut(u64) -> Vec<(String, u64)>) {
+fn assert_lists_once(what: &str, names: usize, mut offset: u64, mut read: impl FnMut(u64) -> Vec<Entry>) {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     loop {
         let entries = read(offset);
-        let Some((_, behind)) = entries.last() else { break };
-        offset = *behind;
-        entries.into_iter().for_each(|(name, _)| *seen.entry(name).or_default() += 1);
+        let Some(last) = entries.last() else { break };
+        offset = last.behind;
+        entries.into_iter().for_each(|entry| *seen.entry(entry.name).or_default() += 1);
         assert!(seen.values().all(|count| *count < 50), "{what}: the listing does not end");
     }
     let counts: Vec<usize> = (0..names).map(|name| seen.get(&name.to_string()).copied().unwrap_or(0)).collect();
@@ -107,7 +99,7 @@ fn a_listing_is_complete_after_a_seek_to_its_first_entry() {
     let (one, two) = (cluster.mount(1), cluster.add_mount());
     let names = cached_directory(&one, &two);
     let directory = File::open(two.join("listed")).expect("open");
-    let behind_dots = entries_at(&directory, 0, 2)[1].1;
+    let behind_dots = entries_at(&directory, 0, 2)[1].behind;
     make_empty_file(&two.join("listed/new"));
     assert_lists_once("one descriptor", names, behind_dots, |offset| entries_at(&directory, offset, 100));
 }

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::mem::MaybeUninit;
 use std::path::{Path, PathBuf};
 
 use rand::Rng;
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, RawDir, RenameFlags, SeekFrom};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom};
 use rustix::io::Errno;
 
-use crate::differential::history::History;
+use crate::calls::{Entry, LISTING_BYTES, next_entries};
 use crate::differential::roots::Roots;
+use crate::history::History;
 
 /// An operation on names, which are given by their numbers.
 #[derive(Clone, Copy, Debug)]
@@ -27,9 +27,6 @@ pub(crate) enum NameOperation {
 
 /// The type, link count and size that `stat` returns. The size of a directory is not comparable.
 type Attributes = (FileType, u64, Option<u64>);
-
-/// An entry of a listing: its name, its type, and the position after it.
-type Entry = (String, FileType, u64);
 
 /// Names have different lengths, so that responses to the kernel end at different entries.
 fn name(number: u64) -> String {
@@ -150,7 +147,7 @@ impl MirroredDirectory {
         let mut listed = Vec::new();
         loop {
             self.history.record(mount, format_args!("getdents64 after {} entries", listed.len()));
-            let entries = next_entries(&directory).unwrap_or_else(|error| self.history.fail(error));
+            let entries = next_entries(&directory, LISTING_BYTES).unwrap_or_else(|error| self.history.fail(error));
             if entries.is_empty() {
                 break;
             }
@@ -160,14 +157,14 @@ impl MirroredDirectory {
             }
             if let Some(kept) = between(self, listed.len()) {
                 listed.truncate(kept);
-                let (_, _, position) = listed[kept - 1];
+                let position = listed[kept - 1].behind;
                 self.history.record(mount, format_args!("seekdir to {position}, after {kept} entries"));
                 rustix::fs::seek(&directory, SeekFrom::Start(position))
                     .unwrap_or_else(|error| self.history.fail(error));
             }
         }
         expected.retain(|name, _| !self.changed.contains(name));
-        for (name, kind, _) in listed.iter().filter(|(name, ..)| !self.changed.contains(name)) {
+        for Entry { name, kind, .. } in listed.iter().filter(|entry| !self.changed.contains(&entry.name)) {
             match expected.remove(name) {
                 Some(expected) => self.history.expect_equal(&(name, expected), &(name, *kind)),
                 None => self.history.fail(format_args!("{name} is listed twice, or does not exist")),
@@ -181,20 +178,6 @@ impl MirroredDirectory {
 
 fn list(reference: &Path) -> BTreeMap<String, FileType> {
     let directory = File::open(reference).expect("opendir on ext4");
-    let batches = std::iter::repeat_with(|| next_entries(&directory).expect("getdents64 on ext4"));
-    batches.take_while(|entries| !entries.is_empty()).flatten().map(|(name, kind, _)| (name, kind)).collect()
-}
-
-/// The result of a single `getdents64`, with a buffer of the size that the C library uses.
-fn next_entries(directory: &File) -> Result<Vec<Entry>, Errno> {
-    let mut buffer = vec![MaybeUninit::uninit(); 32 << 10];
-    let (mut reader, mut entries) = (RawDir::new(directory, &mut buffer), Vec::new());
-    while let Some(entry) = reader.next().transpose()? {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        entries.push((name, entry.file_type(), entry.next_entry_cookie()));
-        if reader.is_buffer_empty() {
-            break;
-        }
-    }
-    Ok(entries)
+    let batches = std::iter::repeat_with(|| next_entries(&directory, LISTING_BYTES).expect("getdents64 on ext4"));
+    batches.take_while(|entries| !entries.is_empty()).flatten().map(|entry| (entry.name, entry.kind)).collect()
 }

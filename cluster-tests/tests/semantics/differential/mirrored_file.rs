@@ -8,9 +8,9 @@ use std::os::fd::IntoRawFd;
 use std::path::{Path, PathBuf};
 
 use crate::differential::contents::{check_seeks, compare_all, compare_read, count_pieces, size_of};
-use crate::differential::history::History;
 use crate::differential::operation::{Operation, Outcome, copy};
 use crate::differential::roots::{MOUNTS, Roots};
+use crate::history::History;
 
 pub(crate) struct MirroredFile {
     roots: Roots,

@@ -6,7 +6,6 @@ mod contents;
 mod directories;
 mod disruptions;
 mod generator;
-mod history;
 mod large_files;
 mod mirrored_directory;
 mod mirrored_file;

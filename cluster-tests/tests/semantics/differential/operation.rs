@@ -4,47 +4,33 @@ use std::fs::File;
 
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
-use rustix::fs::{FallocateFlags, OFlags, copy_file_range, fallocate, fcntl_getfl, fcntl_setfl, fstat, ftruncate};
+use rustix::fs::{FallocateFlags, OFlags, fallocate, fcntl_getfl, fcntl_setfl, fstat, ftruncate};
 use rustix::io::{Errno, pread, pwrite, write};
+
+use crate::calls::copy_fully;
 
 pub(crate) const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
 
 /// An operation. `pattern` selects the bytes that it writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation {
-    Write {
-        offset: u64,
-        length: u64,
-        pattern: u64,
-    },
+    /// `pwrite`.
+    Write { offset: u64, length: u64, pattern: u64 },
     /// `count` separate writes, each `stride` bytes after the previous one.
-    Scatter {
-        offset: u64,
-        count: u64,
-        length: u64,
-        stride: u64,
-        pattern: u64,
-    },
-    Append {
-        length: u64,
-        pattern: u64,
-    },
-    Truncate {
-        size: u64,
-    },
-    Allocate {
-        mode: FallocateFlags,
-        offset: u64,
-        length: u64,
-    },
+    Scatter { offset: u64, count: u64, length: u64, stride: u64, pattern: u64 },
+    /// `write`, with O_APPEND set for this call only.
+    Append { length: u64, pattern: u64 },
+    /// `ftruncate`.
+    Truncate { size: u64 },
+    /// `fallocate`.
+    Allocate { mode: FallocateFlags, offset: u64, length: u64 },
     /// `copy_file_range` within the file.
-    Copy {
-        from: u64,
-        to: u64,
-        length: u64,
-    },
+    Copy { from: u64, to: u64, length: u64 },
+    /// `fsync`.
     Fsync,
+    /// `fdatasync`.
     Fdatasync,
+    /// `fstat`.
     Stat,
 }
 
@@ -91,20 +77,9 @@ impl Operation {
 }
 
 /// Copies as `cp` does: it asks for the size of the source first, and continues after a partial copy.
-pub(crate) fn copy(
-    (source, mut from): (&File, u64),
-    (target, mut to): (&File, u64),
-    length: u64,
-) -> Result<Outcome, Errno> {
+pub(crate) fn copy((source, from): (&File, u64), (target, to): (&File, u64), length: u64) -> Result<Outcome, Errno> {
     let length = length.min((fstat(source)?.st_size as u64).saturating_sub(from));
-    let mut copied = 0;
-    while copied < length {
-        match copy_file_range(source, Some(&mut from), target, Some(&mut to), (length - copied) as usize)? {
-            0 => break,
-            step => copied += step as u64,
-        }
-    }
-    Ok(Outcome::Bytes(copied))
+    copy_fully(source, from, target, to, length).map(Outcome::Bytes)
 }
 
 /// The result of a single `pread`, which is short only at the end of a regular file.

@@ -13,10 +13,10 @@ use rand::Rng;
 
 use crate::differential::disruptions::during_failover;
 use crate::differential::generator::Generator;
-use crate::differential::history::History;
 use crate::differential::mirrored_file::MirroredFile;
 use crate::differential::operation::{Operation, bytes};
 use crate::differential::roots::{LIMITS, MOUNTS, Roots};
+use crate::history::History;
 
 /// The number of threads on each mount.
 const THREADS: usize = 300;

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Instant;
 
 use cairn_cluster_tests::harness::size;
+use rustix::fs::{OFlags, fchmod, mkdirat};
 
 use super::Case;
 use super::seen::{Seen, code};
-use super::sys::{c, done, file, ignore, link, lseek, mkdir, open, rename, rmdir, unlink};
+use super::sys::{c, file, ignore, link, lseek, mkdir, mknod, open, open_in, pwrite, rename, rmdir, symlink, unlink};
+use crate::calls::next_entries;
 
 pub(super) const CASES: &[(&str, Case)] = &[
     ("listings while entries come and go", comings_and_goings),
@@ -29,39 +29,6 @@ const SMALL: usize = 640;
 const ROUNDS: usize = 3;
 /// Changes between reads of one pass, in this many places.
 const PLACES: usize = 60;
-
-/// An entry: its name, the position behind it, its kind and its inode.
-#[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) name: String,
-    behind: i64,
-    kind: u8,
-    pub(super) inode: u64,
-}
-
-/// getdents64(2), once; nothing at the end.
-pub(super) fn read_some(directory: &File, room: usize) -> io::Result<Vec<Entry>> {
-    let mut buffer = vec![0_u8; room];
-    // SAFETY: the buffer has that length.
-    let filled = unsafe {
-        done(libc::syscall(libc::SYS_getdents64, directory.as_raw_fd(), buffer.as_mut_ptr(), buffer.len()))? as usize
-    };
-    let (mut entries, mut at) = (Vec::new(), 0);
-    while at < filled {
-        let number = |from: usize| u64::from_ne_bytes(buffer[at + from..at + from + 8].try_into().expect("eight"));
-        let length = usize::from(u16::from_ne_bytes([buffer[at + 16], buffer[at + 17]]));
-        let name = &buffer[at + 19..at + length];
-        let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
-        entries.push(Entry {
-            name: String::from_utf8_lossy(name).into_owned(),
-            behind: number(8) as i64,
-            kind: buffer[at + 18],
-            inode: number(0),
-        });
-        at += length;
-    }
-    Ok(entries)
-}
 
 fn comings_and_goings(seen: &mut Seen, folder: &Path) {
     let entries = size("CAIRN_EXT4_ENTRIES", (1_500, 1_000_000));
@@ -89,9 +56,9 @@ fn comings_and_goings(seen: &mut Seen, folder: &Path) {
         let (mut found, mut positions, mut reads) = (BTreeMap::<String, u32>::new(), Vec::new(), 0);
         let (mut order, mut repeated) = (Vec::new(), Vec::new());
         loop {
-            let some = read_some(&directory, SMALL).expect("getdents64");
+            let some = next_entries(&directory, SMALL).expect("getdents64");
             let Some(last) = some.last() else { break };
-            let behind = last.behind;
+            let behind = last.behind as i64;
             for entry in some.iter().filter(|entry| entry.name.starts_with("stays")) {
                 *found.entry(entry.name.clone()).or_default() += 1;
                 order.push(entry.name.clone());
@@ -117,7 +84,7 @@ fn comings_and_goings(seen: &mut Seen, folder: &Path) {
         seen.is(format!("round {round}: each entry that stays, once"), all);
         seen.is(
             format!("round {round}: the end stays the end"),
-            read_some(&directory, SMALL).map_or(1, |some| some.len()),
+            next_entries(&directory, SMALL).map_or(1, |some| some.len()),
         );
         // From every position that was told, to the end.
         let total = order.len();
@@ -151,7 +118,7 @@ fn read_again(directory: &File, position: i64, most: usize) -> Vec<String> {
     lseek(directory, position, libc::SEEK_SET).expect("seek");
     let mut names = Vec::new();
     while names.len() < most {
-        let some = read_some(directory, SMALL).expect("getdents64");
+        let some = next_entries(directory, SMALL).expect("getdents64");
         if some.is_empty() {
             break;
         }
@@ -196,19 +163,18 @@ fn rewinds(seen: &mut Seen, folder: &Path) {
         libc::closedir(stream);
     }
     let directory = File::open(folder).expect("open");
-    seen.got("dots and entries", read_some(&directory, 1 << 16).map(|some| some.len()));
-    seen.got("at the end", read_some(&directory, 1 << 16).map(|some| some.len()));
+    seen.got("dots and entries", next_entries(&directory, 1 << 16).map(|some| some.len()));
+    seen.got("at the end", next_entries(&directory, 1 << 16).map(|some| some.len()));
     unlink(folder.join("file9")).expect("unlink");
     seen.code("back to the start", lseek(&directory, 0, libc::SEEK_SET));
-    seen.got("again", read_some(&directory, 1 << 16).map(|some| some.len()));
+    seen.got("again", next_entries(&directory, 1 << 16).map(|some| some.len()));
     seen.code("negative", lseek(&directory, -1, libc::SEEK_SET));
-    seen.code("too little room", read_some(&directory, 10).map(|some| some.len()));
+    seen.code("too little room", next_entries(&directory, 10));
     lseek(&directory, 0, libc::SEEK_SET).expect("seek");
-    seen.code("too little room at the start", read_some(&directory, 10).map(|some| some.len()));
+    seen.code("too little room at the start", next_entries(&directory, 10));
 }
 
 fn kinds(seen: &mut Seen, folder: &Path) {
-    use super::sys::{mknod, symlink};
     ignore(file(folder.join("file"), b""));
     mkdir(folder.join("directory"), 0o755).expect("mkdir");
     symlink("file", folder.join("symlink")).expect("symlink");
@@ -217,12 +183,12 @@ fn kinds(seen: &mut Seen, folder: &Path) {
     mknod(folder.join("character"), libc::S_IFCHR | 0o600, 0x103).expect("mknod");
     mknod(folder.join("block"), libc::S_IFBLK | 0o600, 0x700).expect("mknod");
     for _ in 0..2 {
-        let mut entries = read_some(&File::open(folder).expect("open"), 1 << 16).expect("getdents64");
+        let mut entries = next_entries(&File::open(folder).expect("open"), 1 << 16).expect("getdents64");
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         for entry in entries {
             let inode = fs::symlink_metadata(folder.join(&entry.name)).map(|found| found.ino() == entry.inode);
             let inode = if entry.name == ".." { "-".to_owned() } else { format!("{:?}", inode.ok()) };
-            seen.is(&entry.name, format!("kind {} inode {inode}", entry.kind));
+            seen.is(&entry.name, format!("kind {:?} inode {inode}", entry.kind));
         }
     }
 }
@@ -230,35 +196,28 @@ fn kinds(seen: &mut Seen, folder: &Path) {
 fn removed(seen: &mut Seen, folder: &Path) {
     mkdir(folder.join("gone"), 0o755).expect("mkdir");
     let directory = File::open(folder.join("gone")).expect("open");
-    seen.got("before", read_some(&directory, 1_000).map(|some| some.len()));
+    seen.got("before", next_entries(&directory, 1_000).map(|some| some.len()));
     rmdir(folder.join("gone")).expect("rmdir");
-    seen.got("read on", read_some(&directory, 1_000).map(|some| some.len()));
+    seen.got("read on", next_entries(&directory, 1_000).map(|some| some.len()));
     seen.code("rewind", lseek(&directory, 0, libc::SEEK_SET));
-    seen.got("from the start", read_some(&directory, 1_000).map(|some| some.len()));
+    seen.got("from the start", next_entries(&directory, 1_000).map(|some| some.len()));
     seen.got("links", directory.metadata().map(|found| found.nlink()));
-    // SAFETY: the names live.
-    let within = |name: &str, flags| unsafe {
-        done(libc::openat(directory.as_raw_fd(), c(name).as_ptr(), flags, 0o644))
-            .map(|fd| ignore(libc::close(fd as i32)))
-    };
-    seen.code("create within", within("new", libc::O_CREAT | libc::O_RDWR));
-    seen.code("lookup within", within("old", libc::O_RDONLY));
-    seen.code("dot", within(".", libc::O_RDONLY));
-    seen.code("dot dot", within("..", libc::O_RDONLY));
-    // SAFETY: the names live.
-    seen.code("mkdir within", unsafe { done(libc::mkdirat(directory.as_raw_fd(), c("new").as_ptr(), 0o755)) });
+    seen.code("create within", open_in(&directory, "new", OFlags::CREATE | OFlags::RDWR));
+    seen.code("lookup within", open_in(&directory, "old", OFlags::RDONLY));
+    seen.code("dot", open_in(&directory, ".", OFlags::RDONLY));
+    seen.code("dot dot", open_in(&directory, "..", OFlags::RDONLY));
+    seen.code("mkdir within", mkdirat(&directory, "new", 0o755.into()));
     seen.code("fsync", directory.sync_all());
-    // SAFETY: the descriptor is open.
-    seen.code("chmod", unsafe { done(libc::fchmod(directory.as_raw_fd(), 0o700)) });
+    seen.code("chmod", fchmod(&directory, 0o700.into()));
     // A new one of the name is another.
     mkdir(folder.join("gone"), 0o755).expect("mkdir");
-    seen.code("create within the old one", within("new", libc::O_CREAT | libc::O_RDWR));
+    seen.code("create within the old one", open_in(&directory, "new", OFlags::CREATE | OFlags::RDWR));
     // Replaced by a rename.
     mkdir(folder.join("other"), 0o755).expect("mkdir");
     let replaced = File::open(folder.join("gone")).expect("open");
     rename(folder.join("other"), folder.join("gone"), 0).expect("rename");
     seen.got("links of a replaced one", replaced.metadata().map(|found| found.nlink()));
-    seen.got("listing of a replaced one", read_some(&replaced, 1_000).map(|some| some.len()));
+    seen.got("listing of a replaced one", next_entries(&replaced, 1_000).map(|some| some.len()));
 }
 
 fn link_counts(seen: &mut Seen, folder: &Path) {
@@ -296,7 +255,7 @@ fn hard_links(seen: &mut Seen, folder: &Path) {
     seen.is("links", found.nlink());
     let last = open(folder.join(format!("link{}", found.nlink())), libc::O_RDWR, 0).expect("open");
     seen.is("one inode", last.metadata().expect("stat").ino() == found.ino());
-    super::sys::pwrite(&last, b"written", 0).expect("write");
+    pwrite(&last, b"written", 0).expect("write");
     seen.got("content", fs::read_to_string(folder.join("link2")));
     for number in (1..=found.nlink()).filter(|number| number % 2 == 0) {
         unlink(folder.join(format!("link{number}"))).expect("unlink");

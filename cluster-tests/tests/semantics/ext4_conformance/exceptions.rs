@@ -13,11 +13,8 @@ pub(crate) struct Exception {
 }
 
 impl Exception {
-    /// Whether it is about this line.
-    pub(crate) fn is_about(&self, case: &str, what: &str) -> bool {
-        if self.case != case {
-            return false;
-        }
+    /// Whether it is about this line of its case.
+    pub(crate) fn is_about(&self, what: &str) -> bool {
         match self.what.split_once('*') {
             None => self.what == what,
             Some((start, end)) => {

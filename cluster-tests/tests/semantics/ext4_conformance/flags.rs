@@ -1,19 +1,23 @@
 //! Flags of open(2), what a descriptor allows, and small calls beside them.
 
-use std::ffi::CStr;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
+use std::io::{self, IoSlice, IoSliceMut, Read, Write};
+use std::os::fd::{AsRawFd, IntoRawFd};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
+use rustix::fs::{AtFlags, CWD, OFlags, fcntl_getfl, fcntl_setfl, readlinkat, sendfile, statat};
+use rustix::io::{ReadWriteFlags, fcntl_dupfd_cloexec, preadv, pwritev, pwritev2};
+use rustix::pipe::{SpliceFlags, splice};
+
 use super::Case;
 use super::seen::{Seen, code};
 use super::sys::{
-    ALICE, as_user, c, chmod, chown, done, fallocate, file, ftruncate, ignore, linkat, lseek, mkdir, open, pwrite,
-    symlink, truncate, unlink,
+    ALICE, as_user, chmod, chown, copy, done, fallocate, file, ftruncate, ignore, linkat, lseek, mkdir, open, open_in,
+    opened, pwrite, rename, symlink, truncate, unlink,
 };
+use crate::calls::next_entries;
 
 pub(super) const CASES: &[(&str, Case)] = &[
     ("open flags", opens),
@@ -66,13 +70,8 @@ fn opens(seen: &mut Seen, folder: &Path) {
             ignore(file(at("file"), b"content"));
             let opened = open(at(name), flags, 0o640);
             let shown = opened.as_ref().ok().map(|own| {
-                // SAFETY: the descriptor is open.
-                let told = unsafe { libc::fcntl(own.as_raw_fd(), libc::F_GETFL) };
-                format!(
-                    " {told:o} {} {:o}",
-                    own.metadata().expect("stat").len().min(100),
-                    own.metadata().expect("stat").mode()
-                )
+                let (told, found) = (fcntl_getfl(own).expect("F_GETFL"), own.metadata().expect("stat"));
+                format!(" {told:o} {} {:o}", found.len().min(100), found.mode())
             });
             // What a directory's size is differs by file system.
             let shown = if name == "directory" || name.starts_with("way") { None } else { shown };
@@ -88,8 +87,7 @@ fn opens(seen: &mut Seen, folder: &Path) {
     as_user(seen, folder, ALICE, |seen| {
         seen.code("O_NOATIME by another", open("file", O_RDONLY | O_NOATIME, 0));
         let own = open("file", O_RDONLY, 0).expect("open");
-        // SAFETY: the descriptor is open.
-        seen.code("O_NOATIME later", unsafe { done(libc::fcntl(own.as_raw_fd(), libc::F_SETFL, O_NOATIME)) });
+        seen.code("O_NOATIME later", fcntl_setfl(&own, OFlags::NOATIME));
         seen.code("O_CREAT of what is there", open("file", O_RDWR | O_CREAT, 0o600));
         ignore(open("alices", O_RDWR | O_CREAT, 0o444).expect("create"));
         seen.code("a second O_CREAT of what may not be written", open("alices", O_RDWR | O_CREAT, 0o444));
@@ -113,7 +111,7 @@ fn appends(seen: &mut Seen, folder: &Path) {
     // As on every Linux, pwrite does not go where it says.
     seen.got("pwrite", pwrite(&own, b"three ", 0));
     seen.got("position", lseek(&own, 0, libc::SEEK_CUR));
-    let plain = open(&path, libc::O_RDWR, 0).expect("open");
+    let plain = opened(&path);
     pwrite(&plain, b"S", 0).expect("write");
     lseek(&plain, 0, libc::SEEK_END).expect("seek");
     write(&plain, b"four ").expect("write");
@@ -121,13 +119,10 @@ fn appends(seen: &mut Seen, folder: &Path) {
     seen.got("content", fs::read_to_string(&path));
     ftruncate(&own, 3).expect("truncate");
     seen.got("append after a cut", write(&own, b"six "));
-    // SAFETY: the descriptor is open.
-    let set = |flags: i32| unsafe { done(libc::fcntl(own.as_raw_fd(), libc::F_SETFL, flags)) };
-    seen.code("O_APPEND off", set(0));
+    seen.code("O_APPEND off", fcntl_setfl(&own, OFlags::empty()));
     seen.got("pwrite without it", pwrite(&own, b"X", 0));
     seen.got("content", fs::read_to_string(&path));
-    // SAFETY: the descriptor is open.
-    seen.code("O_APPEND on", unsafe { done(libc::fcntl(plain.as_raw_fd(), libc::F_SETFL, libc::O_APPEND)) });
+    seen.code("O_APPEND on", fcntl_setfl(&plain, OFlags::APPEND));
     lseek(&plain, 0, libc::SEEK_SET).expect("seek");
     seen.got("append then", write(&plain, b"seven "));
     seen.got("pwrite then", pwrite(&plain, b"eight", 1));
@@ -138,69 +133,44 @@ fn appends(seen: &mut Seen, folder: &Path) {
     seen.got("content", fs::read_to_string(&path));
 }
 
-/// A page of memory, for direct IO.
-pub(super) fn aligned_page() -> impl AsRef<[u8]> {
-    Aligned::new(4_096)
-}
-
-impl AsRef<[u8]> for Aligned {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes[self.start..self.start + 4_096]
-    }
-}
-
-/// Memory that starts at a page.
-struct Aligned {
-    bytes: Vec<u8>,
-    start: usize,
-}
-
-impl Aligned {
-    fn new(length: usize) -> Self {
-        let bytes = vec![0; length + 8_192];
-        let start = bytes.as_ptr().align_offset(4_096);
-        Self { bytes, start }
-    }
-
-    fn part(&mut self, from: usize, length: usize) -> &mut [u8] {
-        &mut self.bytes[self.start + from..self.start + from + length]
-    }
-}
+/// Memory that starts at a page, for direct IO.
+#[repr(align(4096))]
+pub(super) struct Aligned<const BYTES: usize>(pub(super) [u8; BYTES]);
 
 fn direct(seen: &mut Seen, folder: &Path) {
     let path = folder.join("file");
-    let mut memory = Aligned::new(65_536);
+    let mut aligned = Aligned([0; 65_536]);
+    let memory = &mut aligned.0;
     let own = open(&path, libc::O_RDWR | libc::O_CREAT | libc::O_DIRECT, 0o644).expect("open");
-    memory.part(0, 65_536).fill(7);
-    seen.got("aligned write", pwrite(&own, memory.part(0, 65_536), 0));
-    seen.got("aligned write behind a hole", pwrite(&own, memory.part(0, 4_096), 131_072));
-    memory.part(0, 65_536).fill(0);
-    seen.got("aligned read", own.read_at(memory.part(0, 8_192), 4_096));
-    seen.is("its bytes", memory.part(0, 8_192).iter().all(|byte| *byte == 7));
-    seen.got("read over the end", own.read_at(memory.part(0, 65_536), 131_072));
-    seen.got("read behind the end", own.read_at(memory.part(0, 4_096), 1 << 20));
-    seen.got("write at an odd offset", pwrite(&own, memory.part(0, 4_096), 100));
-    seen.got("write of an odd length", pwrite(&own, memory.part(0, 100), 0));
-    seen.got("write from odd memory", pwrite(&own, memory.part(1, 4_096), 0));
-    seen.got("read at an odd offset", own.read_at(memory.part(0, 4_096), 100));
+    memory[..65_536].fill(7);
+    seen.got("aligned write", pwrite(&own, &memory[..65_536], 0));
+    seen.got("aligned write behind a hole", pwrite(&own, &memory[..4_096], 131_072));
+    memory[..65_536].fill(0);
+    seen.got("aligned read", own.read_at(&mut memory[..8_192], 4_096));
+    seen.is("its bytes", memory[..8_192].iter().all(|byte| *byte == 7));
+    seen.got("read over the end", own.read_at(&mut memory[..65_536], 131_072));
+    seen.got("read behind the end", own.read_at(&mut memory[..4_096], 1 << 20));
+    seen.got("write at an odd offset", pwrite(&own, &memory[..4_096], 100));
+    seen.got("write of an odd length", pwrite(&own, &memory[..100], 0));
+    seen.got("write from odd memory", pwrite(&own, &memory[1..4_097], 0));
+    seen.got("read at an odd offset", own.read_at(&mut memory[..4_096], 100));
     seen.got("size", own.metadata().map(|found| found.len()));
     // With a neighbour that uses the kernel's pages.
-    let cached = open(&path, libc::O_RDWR, 0).expect("open");
+    let cached = opened(&path);
     cached.read_at(&mut [0; 4_096], 0).expect("read");
-    memory.part(0, 4_096).fill(8);
-    seen.got("write below a neighbour's pages", pwrite(&own, memory.part(0, 4_096), 0));
+    memory[..4_096].fill(8);
+    seen.got("write below a neighbour's pages", pwrite(&own, &memory[..4_096], 0));
     let mut bytes = [0; 4];
     cached.read_at(&mut bytes, 0).expect("read");
     seen.is("the neighbour reads it", format!("{bytes:?}"));
     pwrite(&cached, &[9; 4_096], 4_096).expect("write");
-    own.read_at(memory.part(0, 4_096), 4_096).expect("read");
-    seen.is("and is read", memory.part(0, 4_096).iter().all(|byte| *byte == 9));
-    // SAFETY: the descriptor is open.
-    seen.code("switched on later", unsafe { done(libc::fcntl(cached.as_raw_fd(), libc::F_SETFL, libc::O_DIRECT)) });
-    seen.got("then read", cached.read_at(memory.part(0, 4_096), 4_096));
+    own.read_at(&mut memory[..4_096], 4_096).expect("read");
+    seen.is("and is read", memory[..4_096].iter().all(|byte| *byte == 9));
+    seen.code("switched on later", fcntl_setfl(&cached, OFlags::DIRECT));
+    seen.got("then read", cached.read_at(&mut memory[..4_096], 4_096));
     // What is cut off in the middle of a sector can be read directly.
     ftruncate(&own, 5_000).expect("truncate");
-    seen.got("read of an odd end", own.read_at(memory.part(0, 8_192), 0));
+    seen.got("read of an odd end", own.read_at(&mut memory[..8_192], 0));
 }
 
 fn allowed(seen: &mut Seen, folder: &Path) {
@@ -219,7 +189,7 @@ fn allowed(seen: &mut Seen, folder: &Path) {
         is("fsync", code(own.sync_all()));
         is("fdatasync", code(own.sync_data()));
         is("fchmod", code(own.set_permissions(fs::Permissions::from_mode(0o644))));
-        is("copy to itself", code(super::sys::copy(&own, 0, &own, 20, 3)));
+        is("copy to itself", code(copy(&own, 0, &own, 20, 3)));
         for (how, protection, kind) in [
             ("shared, to read", libc::PROT_READ, libc::MAP_SHARED),
             ("shared, to write", libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED),
@@ -227,14 +197,9 @@ fn allowed(seen: &mut Seen, folder: &Path) {
         ] {
             // SAFETY: a new mapping, which is not used.
             let mapped = unsafe { libc::mmap(std::ptr::null_mut(), 4_096, protection, kind, own.as_raw_fd(), 0) };
-            is(
-                how,
-                if mapped == libc::MAP_FAILED { code::<(), _>(Err(io::Error::last_os_error())) } else { "ok".into() },
-            );
+            is(how, code(done(mapped as i64)));
         }
-        // SAFETY: the descriptor is open.
-        let dup = unsafe { done(libc::fcntl(own.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 100)) };
-        is("dup", code(dup));
+        is("dup", code(fcntl_dupfd_cloexec(&own, 100).map(IntoRawFd::into_raw_fd)));
     }
     seen.code("read of a directory", (&directory).read(&mut [0; 3]));
     seen.code("pread of a directory", directory.read_at(&mut [0; 3], 0));
@@ -243,14 +208,11 @@ fn allowed(seen: &mut Seen, folder: &Path) {
     seen.code("fsync of a directory", directory.sync_all());
     seen.code("fallocate of a directory", fallocate(&directory, 0, 0, 10));
     seen.code("truncate of a directory", truncate(folder, 0));
-    seen.code(
-        "copy from a directory",
-        super::sys::copy(&directory, 0, &open(&path, libc::O_RDWR, 0).expect("open"), 0, 9),
-    );
+    seen.code("copy from a directory", copy(&directory, 0, &opened(&path), 0, 9));
     // What was allowed at open stays so.
     chmod(&path, 0o666).expect("chmod");
     as_user(seen, folder, ALICE, |seen| {
-        let own = open("file", libc::O_RDWR, 0).expect("open");
+        let own = opened("file");
         assert!(seen.len() < 1_000);
         // The folder is everybody's, so the file can be replaced but not changed by this user.
         fs::rename("file", "moved").expect("rename");
@@ -259,7 +221,7 @@ fn allowed(seen: &mut Seen, folder: &Path) {
     });
     chown(&path, i64::from(ALICE.uid), -1).expect("chown");
     as_user(seen, folder, ALICE, |seen| {
-        let own = open("file", libc::O_RDWR, 0).expect("open");
+        let own = opened("file");
         chmod("file", 0).expect("chmod");
         seen.code("write after chmod 0", write(&own, b"y"));
         seen.code("read after chmod 0", (&own).read(&mut [0; 2]));
@@ -278,7 +240,6 @@ fn paths(seen: &mut Seen, folder: &Path) {
     ignore(file(at("directory/inner"), b"inner"));
     symlink("file", at("link")).expect("symlink");
     let own = open(at("file"), libc::O_PATH, 0).expect("open");
-    let number = own.as_raw_fd();
     seen.code("read", (&own).read(&mut [0; 3]));
     seen.code("write", write(&own, b"x"));
     seen.code("ftruncate", ftruncate(&own, 3));
@@ -286,41 +247,23 @@ fn paths(seen: &mut Seen, folder: &Path) {
     seen.code("seek", lseek(&own, 0, libc::SEEK_SET));
     seen.code("fchmod", own.set_permissions(fs::Permissions::from_mode(0o600)));
     seen.got("fstat", own.metadata().map(|found| found.len()));
-    // SAFETY: path and descriptor live.
-    unsafe {
-        let mut stat: libc::stat = std::mem::zeroed();
-        seen.code("fstatat", done(libc::fstatat(number, c"".as_ptr(), &mut stat, libc::AT_EMPTY_PATH)));
-        seen.is("its size", stat.st_size);
-        let linked = c(at("by empty path"));
-        let done_so = done(libc::linkat(number, c"".as_ptr(), libc::AT_FDCWD, linked.as_ptr(), libc::AT_EMPTY_PATH));
-        seen.code("linkat of it", done_so);
-    }
-    let proc = format!("/proc/self/fd/{number}");
+    let found = statat(&own, "", AtFlags::EMPTY_PATH);
+    seen.code("fstatat", found);
+    seen.got("its size", found.map(|found| found.st_size));
+    seen.code("linkat of it", rustix::fs::linkat(&own, "", CWD, at("by empty path"), AtFlags::EMPTY_PATH));
+    let proc = format!("/proc/self/fd/{}", own.as_raw_fd());
     seen.code("linkat through /proc", linkat(&proc, at("by proc"), libc::AT_SYMLINK_FOLLOW));
     seen.code("chmod through /proc", chmod(&proc, 0o640));
     seen.got("read through /proc", fs::read_to_string(&proc));
     seen.got("links", own.metadata().map(|found| format!("{} {:o}", found.nlink(), found.mode())));
     let directory = open(at("directory"), libc::O_PATH | libc::O_DIRECTORY, 0).expect("open");
-    let within = |name: &CStr, flags| {
-        // SAFETY: name and descriptor live.
-        let opened = unsafe { done(libc::openat(directory.as_raw_fd(), name.as_ptr(), flags, 0o644)) };
-        code(opened.map(|fd| unsafe { libc::close(fd as i32) }))
-    };
-    seen.is("openat in it", within(c"inner", libc::O_RDONLY));
-    seen.is("create in it", within(c"new", libc::O_RDWR | libc::O_CREAT));
-    seen.is("listing", within(c".", libc::O_RDONLY | libc::O_DIRECTORY));
-    // SAFETY: the descriptor is open.
-    seen.code("getdents64", unsafe {
-        done(libc::syscall(libc::SYS_getdents64, directory.as_raw_fd(), [0_u8; 99].as_mut_ptr(), 99))
-    });
+    seen.code("openat in it", open_in(&directory, "inner", OFlags::RDONLY));
+    seen.code("create in it", open_in(&directory, "new", OFlags::RDWR | OFlags::CREATE));
+    seen.code("listing", open_in(&directory, ".", OFlags::RDONLY | OFlags::DIRECTORY));
+    seen.code("getdents64", next_entries(&directory, 99));
     let link = open(at("link"), libc::O_PATH | libc::O_NOFOLLOW, 0).expect("open");
     seen.got("a symlink itself", link.metadata().map(|found| found.file_type().is_symlink()));
-    let mut target = [0_u8; 100];
-    // SAFETY: the buffer has that length.
-    let length = unsafe {
-        done(libc::readlinkat(link.as_raw_fd(), c"".as_ptr(), target.as_mut_ptr().cast(), target.len()) as i64)
-    };
-    seen.got("its target", length.map(|length| String::from_utf8_lossy(&target[..length as usize]).into_owned()));
+    seen.got("its target", readlinkat(&link, "", Vec::new()).map(|target| target.to_string_lossy().into_owned()));
     // Linux does not tell a mount of O_PATH: another descriptor has to keep the file.
     let _reader = open(at("file"), libc::O_RDONLY, 0).expect("open");
     unlink(at("file")).expect("unlink");
@@ -342,14 +285,14 @@ fn running(seen: &mut Seen, folder: &Path) {
     seen.code("open for reading", open(&path, libc::O_RDONLY, 0));
     seen.code("O_TRUNC", open(&path, libc::O_RDONLY | libc::O_TRUNC, 0));
     seen.code("truncate", truncate(&path, 0));
-    seen.code("rename", super::sys::rename(&path, folder.join("renamed"), 0));
+    seen.code("rename", rename(&path, folder.join("renamed"), 0));
     seen.code("unlink", unlink(folder.join("renamed")));
     seen.is("still runs", child.try_wait().expect("wait").is_none());
     child.kill().expect("kill");
     child.wait().expect("wait");
     fs::copy("/usr/bin/true", &path).expect("copy");
     chmod(&path, 0o755).expect("chmod");
-    let writer = open(&path, libc::O_RDWR, 0).expect("open");
+    let writer = opened(&path);
     seen.code("exec of what is open for writing", Command::new(&path).status());
     drop(writer);
     seen.got("exec after its close", Command::new(&path).status().map(|status| status.to_string()));
@@ -369,7 +312,7 @@ fn openat2(seen: &mut Seen, folder: &Path) {
     symlink("file", at("directory/link")).expect("symlink");
     symlink("/etc/passwd", at("directory/absolute")).expect("symlink");
     let directory = File::open(at("directory")).expect("open");
-    use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+    use rustix::fs::{Mode, ResolveFlags, openat2};
     for (what, how) in [
         ("NO_SYMLINKS", ResolveFlags::NO_SYMLINKS),
         ("BENEATH", ResolveFlags::BENEATH),
@@ -383,7 +326,7 @@ fn openat2(seen: &mut Seen, folder: &Path) {
 }
 
 fn statx(seen: &mut Seen, folder: &Path) {
-    use rustix::fs::{AtFlags, StatxFlags, statx};
+    use rustix::fs::{StatxFlags, statx};
     let own = file(folder.join("file"), &[1; 5_000]);
     own.sync_all().expect("fsync");
     let all = StatxFlags::BASIC_STATS | StatxFlags::BTIME | StatxFlags::MNT_ID;
@@ -403,43 +346,25 @@ fn statx(seen: &mut Seen, folder: &Path) {
 
 fn splices(seen: &mut Seen, folder: &Path) {
     let (from, to) = (file(folder.join("from"), &[3; 100_000]), file(folder.join("to"), b""));
-    let (mut at, length) = (10, 50_000);
-    // SAFETY: descriptors are open, offsets live.
+    let mut at = 10;
+    seen.got("sendfile", sendfile(&to, &from, Some(&mut at), 50_000));
+    seen.is("position", at);
+    let (reader, writer) = io::pipe().expect("pipe");
+    seen.got("splice in", splice(&from, Some(&mut 0), &writer, None, 10_000, SpliceFlags::empty()));
+    seen.got("splice out", splice(&reader, None, &to, Some(&mut 60_000), 10_000, SpliceFlags::empty()));
+    let vectors = [b"one".as_slice(), b"", b"three"].map(IoSlice::new);
+    seen.got("pwritev", pwritev(&to, &vectors, 5));
+    seen.got("pwritev2, RWF_APPEND", pwritev2(&to, &vectors, 0, ReadWriteFlags::APPEND));
+    seen.got("pwritev2, RWF_DSYNC", pwritev2(&to, &vectors, 100, ReadWriteFlags::DSYNC));
+    seen.code("pwritev2, an unknown flag", pwritev2(&to, &vectors, 0, ReadWriteFlags::from_bits_retain(1 << 20)));
+    let mut bytes = [0_u8; 8];
+    seen.got("preadv", preadv(&to, &mut [IoSliceMut::new(&mut bytes)], 5));
+    seen.is("its bytes", String::from_utf8_lossy(&bytes));
+    let unmapped = 8 as *mut libc::c_void;
+    // SAFETY: the descriptors are open, and the kernel rejects the address.
     unsafe {
-        let sent = done(libc::sendfile(to.as_raw_fd(), from.as_raw_fd(), &mut at, length) as i64);
-        seen.got("sendfile", sent);
-        seen.is("position", at);
-        let (reader, writer) = io::pipe().expect("pipe");
-        let (mut at, mut to_at) = (0_i64, 60_000_i64);
-        let null = std::ptr::null_mut();
-        seen.got(
-            "splice in",
-            done(libc::splice(from.as_raw_fd(), &mut at, writer.as_raw_fd(), null, 10_000, 0) as i64),
-        );
-        seen.got(
-            "splice out",
-            done(libc::splice(reader.as_raw_fd(), null, to.as_raw_fd(), &mut to_at, 10_000, 0) as i64),
-        );
-        let parts = [b"one".as_slice(), b"", b"three"];
-        let vectors = parts.map(|part| libc::iovec { iov_base: part.as_ptr().cast_mut().cast(), iov_len: part.len() });
-        seen.got("pwritev", done(libc::pwritev(to.as_raw_fd(), vectors.as_ptr(), 3, 5) as i64));
-        let append = libc::pwritev2(to.as_raw_fd(), vectors.as_ptr(), 3, 0, libc::RWF_APPEND);
-        seen.got("pwritev2, RWF_APPEND", done(append as i64));
-        let dsync = libc::pwritev2(to.as_raw_fd(), vectors.as_ptr(), 3, 100, libc::RWF_DSYNC);
-        seen.got("pwritev2, RWF_DSYNC", done(dsync as i64));
-        seen.code(
-            "pwritev2, an unknown flag",
-            done(libc::pwritev2(to.as_raw_fd(), vectors.as_ptr(), 3, 0, 1 << 20) as i64),
-        );
-        let mut bytes = [0_u8; 8];
-        let vectors = [libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: 8 }];
-        seen.got("preadv", done(libc::preadv(to.as_raw_fd(), vectors.as_ptr(), 1, 5) as i64));
-        seen.is("its bytes", String::from_utf8_lossy(&bytes));
-        seen.code("a bad address", done(libc::pread(from.as_raw_fd(), 8 as *mut libc::c_void, 100, 0) as i64));
-        seen.code(
-            "a bad address to write",
-            done(libc::pwrite(to.as_raw_fd(), 8 as *const libc::c_void, 100, 0) as i64),
-        );
+        seen.code("a bad address", done(libc::pread(from.as_raw_fd(), unmapped, 100, 0) as i64));
+        seen.code("a bad address to write", done(libc::pwrite(to.as_raw_fd(), unmapped, 100, 0) as i64));
     }
     drop(to);
     let content = fs::read(folder.join("to")).expect("read");

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::seen::Seen;
-use super::sys::{child, done, fallocate, file, ftruncate, ignore, open, pwrite, truncate};
+use super::sys::{PUNCH, copy, done, fallocate, file, ftruncate, ignore, in_child, open, opened, pwrite, truncate};
 use super::{Case, Case2};
 
 pub(super) const CASES: &[(&str, Case)] = &[
@@ -78,7 +78,7 @@ fn shared(seen: &mut Seen, folder: &Path) {
     let mapping = Mapping::shared(&own, 40_000);
     mapping.store(10_000, 2);
     seen.is("a store, read at once", byte(&own, 10_000));
-    let second = open(&path, libc::O_RDWR, 0).expect("open");
+    let second = opened(&path);
     seen.is("a store, read by another descriptor", byte(&second, 10_000));
     pwrite(&second, &[3; 5], 20_000).expect("write");
     seen.is("a write, loaded at once", mapping.load(20_004));
@@ -118,15 +118,14 @@ fn shared(seen: &mut Seen, folder: &Path) {
     mapping.sync().expect("msync");
     seen.is("no hole any more", byte(&own, 500_000));
     // Punched under a mapping.
-    let punch = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-    fallocate(&own, punch, 491_520, 16_384).expect("punch");
+    fallocate(&own, PUNCH, 491_520, 16_384).expect("punch");
     seen.is("punched", format!("{} {}", mapping.load(500_000), byte(&own, 500_000)));
     mapping.store(500_001, 7);
     seen.is("stored again", byte(&own, 500_001));
     // Direct reads see it, too.
     let source = open(&path, libc::O_RDONLY, 0).expect("open");
     let target = file(folder.join("copy"), b"");
-    super::sys::copy(&source, 499_712, &target, 0, 4_096).expect("copy");
+    copy(&source, 499_712, &target, 0, 4_096).expect("copy");
     seen.is("copied", byte(&target, 500_001 - 499_712));
 }
 
@@ -189,31 +188,28 @@ fn end(seen: &mut Seen, folder: &Path) {
         }),
     ];
     for (what, work) in cases {
-        let end = child(seen, folder, None, |_| {
+        in_child(seen, what, folder, |_| {
             let own = file("file", &[1; 8_000]);
             let mapping = Mapping::shared(&own, 16_384);
             work(&own, &mapping);
         });
-        seen.is(*what, end);
     }
 }
 
 fn processes(seen: &mut Seen, folder: &Path) {
     let own = file(folder.join("file"), &[0; 8_192]);
     let mapping = Mapping::shared(&own, 8_192);
-    let end = child(seen, folder, None, |_| {
-        let own = open("file", libc::O_RDWR, 0).expect("open");
+    in_child(seen, "the end", folder, |_| {
+        let own = opened("file");
         let mapping = Mapping::shared(&own, 8_192);
         mapping.store(1, 5);
         pwrite(&own, &[6], 2).expect("write");
     });
-    seen.is("the end", end);
     seen.is("of another process", format!("{} {}", mapping.load(1), mapping.load(2)));
-    let end = child(seen, folder, None, |seen| {
+    in_child(seen, "the second end", folder, |seen| {
         mapping.store(3, 7);
         seen.is("inherited", mapping.load(1));
     });
-    seen.is("the second end", end);
     seen.is("of a child", mapping.load(3));
 }
 
@@ -246,7 +242,7 @@ fn on_two(seen: &mut Seen, one: &Path, two: &Path) {
     seen.code("msync", mapping.sync());
     // The next access from another mount makes this mount write back the mapped pages.
     mapping.store(2, 7);
-    let theirs = open(&there, libc::O_RDWR, 0).expect("open");
+    let theirs = opened(&there);
     seen.is("read there without msync", byte(&theirs, 2));
     seen.is("read there after msync", byte(&theirs, 10_000));
     mapping.store(10_001, 3);
@@ -265,10 +261,9 @@ fn on_two(seen: &mut Seen, one: &Path, two: &Path) {
     drop((other, theirs));
     seen.is("in the end", fs::read(&here).expect("read") == fs::read(&there).expect("read"));
     truncate(&there, 100).expect("truncate");
-    let end = child(seen, one, None, |seen| {
-        let own = open("file", libc::O_RDWR, 0).expect("open");
+    in_child(seen, "the end", one, |seen| {
+        let own = opened("file");
         let mapping = Mapping::shared(&own, 8_192);
         seen.is("the page of a cut", mapping.load(200));
     });
-    seen.is("the end", end);
 }

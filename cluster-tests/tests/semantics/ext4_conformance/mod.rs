@@ -81,16 +81,14 @@ fn faults(local: &[(&'static str, Seen)], mounted: &[(&'static str, Seen)]) -> V
     for ((name, expected), (_, found)) in local.iter().zip(mounted) {
         let lines = expected.compared_with(found);
         let exceptions = EXCEPTIONS.iter().filter(|exception| exception.case == *name);
-        for exception in exceptions {
-            let differs =
-                |(what, here, there): &(String, String, String)| exception.is_about(name, what) && here != there;
+        for exception in exceptions.clone() {
+            let differs = |(what, here, there): &(String, String, String)| exception.is_about(what) && here != there;
             if !lines.iter().any(differs) {
                 faults.push(format!("{name}: {}: no difference, the exception can go", exception.what));
             }
         }
         for (what, here, there) in lines.iter().filter(|(_, here, there)| here != there) {
-            let listed = EXCEPTIONS.iter().find(|exception| exception.is_about(name, what));
-            match listed {
+            match exceptions.clone().find(|exception| exception.is_about(what)) {
                 Some(exception) if exception.mounted == there => {}
                 Some(exception) => faults.push(format!(
                     "{name}: {what}: ext4 {here}, Cairn {there}; the exception says {} ({})",

@@ -1,15 +1,16 @@
 //! Mode bits, owners and groups: who may do what, and which bits an operation takes away.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 use super::Case;
+use super::flags::Aligned;
 use super::seen::Seen;
 use super::sys::{
-    ALICE, ALICE_OF_CLUB, BOB, CLUB, User, access, as_user, chmod, chown, copy, done, fallocate, file, ftruncate,
-    ignore, link, mkdir, mknod, mode, open, owner, pwrite, rename, rmdir, setxattr, symlink, truncate, unlink,
+    ALICE, ALICE_OF_CLUB, BOB, CLUB, PUNCH, ROOT, User, access, as_user, c, chmod, chown, copy, done, fallocate, file,
+    ftruncate, ignore, link, mkdir, mknod, mode, open, opened, owner, pwrite, rename, rmdir, set_owner_and_mode,
+    setxattr, symlink, truncate, unlink,
 };
 
 pub(super) const CASES: &[(&str, Case)] = &[
@@ -46,33 +47,27 @@ fn bits_go(seen: &mut Seen, folder: &Path) {
         }),
         ("direct write", |path| {
             let own = open(path, libc::O_WRONLY | libc::O_DIRECT, 0).expect("open");
-            let memory = super::flags::aligned_page();
-            ignore(pwrite(&own, memory.as_ref(), 0).expect("write"));
+            pwrite(&own, &Aligned([0; 4_096]).0, 0).expect("write");
         }),
         ("write of nothing", |path| ignore(pwrite(&opened(path), b"", 0).expect("write"))),
-        ("truncate", |path| ignore(truncate(path, 50).expect("truncate"))),
-        ("truncate to the same size", |path| ignore(truncate(path, 100).expect("truncate"))),
-        ("ftruncate", |path| ignore(ftruncate(&opened(path), 50).expect("ftruncate"))),
+        ("truncate", |path| truncate(path, 50).expect("truncate")),
+        ("truncate to the same size", |path| truncate(path, 100).expect("truncate")),
+        ("ftruncate", |path| ftruncate(&opened(path), 50).expect("ftruncate")),
         ("O_TRUNC", |path| ignore(open(path, libc::O_RDWR | libc::O_TRUNC, 0).expect("open"))),
-        ("fallocate", |path| ignore(fallocate(&opened(path), 0, 0, 8_192).expect("fallocate"))),
-        ("punch", |path| {
-            let punch = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-            ignore(fallocate(&opened(path), punch, 0, 50).expect("punch"));
-        }),
+        ("fallocate", |path| fallocate(&opened(path), 0, 0, 8_192).expect("fallocate")),
+        ("punch", |path| fallocate(&opened(path), PUNCH, 0, 50).expect("punch")),
         ("copy", |path| {
             let source = open("source", libc::O_RDONLY, 0).expect("open");
             ignore(copy(&source, 0, &opened(path), 0, 100).expect("copy"));
         }),
         ("open", |path| ignore(opened(path))),
     ];
-    let root = User { uid: 0, gid: 0, groups: &[] };
-    for (who, user) in [("root", root), ("the owner", ALICE), ("another", BOB), ("the club", ALICE_OF_CLUB)] {
+    for (who, user) in [("root", ROOT), ("the owner", ALICE), ("another", BOB), ("the club", ALICE_OF_CLUB)] {
         for (what, operation) in operations {
             for bits in MODES {
                 let path = folder.join(file_of(bits));
                 ignore(file(&path, &[1; 100]));
-                chown(&path, i64::from(ALICE.uid), i64::from(CLUB)).expect("chown");
-                chmod(&path, bits).expect("chmod");
+                set_owner_and_mode(&path, ALICE.uid, CLUB, bits);
             }
             as_user(seen, folder, user, |_| MODES.iter().for_each(|bits| operation(Path::new(&file_of(*bits)))));
             for bits in MODES {
@@ -95,10 +90,6 @@ fn bits_go(seen: &mut Seen, folder: &Path) {
     seen.is("after its close", mode(&path));
 }
 
-fn opened(path: &Path) -> fs::File {
-    open(path, libc::O_RDWR, 0).expect("open")
-}
-
 fn bits_and_chown(seen: &mut Seen, folder: &Path) {
     for bits in MODES {
         for (what, uid, gid) in [("user", 1, -1), ("group", -1, 1), ("nothing", -1, -1), ("both", 1, 1)] {
@@ -106,8 +97,7 @@ fn bits_and_chown(seen: &mut Seen, folder: &Path) {
             ignore(file(&path, b""));
             mkdir(&directory, 0o755).expect("mkdir");
             for (kind, path) in [("file", &path), ("directory", &directory)] {
-                chown(path, i64::from(ALICE.uid), i64::from(ALICE.gid)).expect("chown");
-                chmod(path, bits).expect("chmod");
+                set_owner_and_mode(path, ALICE.uid, ALICE.gid, bits);
                 seen.code(format!("chown of {what}, {kind}, {bits:o}"), chown(path, uid, gid));
                 seen.is(format!("after chown of {what}, {kind}, {bits:o}"), owner(path));
             }
@@ -115,8 +105,7 @@ fn bits_and_chown(seen: &mut Seen, folder: &Path) {
             rmdir(&directory).expect("rmdir");
         }
         ignore(file(folder.join("club"), b""));
-        give(folder.join("club"), ALICE);
-        chmod(folder.join("club"), bits).expect("chmod");
+        set_owner_and_mode(folder.join("club"), ALICE.uid, ALICE.gid, bits);
         as_user(seen, folder, ALICE_OF_CLUB, |seen| {
             seen.code(format!("chgrp by the owner, {bits:o}"), chown("club", -1, i64::from(CLUB)));
             seen.is(format!("after chgrp by the owner, {bits:o}"), owner("club"));
@@ -141,8 +130,7 @@ fn sticky(seen: &mut Seen, folder: &Path) {
         let at = |what: &str| folder.join(name).join(what);
         for what in ["file", "moved", "victim", "exchanged"] {
             ignore(file(at(what), b""));
-            give(at(what), ALICE);
-            chmod(at(what), 0o666).expect("chmod");
+            set_owner_and_mode(at(what), ALICE.uid, ALICE.gid, 0o666);
         }
         mkdir(at("directory"), 0o777).expect("mkdir");
         give(at("directory"), ALICE);
@@ -150,11 +138,11 @@ fn sticky(seen: &mut Seen, folder: &Path) {
             ignore(file("bobs", b""));
             ignore(file("bobs too", b""));
             let mut is = |what: &str, result| seen.code(format!("{name}: {what}"), result);
-            is("unlink by another", unlink("file"));
+            is("unlink by another", fs::remove_file("file"));
             is("rename by another", rename("moved", "elsewhere", 0));
             is("rename over another's", rename("bobs", "victim", 0));
             is("exchange with another's", rename("bobs too", "exchanged", libc::RENAME_EXCHANGE));
-            is("rmdir by another", rmdir("directory"));
+            is("rmdir by another", fs::remove_dir("directory"));
             is("write by another", truncate("exchanged", 3));
         });
         as_user(seen, &folder.join(name), ALICE, |seen| {
@@ -174,13 +162,10 @@ fn sticky(seen: &mut Seen, folder: &Path) {
 fn setgid_directories(seen: &mut Seen, folder: &Path) {
     let shared = folder.join("shared");
     mkdir(&shared, 0o755).expect("mkdir");
-    chown(&shared, 0, i64::from(CLUB)).expect("chown");
-    chmod(&shared, 0o2777).expect("chmod");
-    let root = User { uid: 0, gid: 0, groups: &[] };
-    for (who, user) in [("root", root), ("a member", ALICE_OF_CLUB), ("another", BOB)] {
+    set_owner_and_mode(&shared, 0, CLUB, 0o2777);
+    for (who, user) in [("root", ROOT), ("a member", ALICE_OF_CLUB), ("another", BOB)] {
         as_user(seen, &shared, user, |seen| {
-            // SAFETY: of this process only.
-            unsafe { libc::umask(0) };
+            rustix::process::umask(0.into());
             let name = |what: &str| format!("{what} by {who}");
             let make = |what: &str, mode| ignore(open(name(what), libc::O_RDWR | libc::O_CREAT, mode).expect("create"));
             make("file 666", 0o666);
@@ -216,8 +201,7 @@ fn setgid_directories(seen: &mut Seen, folder: &Path) {
 fn umask(seen: &mut Seen, folder: &Path) {
     for mask in [0, 0o022, 0o027, 0o077, 0o777] {
         as_user(seen, folder, ALICE, |seen| {
-            // SAFETY: of this process only.
-            unsafe { libc::umask(mask) };
+            rustix::process::umask(mask.into());
             let name = |what: &str| format!("{what} under {mask:o}");
             ignore(open(name("file"), libc::O_RDWR | libc::O_CREAT, 0o666).expect("create"));
             ignore(open(name("file 7777"), libc::O_RDWR | libc::O_CREAT, 0o7777).expect("create"));
@@ -238,16 +222,13 @@ fn umask(seen: &mut Seen, folder: &Path) {
 
 fn supplementary(seen: &mut Seen, folder: &Path) {
     ignore(file(folder.join("club"), b"content"));
-    chown(folder.join("club"), 0, i64::from(CLUB)).expect("chown");
-    chmod(folder.join("club"), 0o060).expect("chmod");
+    set_owner_and_mode(folder.join("club"), 0, CLUB, 0o060);
     // For the group nothing, for all others all: the group counts first.
     ignore(file(folder.join("without club"), b"content"));
-    chown(folder.join("without club"), 0, i64::from(CLUB)).expect("chown");
-    chmod(folder.join("without club"), 0o606).expect("chmod");
+    set_owner_and_mode(folder.join("without club"), 0, CLUB, 0o606);
     mkdir(folder.join("house"), 0o755).expect("mkdir");
     ignore(file(folder.join("house/inside"), b""));
-    chown(folder.join("house"), 0, i64::from(CLUB)).expect("chown");
-    chmod(folder.join("house"), 0o070).expect("chmod");
+    set_owner_and_mode(folder.join("house"), 0, CLUB, 0o070);
     for (who, user) in [("a member", ALICE_OF_CLUB), ("no member", ALICE)] {
         as_user(seen, folder, user, |seen| {
             let name = |what: &str| format!("{what} by {who}");
@@ -269,8 +250,7 @@ fn supplementary(seen: &mut Seen, folder: &Path) {
 fn others(seen: &mut Seen, folder: &Path) {
     let at = |name: &str| folder.join(name);
     ignore(file(at("alices"), b""));
-    give(at("alices"), ALICE);
-    chmod(at("alices"), 0o666).expect("chmod");
+    set_owner_and_mode(at("alices"), ALICE.uid, ALICE.gid, 0o666);
     mkdir(at("directory"), 0o777).expect("mkdir");
     give(at("directory"), ALICE);
     symlink("alices", at("link")).expect("symlink");
@@ -306,7 +286,7 @@ fn others(seen: &mut Seen, folder: &Path) {
     });
     // SAFETY: paths live.
     let fchmodat2 = |flags: i32| unsafe {
-        done(libc::syscall(libc::SYS_fchmodat2, libc::AT_FDCWD, super::sys::c(at("link")).as_ptr(), 0o600, flags))
+        done(libc::syscall(libc::SYS_fchmodat2, libc::AT_FDCWD, c(at("link")).as_ptr(), 0o600, flags))
     };
     seen.code("chmod of a symlink itself", fchmodat2(libc::AT_SYMLINK_NOFOLLOW));
     seen.is("and its mode", mode(at("link")));
@@ -320,11 +300,9 @@ fn permissions(seen: &mut Seen, folder: &Path) {
         mkdir(&directory, 0o755).expect("mkdir");
         ignore(file(directory.join("inside"), b""));
         for path in [&path, &directory] {
-            give(path, ALICE);
-            chmod(path, bits).expect("chmod");
+            set_owner_and_mode(path, ALICE.uid, ALICE.gid, bits);
         }
-        let root = User { uid: 0, gid: 0, groups: &[] };
-        for (who, user) in [("root", root), ("the owner", ALICE), ("another", BOB)] {
+        for (who, user) in [("root", ROOT), ("the owner", ALICE), ("another", BOB)] {
             as_user(seen, folder, user, |seen| {
                 let name = |what: &str| format!("{bits:o}: {what} by {who}");
                 let (file, inside) = (format!("file{bits:o}"), format!("directory{bits:o}/inside"));
@@ -359,8 +337,7 @@ fn protected_links(seen: &mut Seen, folder: &Path) {
 /// A program that has its owner's rights, and loses them with a write.
 fn suid_program(seen: &mut Seen, folder: &Path) {
     fs::copy("/usr/bin/id", folder.join("id")).expect("copy");
-    give(folder.join("id"), ALICE);
-    fs::set_permissions(folder.join("id"), fs::Permissions::from_mode(0o6755)).expect("chmod");
+    set_owner_and_mode(folder.join("id"), ALICE.uid, ALICE.gid, 0o6755);
     let told = |seen: &mut Seen, what: &str| {
         as_user(seen, folder, BOB, |seen| {
             let out = Command::new("./id").output().map(|out| String::from_utf8_lossy(&out.stdout).into_owned());
@@ -368,6 +345,6 @@ fn suid_program(seen: &mut Seen, folder: &Path) {
         });
     };
     told(seen, "with suid and sgid");
-    fs::set_permissions(folder.join("id"), fs::Permissions::from_mode(0o755)).expect("chmod");
+    chmod(folder.join("id"), 0o755).expect("chmod");
     told(seen, "without");
 }

@@ -10,9 +10,9 @@ use std::sync::Barrier;
 use cairn_cluster_tests::harness::size;
 
 use super::Case2;
-use super::directories::read_some;
 use super::seen::{Seen, code};
-use super::sys::{child, file, ignore, mkdir, rename};
+use super::sys::{file, ignore, in_child, mkdir, rename};
+use crate::calls::next_entries;
 
 pub(super) const CASES_OF_TWO: &[(&str, Case2)] =
     &[("moved on one mount, used on the other", used_while_moved), ("moved into each other", into_each_other)];
@@ -32,11 +32,11 @@ fn used_while_moved(seen: &mut Seen, one: &Path, two: &Path) {
         Ok(inode) if inode == new => "new".to_owned(),
         other => code(other),
     };
-    let end = child(seen, &two.join("old/inner"), None, |seen| {
+    in_child(seen, "the end", &two.join("old/inner"), |seen| {
         ignore(inode("below").expect("stat"));
         rename(one.join("old/inner"), one.join("new/inner"), 0).expect("rename");
         seen.is("dot dot at once", which(inode("..")));
-        let listing = read_some(&File::open(".").expect("open"), 1 << 16).expect("getdents64");
+        let listing = next_entries(&File::open(".").expect("open"), 1 << 16).expect("getdents64");
         let told = listing.iter().find(|entry| entry.name == "..").map(|entry| entry.inode);
         seen.is("dot dot in a listing", which(told.ok_or_else(|| io::ErrorKind::NotFound.into())));
         seen.got("a file in it", fs::read_to_string("file"));
@@ -49,7 +49,6 @@ fn used_while_moved(seen: &mut Seen, one: &Path, two: &Path) {
         let path = std::env::current_dir().expect("getcwd");
         seen.is("the working directory", path.strip_prefix(two).map_or("elsewhere".into(), Path::to_string_lossy));
     });
-    seen.is("the end", end);
 }
 
 /// At most one of two such moves may be made, whichever mount asks: the other would cut both off from the root.

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use super::Case;
 use super::seen::{Seen, code};
 use super::sys::{
-    ALICE, as_user, child, chmod, chown, file, ignore, link, linkat, mkdir, mknod, open, rename, rmdir, symlink,
-    truncate, unlink,
+    ALICE, as_user, child, chmod, chown, file, ignore, in_child, link, linkat, mkdir, mknod, open, rename, rmdir,
+    symlink, truncate, unlink,
 };
 
 pub(super) const CASES: &[(&str, Case)] = &[
@@ -80,7 +80,7 @@ fn lengths(seen: &mut Seen, folder: &Path) {
 }
 
 fn long_paths(seen: &mut Seen, folder: &Path) {
-    let end = child(seen, folder, None, |seen| {
+    in_child(seen, "the end", folder, |seen| {
         let mut path = String::new();
         while path.len() + 202 < 4_090 {
             path.push_str(&"d".repeat(200));
@@ -108,7 +108,6 @@ fn long_paths(seen: &mut Seen, folder: &Path) {
             std::env::set_current_dir("..").expect("chdir");
         }
     });
-    seen.is("the end", end);
     seen.code("rm -r", fs::remove_dir_all(folder.join("e".repeat(250))));
 }
 

@@ -1,13 +1,15 @@
 //! Far offsets, limits of size, holes and what they take.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use super::Case;
 use super::seen::{Seen, code};
 use super::sys::{
-    ALICE, as_user, child, copy, done, fallocate, file, ftruncate, ignore, lseek, open, pwrite, truncate,
+    ALICE, PUNCH, as_user, copy, done, fallocate, file, ftruncate, ignore, in_child, lseek, open, opened, pwrite,
+    truncate, unlink,
 };
 
 pub(super) const CASES: &[(&str, Case)] = &[
@@ -45,27 +47,21 @@ fn far(seen: &mut Seen, folder: &Path) {
         seen.is(format!("bytes at {what}"), bytes[0]);
         drop(own);
         seen.code(format!("truncate to {what}"), truncate(&path, offset));
-        let own = open(&path, libc::O_RDWR, 0).expect("open");
+        let own = opened(&path);
         seen.is(format!("size of {what}"), own.metadata().expect("stat").len() as i64 == offset);
         seen.code(format!("seek to {what}"), lseek(&own, offset, libc::SEEK_SET));
         // Not more than there is: ext4 would fill this machine's disk before it refuses.
-        seen.code(format!("fallocate behind {what}"), fallocate(&own, 0, offset, 1 << 20).map(|_| ()));
+        seen.code(format!("fallocate behind {what}"), fallocate(&own, 0, offset, 1 << 20));
         drop(own);
-        super::sys::unlink(&path).expect("unlink");
+        unlink(&path).expect("unlink");
     }
     // A write that reaches over the end is cut there.
     let own = file(folder.join("cut"), b"");
     seen.got("a write over the last byte", pwrite(&own, &[1; 10], i64::MAX - 5));
     let appended = File::options().append(true).open(folder.join("cut")).expect("open");
     ftruncate(&own, 1 << 40).expect("truncate");
-    seen.got("append far away", done(unsafe_write(&appended, b"yz")));
+    seen.got("append far away", (&appended).write(b"yz"));
     seen.got("size after it", own.metadata().map(|found| found.len()));
-}
-
-fn unsafe_write(file: &File, bytes: &[u8]) -> i64 {
-    use std::os::fd::AsRawFd;
-    // SAFETY: the buffer has that length.
-    unsafe { libc::write(file.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) as i64 }
 }
 
 fn seeks(seen: &mut Seen, folder: &Path) {
@@ -140,9 +136,8 @@ fn holes(seen: &mut Seen, folder: &Path) {
         own.sync_all().expect("fsync");
         seen.is(format!("{what}, flushed"), map(&own));
         drop(own);
-        let own = open(&path, libc::O_RDWR, 0).expect("open");
-        let punch = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-        fallocate(&own, punch, 64 * K, 64 * K).expect("punch");
+        let own = opened(&path);
+        fallocate(&own, PUNCH, 64 * K, 64 * K).expect("punch");
         seen.is(format!("{what}, punched"), map(&own));
         pwrite(&own, &[0; 65_536], 64 * K).expect("write");
         own.sync_all().expect("fsync");
@@ -186,7 +181,7 @@ fn space(seen: &mut Seen, folder: &Path) {
 
 fn limit(seen: &mut Seen, folder: &Path) {
     let limited = |seen: &mut Seen, what: &str, ignore: bool, work: fn(&mut Seen)| {
-        let end = child(seen, folder, None, |seen| {
+        in_child(seen, what, folder, |seen| {
             let limit = libc::rlimit { rlim_cur: 10_000, rlim_max: 10_000 };
             // SAFETY: of this process only.
             unsafe {
@@ -195,7 +190,6 @@ fn limit(seen: &mut Seen, folder: &Path) {
             }
             work(seen);
         });
-        seen.is(what, end);
     };
     type Work = fn(&mut Seen);
     let killing: &[(&str, Work)] = &[
@@ -218,7 +212,7 @@ fn limit(seen: &mut Seen, folder: &Path) {
         seen.code("truncate is refused", ftruncate(&own, 10_001));
         seen.code("fallocate is refused", fallocate(&own, 0, 0, 20_000));
         let appended = File::options().append(true).open("b").expect("open");
-        seen.got("append is refused", done(unsafe_write(&appended, b"x")));
+        seen.got("append is refused", (&appended).write(b"x"));
         let (source, target) = (open("b", libc::O_RDONLY, 0).expect("open"), file("c", b""));
         seen.got("a copy over the limit is cut", copy(&source, 0, &target, 9_990, 100));
         seen.got("a copy behind the limit is refused", copy(&source, 0, &target, 10_000, 100));

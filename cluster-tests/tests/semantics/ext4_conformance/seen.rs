@@ -1,6 +1,7 @@
 //! What a case has seen: lines of a name and a value, in order, that are compared between file systems.
 
 use std::collections::BTreeMap;
+use std::ffi::{CStr, c_char, c_int};
 use std::fmt::Display;
 use std::io;
 
@@ -58,45 +59,17 @@ impl Seen {
 
 /// `ok` or the name of the error.
 pub(crate) fn code<T, E: Into<io::Error>>(result: Result<T, E>) -> String {
-    const NAMES: &[(i32, &str)] = &[
-        (libc::E2BIG, "E2BIG"),
-        (libc::EACCES, "EACCES"),
-        (libc::EAGAIN, "EAGAIN"),
-        (libc::EBADF, "EBADF"),
-        (libc::EBUSY, "EBUSY"),
-        (libc::ECONNREFUSED, "ECONNREFUSED"),
-        (libc::EADDRINUSE, "EADDRINUSE"),
-        (libc::EEXIST, "EEXIST"),
-        (libc::EFAULT, "EFAULT"),
-        (libc::EFBIG, "EFBIG"),
-        (libc::EINVAL, "EINVAL"),
-        (libc::EIO, "EIO"),
-        (libc::EISDIR, "EISDIR"),
-        (libc::ELOOP, "ELOOP"),
-        (libc::EMLINK, "EMLINK"),
-        (libc::ENAMETOOLONG, "ENAMETOOLONG"),
-        (libc::ENODATA, "ENODATA"),
-        (libc::ENODEV, "ENODEV"),
-        (libc::ENOENT, "ENOENT"),
-        (libc::ENOEXEC, "ENOEXEC"),
-        (libc::ENOSPC, "ENOSPC"),
-        (libc::ENOTDIR, "ENOTDIR"),
-        (libc::ENOTEMPTY, "ENOTEMPTY"),
-        (libc::ENOTTY, "ENOTTY"),
-        (libc::ENXIO, "ENXIO"),
-        (libc::EOPNOTSUPP, "EOPNOTSUPP"),
-        (libc::EOVERFLOW, "EOVERFLOW"),
-        (libc::EPERM, "EPERM"),
-        (libc::ERANGE, "ERANGE"),
-        (libc::EROFS, "EROFS"),
-        (libc::ESPIPE, "ESPIPE"),
-        (libc::ESTALE, "ESTALE"),
-        (libc::ETXTBSY, "ETXTBSY"),
-        (libc::EXDEV, "EXDEV"),
-    ];
     let Err(error) = result else { return "ok".to_owned() };
     let error: io::Error = error.into();
-    let number = error.raw_os_error();
-    let name = NAMES.iter().find(|(own, _)| Some(*own) == number).map(|(_, name)| (*name).to_owned());
-    name.unwrap_or_else(|| format!("{error:?}"))
+    let name = strerrorname_np(error.raw_os_error().unwrap_or(-1));
+    if name.is_null() {
+        return format!("{error:?}");
+    }
+    // SAFETY: the name is a static string of the C library.
+    unsafe { CStr::from_ptr(name) }.to_string_lossy().into_owned()
+}
+
+unsafe extern "C" {
+    /// Returns the name of an error number, or null if there is none.
+    safe fn strerrorname_np(number: c_int) -> *const c_char;
 }

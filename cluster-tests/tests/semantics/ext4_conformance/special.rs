@@ -9,7 +9,8 @@ use std::path::Path;
 use super::Case;
 use super::seen::Seen;
 use super::sys::{
-    ALICE, as_user, child, chmod, chown, ignore, lseek, mknod, mode, open, owner, rename, setxattr, truncate, unlink,
+    ALICE, as_user, child, chmod, chown, file, ignore, in_child, link, lseek, mknod, mode, open, opened, owner, rename,
+    setxattr, symlink, truncate, unlink, utimens,
 };
 
 pub(super) const CASES: &[(&str, Case)] = &[
@@ -129,14 +130,14 @@ fn fifos(seen: &mut Seen, folder: &Path) {
     let text = reader.join().expect("reader");
     seen.is("two processes", format!("{end}: {} bytes, {} lines", text.len(), text.lines().count()));
     // Without a name it still works.
-    let both = open(folder.join("renamed"), libc::O_RDWR, 0).expect("open");
+    let both = opened(folder.join("renamed"));
     unlink(folder.join("renamed")).expect("unlink");
     seen.got("write without a name", (&both).write(b"x"));
     seen.got("read without a name", (&both).read(&mut bytes));
     seen.got("links", both.metadata().map(|found| found.nlink()));
     // A reader without a writer is killed by what it wrote.
     mknod(&path, libc::S_IFIFO | 0o644, 0).expect("mkfifo");
-    let end = child(seen, folder, None, |_| {
+    in_child(seen, "SIGPIPE", folder, |_| {
         let reader = open("fifo", libc::O_RDONLY | libc::O_NONBLOCK, 0).expect("open");
         let mut writer = open("fifo", libc::O_WRONLY, 0).expect("open");
         drop(reader);
@@ -144,14 +145,12 @@ fn fifos(seen: &mut Seen, folder: &Path) {
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
         let _ = writer.write(b"x");
     });
-    seen.is("SIGPIPE", end);
 }
 
 fn sockets(seen: &mut Seen, folder: &Path) {
     // Relative, because the path of a socket is short.
-    let end = child(seen, folder, None, |seen| {
-        // SAFETY: of this process only.
-        unsafe { libc::umask(0o027) };
+    in_child(seen, "the end", folder, |seen| {
+        rustix::process::umask(0o027.into());
         let listener = UnixListener::bind("socket").expect("bind");
         seen.is("mode", mode("socket"));
         seen.code("bind to what is there", UnixListener::bind("socket"));
@@ -172,9 +171,9 @@ fn sockets(seen: &mut Seen, folder: &Path) {
         rename("socket", "renamed", 0).expect("rename");
         talk(seen, "connect by the old name", "socket");
         talk(seen, "connect by the new name", "renamed");
-        super::sys::link("renamed", "linked").expect("link");
+        link("renamed", "linked").expect("link");
         talk(seen, "connect by another name", "linked");
-        super::sys::symlink("renamed", "symlink").expect("symlink");
+        symlink("renamed", "symlink").expect("symlink");
         talk(seen, "connect through a symlink", "symlink");
         drop(listener);
         seen.code("connect when nobody listens", UnixStream::connect("renamed"));
@@ -186,12 +185,11 @@ fn sockets(seen: &mut Seen, folder: &Path) {
         let mut bytes = [0; 10];
         seen.got("receive", datagrams.recv(&mut bytes));
         seen.code("connect of the other kind", UnixStream::connect("datagrams"));
-        ignore(super::sys::file("file", b""));
+        ignore(file("file", b""));
         seen.code("connect to a file", UnixStream::connect("file"));
         seen.code("bind below nothing", UnixListener::bind("nothing/socket"));
     });
-    seen.is("the end", end);
-    let listener = child(seen, folder, None, |seen| {
+    in_child(seen, "the second end", folder, |seen| {
         let listener = UnixListener::bind("guarded").expect("bind");
         chown("guarded", 0, 0).expect("chown");
         for bits in [0o600, 0o644, 0o622] {
@@ -202,7 +200,6 @@ fn sockets(seen: &mut Seen, folder: &Path) {
         }
         drop(listener);
     });
-    seen.is("the second end", listener);
 }
 
 fn attributes(seen: &mut Seen, folder: &Path) {
@@ -217,10 +214,10 @@ fn attributes(seen: &mut Seen, folder: &Path) {
         seen.code(format!("{name}: truncate"), truncate(&path, 3));
         seen.code(format!("{name}: user. attribute"), setxattr(&path, "user.a", b"1", 0));
         seen.code(format!("{name}: trusted. attribute"), setxattr(&path, "trusted.a", b"1", 0));
-        seen.code(format!("{name}: times"), super::sys::utimens(&path, (1, 2), (3, 4)));
+        seen.code(format!("{name}: times"), utimens(&path, (1, 2), (3, 4)));
         let found = fs::metadata(&path).expect("stat");
         seen.is(format!("{name}: after all"), format!("{} {} {}", found.atime(), found.mtime_nsec(), found.nlink()));
-        seen.code(format!("{name}: link"), super::sys::link(&path, folder.join(format!("{name} too"))));
+        seen.code(format!("{name}: link"), link(&path, folder.join(format!("{name} too"))));
         seen.code(format!("{name}: unlink"), unlink(&path));
         seen.is(format!("{name}: by its other name"), owner(folder.join(format!("{name} too"))));
     }

@@ -9,7 +9,13 @@ use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use rustix::fs::{AtFlags, CWD, OFlags, RenameFlags, XattrFlags, lgetxattr, lremovexattr, lsetxattr, renameat_with};
+pub(crate) use rustix::fs::{link, rmdir, symlink, unlink};
+
 use super::seen::Seen;
+
+/// The mode of fallocate(2) that punches a hole.
+pub(crate) const PUNCH: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
 
 /// A path for the kernel.
 pub(crate) fn c(path: impl AsRef<Path>) -> CString {
@@ -29,6 +35,17 @@ pub(crate) fn open(path: impl AsRef<Path>, flags: i32, mode: u32) -> io::Result<
     unsafe { done(libc::open(path.as_ptr(), flags | libc::O_CLOEXEC, mode)).map(|fd| File::from_raw_fd(fd as i32)) }
 }
 
+/// Opens a file that must exist, for reading and writing.
+#[track_caller]
+pub(crate) fn opened(path: impl AsRef<Path>) -> File {
+    open(path, libc::O_RDWR, 0).expect("open")
+}
+
+/// openat(2), followed by a close.
+pub(crate) fn open_in(directory: &File, name: &str, flags: OFlags) -> io::Result<()> {
+    Ok(rustix::fs::openat(directory, name, flags, 0o644.into()).map(drop)?)
+}
+
 /// A new file for reading and writing, with this content.
 pub(crate) fn file(path: impl AsRef<Path>, content: &[u8]) -> File {
     let mut file = open(path, libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC, 0o644).expect("create");
@@ -37,21 +54,21 @@ pub(crate) fn file(path: impl AsRef<Path>, content: &[u8]) -> File {
 }
 
 /// truncate(2).
-pub(crate) fn truncate(path: impl AsRef<Path>, size: i64) -> io::Result<i64> {
+pub(crate) fn truncate(path: impl AsRef<Path>, size: i64) -> io::Result<()> {
     // SAFETY: the path lives.
-    unsafe { done(libc::truncate(c(path).as_ptr(), size)) }
+    unsafe { done(libc::truncate(c(path).as_ptr(), size)).map(drop) }
 }
 
 /// ftruncate(2).
-pub(crate) fn ftruncate(file: &File, size: i64) -> io::Result<i64> {
+pub(crate) fn ftruncate(file: &File, size: i64) -> io::Result<()> {
     // SAFETY: the descriptor is open.
-    unsafe { done(libc::ftruncate(file.as_raw_fd(), size)) }
+    unsafe { done(libc::ftruncate(file.as_raw_fd(), size)).map(drop) }
 }
 
 /// fallocate(2).
-pub(crate) fn fallocate(file: &File, mode: i32, offset: i64, length: i64) -> io::Result<i64> {
+pub(crate) fn fallocate(file: &File, mode: i32, offset: i64, length: i64) -> io::Result<()> {
     // SAFETY: the descriptor is open.
-    unsafe { done(libc::fallocate(file.as_raw_fd(), mode, offset, length)) }
+    unsafe { done(libc::fallocate(file.as_raw_fd(), mode, offset, length)).map(drop) }
 }
 
 /// pwrite(2).
@@ -73,90 +90,66 @@ pub(crate) fn copy(from: &File, mut from_at: i64, to: &File, mut to_at: i64, len
 }
 
 /// mkdir(2).
-pub(crate) fn mkdir(path: impl AsRef<Path>, mode: u32) -> io::Result<i64> {
-    // SAFETY: the path lives.
-    unsafe { done(libc::mkdir(c(path).as_ptr(), mode)) }
+pub(crate) fn mkdir(path: impl AsRef<Path>, mode: u32) -> io::Result<()> {
+    Ok(rustix::fs::mkdir(path.as_ref(), mode.into())?)
 }
 
 /// mknod(2).
-pub(crate) fn mknod(path: impl AsRef<Path>, mode: u32, device: u64) -> io::Result<i64> {
+pub(crate) fn mknod(path: impl AsRef<Path>, mode: u32, device: u64) -> io::Result<()> {
     // SAFETY: the path lives.
-    unsafe { done(libc::mknod(c(path).as_ptr(), mode, device)) }
+    unsafe { done(libc::mknod(c(path).as_ptr(), mode, device)).map(drop) }
 }
 
 /// chmod(2).
-pub(crate) fn chmod(path: impl AsRef<Path>, mode: u32) -> io::Result<i64> {
-    // SAFETY: the path lives.
-    unsafe { done(libc::chmod(c(path).as_ptr(), mode)) }
+pub(crate) fn chmod(path: impl AsRef<Path>, mode: u32) -> io::Result<()> {
+    Ok(rustix::fs::chmod(path.as_ref(), mode.into())?)
 }
 
 /// lchown(2); -1 leaves.
-pub(crate) fn chown(path: impl AsRef<Path>, uid: i64, gid: i64) -> io::Result<i64> {
+pub(crate) fn chown(path: impl AsRef<Path>, uid: i64, gid: i64) -> io::Result<()> {
     // SAFETY: the path lives.
-    unsafe { done(libc::lchown(c(path).as_ptr(), uid as u32, gid as u32)) }
+    unsafe { done(libc::lchown(c(path).as_ptr(), uid as u32, gid as u32)).map(drop) }
 }
 
-/// link(2).
-pub(crate) fn link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<i64> {
-    // SAFETY: the paths live.
-    unsafe { done(libc::link(c(from).as_ptr(), c(to).as_ptr())) }
+/// Sets the owner and the group, and then the mode, which a later change of the owner could alter.
+#[track_caller]
+pub(crate) fn set_owner_and_mode(path: impl AsRef<Path>, uid: u32, gid: u32, mode: u32) {
+    chown(&path, uid.into(), gid.into()).expect("chown");
+    chmod(&path, mode).expect("chmod");
 }
 
 /// linkat(2) relative to nothing but the working directory.
-pub(crate) fn linkat(from: impl AsRef<Path>, to: impl AsRef<Path>, flags: i32) -> io::Result<i64> {
-    // SAFETY: the paths live.
-    unsafe { done(libc::linkat(libc::AT_FDCWD, c(from).as_ptr(), libc::AT_FDCWD, c(to).as_ptr(), flags)) }
+pub(crate) fn linkat(from: impl AsRef<Path>, to: impl AsRef<Path>, flags: i32) -> io::Result<()> {
+    Ok(rustix::fs::linkat(CWD, from.as_ref(), CWD, to.as_ref(), AtFlags::from_bits_retain(flags as u32))?)
 }
 
 /// renameat2(2).
-pub(crate) fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>, flags: u32) -> io::Result<i64> {
-    // SAFETY: the paths live.
-    unsafe { done(libc::renameat2(libc::AT_FDCWD, c(from).as_ptr(), libc::AT_FDCWD, c(to).as_ptr(), flags)) }
-}
-
-/// unlink(2).
-pub(crate) fn unlink(path: impl AsRef<Path>) -> io::Result<i64> {
-    // SAFETY: the path lives.
-    unsafe { done(libc::unlink(c(path).as_ptr())) }
-}
-
-/// rmdir(2).
-pub(crate) fn rmdir(path: impl AsRef<Path>) -> io::Result<i64> {
-    // SAFETY: the path lives.
-    unsafe { done(libc::rmdir(c(path).as_ptr())) }
-}
-
-/// symlink(2).
-pub(crate) fn symlink(target: impl AsRef<Path>, path: impl AsRef<Path>) -> io::Result<i64> {
-    // SAFETY: the paths live.
-    unsafe { done(libc::symlink(c(target).as_ptr(), c(path).as_ptr())) }
+pub(crate) fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>, flags: u32) -> io::Result<()> {
+    Ok(renameat_with(CWD, from.as_ref(), CWD, to.as_ref(), RenameFlags::from_bits_retain(flags))?)
 }
 
 /// access(2) with the effective ids.
-pub(crate) fn access(path: impl AsRef<Path>, mode: i32) -> io::Result<i64> {
+pub(crate) fn access(path: impl AsRef<Path>, mode: i32) -> io::Result<()> {
     // SAFETY: the path lives.
-    unsafe { done(libc::faccessat(libc::AT_FDCWD, c(path).as_ptr(), mode, libc::AT_EACCESS)) }
+    unsafe { done(libc::faccessat(libc::AT_FDCWD, c(path).as_ptr(), mode, libc::AT_EACCESS)).map(drop) }
 }
 
 /// utimensat(2) with seconds and nanoseconds, also UTIME_NOW and UTIME_OMIT.
-pub(crate) fn utimens(path: impl AsRef<Path>, atime: (i64, i64), mtime: (i64, i64)) -> io::Result<i64> {
+pub(crate) fn utimens(path: impl AsRef<Path>, atime: (i64, i64), mtime: (i64, i64)) -> io::Result<()> {
     let time = |(tv_sec, tv_nsec)| libc::timespec { tv_sec, tv_nsec };
-    let times = [time(atime), time(mtime)];
+    let (path, times) = (c(path), [time(atime), time(mtime)]);
     // SAFETY: path and times live.
-    unsafe { done(libc::utimensat(libc::AT_FDCWD, c(path).as_ptr(), times.as_ptr(), libc::AT_SYMLINK_NOFOLLOW)) }
+    unsafe { done(libc::utimensat(libc::AT_FDCWD, path.as_ptr(), times.as_ptr(), libc::AT_SYMLINK_NOFOLLOW)).map(drop) }
 }
 
 /// setxattr(2), not through symlinks.
-pub(crate) fn setxattr(path: impl AsRef<Path>, name: &str, value: &[u8], flags: i32) -> io::Result<i64> {
-    let (path, name) = (c(path), c(name));
-    // SAFETY: path, name and value live.
-    unsafe { done(libc::lsetxattr(path.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), flags)) }
+pub(crate) fn setxattr(path: impl AsRef<Path>, name: &str, value: &[u8], flags: i32) -> io::Result<()> {
+    Ok(lsetxattr(path.as_ref(), name, value, XattrFlags::from_bits_retain(flags as u32))?)
 }
 
 /// removexattr(2), not through symlinks.
-pub(crate) fn removexattr(path: impl AsRef<Path>, name: &str) -> io::Result<i64> {
-    // SAFETY: path and name live.
-    unsafe { done(libc::lremovexattr(c(path).as_ptr(), c(name).as_ptr())) }
+pub(crate) fn removexattr(path: impl AsRef<Path>, name: &str) -> io::Result<()> {
+    Ok(lremovexattr(path.as_ref(), name)?)
 }
 
 /// The mode as octal digits.
@@ -181,6 +174,8 @@ pub(crate) struct User {
     pub(crate) groups: &'static [u32],
 }
 
+/// The superuser.
+pub(crate) const ROOT: User = User { uid: 0, gid: 0, groups: &[] };
 /// Nobody special.
 pub(crate) const ALICE: User = User { uid: 12_001, gid: 12_001, groups: &[] };
 /// Another.
@@ -241,6 +236,12 @@ pub(crate) fn child(seen: &mut Seen, folder: &Path, user: Option<User>, work: im
     }
 }
 
+/// Like `child`, but records how the process ended under the name `what`.
+pub(crate) fn in_child(seen: &mut Seen, what: &str, folder: &Path, work: impl FnOnce(&mut Seen)) {
+    let end = child(seen, folder, None, work);
+    seen.is(what, end);
+}
+
 /// Like `child`, but asserts that the process exits normally.
 pub(crate) fn as_user(seen: &mut Seen, folder: &Path, user: User, work: impl FnOnce(&mut Seen)) {
     let end = child(seen, folder, Some(user), work);
@@ -249,10 +250,9 @@ pub(crate) fn as_user(seen: &mut Seen, folder: &Path, user: User, work: impl FnO
 
 /// getxattr(2), not through symlinks.
 pub(crate) fn getxattr(path: impl AsRef<Path>, name: &str) -> io::Result<Vec<u8>> {
-    let (path, name, mut value) = (c(path), c(name), vec![0_u8; 70_000]);
-    // SAFETY: path, name and value live.
-    let length = unsafe { libc::lgetxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len()) };
-    done(length as i64).map(|length| value[..length as usize].to_vec())
+    let mut value = vec![0_u8; 70_000];
+    let length = lgetxattr(path.as_ref(), name, &mut value[..])?;
+    Ok(value[..length].to_vec())
 }
 
 /// Drops a value that does not matter, also one that is a plain number.

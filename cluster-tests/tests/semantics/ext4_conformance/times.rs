@@ -1,6 +1,6 @@
 //! Which operation changes which of the three times, and which times can be kept.
 
-use std::fs::{self, File};
+use std::fs::{self, File, FileTimes};
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -8,10 +8,11 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::Case;
+use super::mappings::Mapping;
 use super::seen::Seen;
 use super::sys::{
-    ALICE, as_user, chmod, chown, copy, fallocate, file, ftruncate, ignore, link, mkdir, mknod, open, pwrite,
-    removexattr, rename, rmdir, setxattr, symlink, truncate, unlink, utimens,
+    ALICE, PUNCH, access, as_user, chmod, chown, copy, fallocate, file, ftruncate, ignore, link, mkdir, mknod, open,
+    opened, pwrite, removexattr, rename, rmdir, setxattr, symlink, truncate, unlink, utimens,
 };
 
 pub(super) const CASES: &[(&str, Case)] = &[
@@ -71,10 +72,10 @@ fn new_things(seen: &mut Seen, folder: &Path) {
     type Maker = fn(&Path);
     let makers: &[(&str, Maker)] = &[
         ("create", |path| ignore(File::create_new(path).expect("create"))),
-        ("mkdir", |path| ignore(mkdir(path, 0o755).expect("mkdir"))),
-        ("symlink", |path| ignore(symlink("target", path).expect("symlink"))),
-        ("mkfifo", |path| ignore(mknod(path, libc::S_IFIFO | 0o600, 0).expect("mkfifo"))),
-        ("mknod", |path| ignore(mknod(path, libc::S_IFREG | 0o600, 0).expect("mknod"))),
+        ("mkdir", |path| mkdir(path, 0o755).expect("mkdir")),
+        ("symlink", |path| symlink("target", path).expect("symlink")),
+        ("mkfifo", |path| mknod(path, libc::S_IFIFO | 0o600, 0).expect("mkfifo")),
+        ("mknod", |path| mknod(path, libc::S_IFREG | 0o600, 0).expect("mknod")),
     ];
     for (what, make) in makers {
         let path = in_folder(what);
@@ -95,7 +96,7 @@ fn new_things(seen: &mut Seen, folder: &Path) {
         seen.is(format!("{what}: it is now"), (before - 1..=after + 1).contains(&m.0));
     }
     changes(seen, "open of what is there", &[folder, &in_folder("create")], || {
-        ignore(open(in_folder("create"), libc::O_RDWR | libc::O_CREAT, 0o644).expect("open"));
+        ignore(open(in_folder("create"), libc::O_RDWR | libc::O_CREAT, 0o644).expect("open"))
     });
     changes(seen, "create that fails", &[folder, &in_folder("create")], || {
         assert!(File::create_new(in_folder("create")).is_err());
@@ -114,23 +115,22 @@ fn writes(seen: &mut Seen, folder: &Path) {
     changes(seen, "overwrite of the same bytes", watched, || ignore(pwrite(&own, &[1; 100], 0).expect("write")));
     changes(seen, "fsync", watched, || own.sync_all().expect("fsync"));
     changes(seen, "truncate to the same size", watched, || {
-        ignore(truncate(&path, own.metadata().expect("stat").len() as i64).expect("truncate"));
+        truncate(&path, own.metadata().expect("stat").len() as i64).expect("truncate")
     });
-    changes(seen, "truncate to less", watched, || ignore(truncate(&path, 5_000).expect("truncate")));
-    changes(seen, "truncate to more", watched, || ignore(truncate(&path, 9_000).expect("truncate")));
-    changes(seen, "ftruncate to the same size", watched, || ignore(ftruncate(&own, 9_000).expect("ftruncate")));
-    changes(seen, "ftruncate to another size", watched, || ignore(ftruncate(&own, 9_500).expect("ftruncate")));
-    changes(seen, "fallocate, new size", watched, || ignore(fallocate(&own, 0, 0, 20_000).expect("fallocate")));
-    changes(seen, "fallocate within", watched, || ignore(fallocate(&own, 0, 0, 20_000).expect("fallocate")));
+    changes(seen, "truncate to less", watched, || truncate(&path, 5_000).expect("truncate"));
+    changes(seen, "truncate to more", watched, || truncate(&path, 9_000).expect("truncate"));
+    changes(seen, "ftruncate to the same size", watched, || ftruncate(&own, 9_000).expect("ftruncate"));
+    changes(seen, "ftruncate to another size", watched, || ftruncate(&own, 9_500).expect("ftruncate"));
+    changes(seen, "fallocate, new size", watched, || fallocate(&own, 0, 0, 20_000).expect("fallocate"));
+    changes(seen, "fallocate within", watched, || fallocate(&own, 0, 0, 20_000).expect("fallocate"));
     let keep = libc::FALLOC_FL_KEEP_SIZE;
-    changes(seen, "fallocate, keep size", watched, || ignore(fallocate(&own, keep, 0, 40_000).expect("fallocate")));
-    let punch = libc::FALLOC_FL_PUNCH_HOLE | keep;
-    changes(seen, "punch a hole", watched, || ignore(fallocate(&own, punch, 0, 4_096).expect("punch")));
+    changes(seen, "fallocate, keep size", watched, || fallocate(&own, keep, 0, 40_000).expect("fallocate"));
+    changes(seen, "punch a hole", watched, || fallocate(&own, PUNCH, 0, 4_096).expect("punch"));
     let zero = libc::FALLOC_FL_ZERO_RANGE;
-    changes(seen, "zero a range", watched, || ignore(fallocate(&own, zero, 4_096, 4_096).expect("zero")));
+    changes(seen, "zero a range", watched, || fallocate(&own, zero, 4_096, 4_096).expect("zero"));
     let target = file(&other, b"");
     changes_of(seen, "copy_file_range", "mc", &[&path, &other], || {
-        ignore(copy(&own, 0, &target, 0, 9_000).expect("copy"));
+        ignore(copy(&own, 0, &target, 0, 9_000).expect("copy"))
     });
     changes(seen, "O_TRUNC", watched, || ignore(open(&path, libc::O_WRONLY | libc::O_TRUNC, 0).expect("open")));
     changes(seen, "O_TRUNC of nothing", watched, || {
@@ -153,24 +153,24 @@ fn attributes(seen: &mut Seen, folder: &Path) {
     mkdir(&directory, 0o755).expect("mkdir");
     symlink("file", &pointer).expect("symlink");
     for (what, path) in [("file", &path), ("directory", &directory)] {
-        changes(seen, &format!("chmod, {what}"), &[path, folder], || ignore(chmod(path, 0o700).expect("chmod")));
-        changes(seen, &format!("chmod, {what}, the same"), &[path], || ignore(chmod(path, 0o700).expect("chmod")));
-        changes(seen, &format!("chown, {what}"), &[path, folder], || ignore(chown(path, 1, 2).expect("chown")));
-        changes(seen, &format!("chown, {what}, the same"), &[path], || ignore(chown(path, 1, 2).expect("chown")));
-        changes(seen, &format!("chown, {what}, of nothing"), &[path], || ignore(chown(path, -1, -1).expect("chown")));
-        let set = |value: &[u8]| ignore(setxattr(path, "user.a", value, 0).expect("setxattr"));
+        changes(seen, &format!("chmod, {what}"), &[path, folder], || chmod(path, 0o700).expect("chmod"));
+        changes(seen, &format!("chmod, {what}, the same"), &[path], || chmod(path, 0o700).expect("chmod"));
+        changes(seen, &format!("chown, {what}"), &[path, folder], || chown(path, 1, 2).expect("chown"));
+        changes(seen, &format!("chown, {what}, the same"), &[path], || chown(path, 1, 2).expect("chown"));
+        changes(seen, &format!("chown, {what}, of nothing"), &[path], || chown(path, -1, -1).expect("chown"));
+        let set = |value: &[u8]| setxattr(path, "user.a", value, 0).expect("setxattr");
         changes(seen, &format!("setxattr, {what}"), &[path, folder], || set(b"1"));
         changes(seen, &format!("setxattr, {what}, another value"), &[path], || set(b"22"));
         changes(seen, &format!("removexattr, {what}"), &[path, folder], || {
-            ignore(removexattr(path, "user.a").expect("removexattr"));
+            removexattr(path, "user.a").expect("removexattr")
         });
         changes(seen, &format!("removexattr, {what}, that fails"), &[path], || {
             assert!(removexattr(path, "user.a").is_err());
         });
     }
-    changes(seen, "chown of a symlink", &[&pointer, &path], || ignore(chown(&pointer, 3, 3).expect("lchown")));
+    changes(seen, "chown of a symlink", &[&pointer, &path], || chown(&pointer, 3, 3).expect("lchown"));
     changes(seen, "stat and access", &[&path, folder], || {
-        assert!(fs::metadata(&path).is_ok() && super::sys::access(&path, libc::R_OK).is_ok());
+        assert!(fs::metadata(&path).is_ok() && access(&path, libc::R_OK).is_ok());
     });
 }
 
@@ -179,15 +179,14 @@ fn names(seen: &mut Seen, folder: &Path) {
     mkdir(at("from"), 0o755).expect("mkdir");
     mkdir(at("to"), 0o755).expect("mkdir");
     ignore(file(at("from/file"), b"content"));
-    let watched = |names: &[&str]| names.iter().map(|name| at(name)).collect::<Vec<_>>();
     let mut step = |what: &str, names: &[&str], operation: &dyn Fn()| {
-        let paths = watched(names);
+        let paths = Vec::from_iter(names.iter().map(|name| at(name)));
         changes(seen, what, &paths.iter().map(std::path::PathBuf::as_path).collect::<Vec<_>>(), operation);
     };
-    let moved = |from: &str, to: &str, flags: u32| ignore(rename(at(from), at(to), flags).expect("rename"));
-    step("link", &["from/file", "from", "to"], &|| ignore(link(at("from/file"), at("to/other")).expect("link")));
+    let moved = |from: &str, to: &str, flags: u32| rename(at(from), at(to), flags).expect("rename");
+    step("link", &["from/file", "from", "to"], &|| link(at("from/file"), at("to/other")).expect("link"));
     step("rename onto the same file", &["from/file", "from", "to"], &|| moved("from/file", "to/other", 0));
-    step("unlink of another name", &["from/file", "from", "to"], &|| ignore(unlink(at("to/other")).expect("unlink")));
+    step("unlink of another name", &["from/file", "from", "to"], &|| unlink(at("to/other")).expect("unlink"));
     step("rename within a folder, the folder", &["from"], &|| moved("from/file", "from/renamed", 0));
     ignore(file(at("to/victim"), b""));
     link(at("to/victim"), at("victim")).expect("link");
@@ -206,29 +205,23 @@ fn names(seen: &mut Seen, folder: &Path) {
     mkdir(at("to/empty"), 0o755).expect("mkdir");
     let victim = File::open(at("to/empty")).expect("open");
     changes(seen, "rename of a directory over another", &[&held(&directory), &at("to")], || {
-        moved("to/again", "to/empty", 0);
+        moved("to/again", "to/empty", 0)
     });
     drop(victim);
     mkdir(at("from/one"), 0o755).expect("mkdir");
     ignore(file(at("to/two"), b""));
     let one = File::open(at("from/one")).expect("open");
     changes(seen, "exchange of a directory and a file, the directory", &[&held(&one), &at("from"), &at("to")], || {
-        moved("from/one", "to/two", libc::RENAME_EXCHANGE);
+        moved("from/one", "to/two", libc::RENAME_EXCHANGE)
     });
-    changes(
-        seen,
-        "exchange of a directory and a file, back, the file",
-        &[&at("from"), &at("to"), &at("alias")],
-        || {
-            moved("to/two", "from/one", libc::RENAME_EXCHANGE);
-        },
-    );
+    let back = || moved("to/two", "from/one", libc::RENAME_EXCHANGE);
+    changes(seen, "exchange of a directory and a file, back, the file", &[&at("from"), &at("to"), &at("alias")], back);
     changes(seen, "mkdir and rmdir within", &[&at("from"), folder], || {
         mkdir(at("from/short"), 0o755).expect("mkdir");
         rmdir(at("from/short")).expect("rmdir");
     });
     mkdir(at("from/parent"), 0o755).expect("mkdir");
-    changes(seen, "rmdir", &[&at("from"), folder], || ignore(rmdir(at("from/parent")).expect("rmdir")));
+    changes(seen, "rmdir", &[&at("from"), folder], || rmdir(at("from/parent")).expect("rmdir"));
     changes(seen, "rmdir that fails", &[&at("from"), folder], || assert!(rmdir(at("from")).is_err()));
     let open = file(at("unlinked"), b"");
     let before = open.metadata().expect("fstat");
@@ -242,8 +235,8 @@ fn names(seen: &mut Seen, folder: &Path) {
 fn mapped(seen: &mut Seen, folder: &Path) {
     let path = folder.join("file");
     let own = file(&path, &[1; 8_192]);
-    let mapping = super::mappings::Mapping::shared(&own, 8_192);
-    changes_of(seen, "mmap", "mc", &[&path], || ignore(super::mappings::Mapping::shared(&own, 8_192)));
+    let mapping = Mapping::shared(&own, 8_192);
+    changes_of(seen, "mmap", "mc", &[&path], || ignore(Mapping::shared(&own, 8_192)));
     changes_of(seen, "a store and msync", "mc", &[&path], || {
         mapping.store(10, 7);
         mapping.sync().expect("msync");
@@ -269,7 +262,7 @@ fn set(seen: &mut Seen, folder: &Path) {
     symlink("nowhere", &pointer).expect("symlink");
     for (what, path) in [("file", &path), ("directory", &directory), ("symlink", &pointer)] {
         let mut step = |how: &str, a, m| {
-            changes(seen, &format!("{what}: {how}"), &[path, folder], || ignore(utimens(path, a, m).expect("utimens")));
+            changes(seen, &format!("{what}: {how}"), &[path, folder], || utimens(path, a, m).expect("utimens"));
         };
         step("both now", NOW, NOW);
         step("neither", OMIT, OMIT);
@@ -302,10 +295,9 @@ fn set(seen: &mut Seen, folder: &Path) {
     std::thread::sleep(TICK);
     own.sync_all().expect("fsync");
     seen.is("what a write told stays behind fsync", told == times(&path));
-    let own = open(&path, libc::O_RDWR, 0).expect("open");
-    let times_of = [libc::timespec { tv_sec: 7, tv_nsec: 7 }, libc::timespec { tv_sec: 8, tv_nsec: 8 }];
-    // SAFETY: the times live.
-    seen.code("futimens", super::sys::done(unsafe { libc::futimens(own.as_raw_fd(), times_of.as_ptr()) }));
+    let own = opened(&path);
+    let (accessed, modified) = (UNIX_EPOCH + Duration::new(7, 7), UNIX_EPOCH + Duration::new(8, 8));
+    seen.code("futimens", own.set_times(FileTimes::new().set_accessed(accessed).set_modified(modified)));
     seen.is("futimens: kept", format!("{:?}", times(&path).map(|[a, m, _]| (a, m))));
     pwrite(&own, b"x", 0).expect("write");
     drop(own);
@@ -373,7 +365,7 @@ fn reads(seen: &mut Seen, folder: &Path) {
     changes_of(seen, "pread at the end", "a", &[&path], || ignore(own.read_at(&mut [0; 10], 5_000).expect("read")));
     old();
     // Not for reading alone: that counts on a mount, for as long as its kernel may have pages of the file.
-    changes_of(seen, "open without a read", "a", &[&path], || ignore(open(&path, libc::O_RDWR, 0).expect("open")));
+    changes_of(seen, "open without a read", "a", &[&path], || ignore(opened(&path)));
     // The time that was set is still in the mount's memory here, and the read finds the kernel's pages.
     let writer = File::options().write(true).open(&path).expect("open");
     old();
@@ -383,7 +375,7 @@ fn reads(seen: &mut Seen, folder: &Path) {
     changes_of(seen, "readlink", "a", &[&pointer], || ignore(fs::read_link(&pointer).expect("readlink")));
     old();
     changes_of(seen, "O_NOATIME", "a", &[&path], || {
-        ignore(open(&path, libc::O_RDONLY | libc::O_NOATIME, 0).expect("open").read(&mut [0; 10]).expect("read"));
+        ignore(open(&path, libc::O_RDONLY | libc::O_NOATIME, 0).expect("open").read(&mut [0; 10]).expect("read"))
     });
     let target = file(folder.join("copy"), b"");
     old();

@@ -8,11 +8,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{DevCluster, drop_caches};
+use rustix::fs::{OFlags, XattrFlags, fgetxattr, fsetxattr};
 
+use super::mappings::Mapping;
 use super::seen::Seen;
 use super::sys::{
-    c, child, chmod, copy, done, fallocate, file, ftruncate, getxattr, ignore, link, linkat, mkdir, open, pwrite,
-    rename, rmdir, setxattr, unlink, utimens,
+    chmod, copy, done, fallocate, file, ftruncate, getxattr, ignore, in_child, link, linkat, mkdir, open, open_in,
+    opened, pwrite, rename, rmdir, setxattr, symlink, unlink, utimens,
 };
 use super::{Case, Case2};
 
@@ -43,14 +45,8 @@ fn unlinked(seen: &mut Seen, folder: &Path) {
     seen.code("fallocate", fallocate(&own, 0, 0, 200_000));
     let proc = format!("/proc/self/fd/{}", own.as_raw_fd());
     seen.code("fchmod", chmod(&proc, 0o600));
-    let mut value = [0; 10];
-    // SAFETY: the value has that length.
-    let length =
-        unsafe { libc::fgetxattr(own.as_raw_fd(), c"user.a".as_ptr(), value.as_mut_ptr().cast(), value.len()) as i64 };
-    seen.got("its attribute", done(length));
-    // SAFETY: name and value live.
-    let set = unsafe { libc::fsetxattr(own.as_raw_fd(), c"user.b".as_ptr(), b"1".as_ptr().cast(), 1, 0) };
-    seen.code("another attribute", done(set));
+    seen.got("its attribute", fgetxattr(&own, "user.a", &mut [0_u8; 10]));
+    seen.code("another attribute", fsetxattr(&own, "user.b", b"1", XattrFlags::empty()));
     seen.code("a link to it", linkat(&proc, folder.join("again"), libc::AT_SYMLINK_FOLLOW));
     seen.code("a new open", open(&proc, libc::O_RDWR, 0));
     let target = file(folder.join("target"), b"");
@@ -108,7 +104,7 @@ fn replaced(seen: &mut Seen, folder: &Path) {
 fn mapped(seen: &mut Seen, folder: &Path) {
     let path = folder.join("file");
     let own = file(&path, &[4; 8_192]);
-    let mapping = super::mappings::Mapping::shared(&own, 8_192);
+    let mapping = Mapping::shared(&own, 8_192);
     drop(own);
     unlink(&path).expect("unlink");
     drop_caches();
@@ -127,12 +123,11 @@ fn mapped(seen: &mut Seen, folder: &Path) {
 fn working_directory(seen: &mut Seen, folder: &Path) {
     mkdir(folder.join("gone"), 0o755).expect("mkdir");
     mkdir(folder.join("gone/inner"), 0o755).expect("mkdir");
-    let end = child(seen, &folder.join("gone/inner"), None, |seen| {
+    in_child(seen, "the end", &folder.join("gone/inner"), |seen| {
         rmdir("../inner").expect("rmdir");
         used(seen, "removed");
         seen.code("rmdir of the parent", rmdir("../../gone"));
     });
-    seen.is("the end", end);
     seen.code("gone is empty", rmdir(folder.join("gone")));
 }
 
@@ -142,7 +137,7 @@ fn used(seen: &mut Seen, what: &str) {
     seen.code(format!("{what}: listing"), fs::read_dir(".").and_then(|mut entries| entries.next().transpose()));
     seen.code(format!("{what}: create"), open("new", libc::O_CREAT | libc::O_RDWR, 0o644));
     seen.code(format!("{what}: mkdir"), mkdir("new", 0o755));
-    seen.code(format!("{what}: symlink"), super::sys::symlink("x", "new"));
+    seen.code(format!("{what}: symlink"), symlink("x", "new"));
     seen.code(format!("{what}: link into it"), link("/proc/version", "new"));
     seen.got(format!("{what}: links"), fs::metadata(".").map(|found| found.nlink()));
     seen.code(format!("{what}: dot dot"), fs::metadata(".."));
@@ -154,7 +149,7 @@ fn used(seen: &mut Seen, what: &str) {
 fn on_two(seen: &mut Seen, one: &Path, two: &Path) {
     let (here, there) = (one.join("file"), two.join("file"));
     ignore(file(&here, &[1; 100_000]));
-    let (mine, theirs) = (open(&here, libc::O_RDWR, 0).expect("open"), open(&there, libc::O_RDWR, 0).expect("open"));
+    let (mine, theirs) = (opened(&here), opened(&there));
     unlink(&here).expect("unlink");
     seen.code("its name there", fs::metadata(&there));
     seen.got("links there", theirs.metadata().map(|found| found.nlink()));
@@ -186,8 +181,8 @@ fn on_two(seen: &mut Seen, one: &Path, two: &Path) {
     seen.got("the new one there", fs::read_to_string(&there));
     // A mapping keeps it, too.
     ignore(file(&here, &[6; 8_192]));
-    let own = open(&there, libc::O_RDWR, 0).expect("open");
-    let mapping = super::mappings::Mapping::shared(&own, 8_192);
+    let own = opened(&there);
+    let mapping = Mapping::shared(&own, 8_192);
     drop(own);
     unlink(&here).expect("unlink");
     drop_caches();
@@ -206,7 +201,7 @@ fn on_two(seen: &mut Seen, one: &Path, two: &Path) {
 fn directories_on_two(seen: &mut Seen, one: &Path, two: &Path) {
     mkdir(one.join("directory"), 0o755).expect("mkdir");
     let held = File::open(two.join("directory")).expect("open");
-    let end = child(seen, &two.join("directory"), None, |seen| {
+    in_child(seen, "the end", &two.join("directory"), |seen| {
         rmdir(one.join("directory")).expect("rmdir");
         seen.code("create", open("new", libc::O_CREAT | libc::O_RDWR, 0o644));
         seen.code("mkdir", mkdir("new", 0o755));
@@ -214,10 +209,7 @@ fn directories_on_two(seen: &mut Seen, one: &Path, two: &Path) {
         seen.code("out of it", std::env::set_current_dir(".."));
         seen.code("its name", fs::metadata("directory"));
     });
-    seen.is("the end", end);
-    // SAFETY: the name lives.
-    let opened = unsafe { done(libc::openat(held.as_raw_fd(), c("x").as_ptr(), libc::O_CREAT | libc::O_RDWR, 0o644)) };
-    seen.code("create through a descriptor", opened);
+    seen.code("create through a descriptor", open_in(&held, "x", OFlags::CREATE | OFlags::RDWR));
 }
 
 /// The mount that has unlinked a file dies; another that has it open still has all of it, and can write.

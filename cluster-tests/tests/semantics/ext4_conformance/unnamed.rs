@@ -7,11 +7,12 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use cairn_cluster_tests::harness::drop_caches;
+use rustix::fs::XattrFlags;
 
 use super::seen::Seen;
 use super::sys::{
-    ALICE, ALICE_OF_CLUB, CLUB, as_user, chmod, chown, file, ftruncate, getxattr, ignore, linkat, mkdir, open, pwrite,
-    rename, setxattr, unlink,
+    ALICE, ALICE_OF_CLUB, CLUB, as_user, file, ftruncate, getxattr, ignore, linkat, mkdir, open, pwrite, rename,
+    set_owner_and_mode, setxattr, unlink,
 };
 use super::{Case, Case2};
 
@@ -24,7 +25,7 @@ fn temporary(folder: &Path, flags: i32, mode: u32) -> io::Result<File> {
 }
 
 /// Gives an open file a name, as open(2) says.
-fn name(own: &File, path: impl AsRef<Path>) -> io::Result<i64> {
+fn name(own: &File, path: impl AsRef<Path>) -> io::Result<()> {
     linkat(format!("/proc/self/fd/{}", own.as_raw_fd()), path, libc::AT_SYMLINK_FOLLOW)
 }
 
@@ -45,13 +46,8 @@ fn unnamed(seen: &mut Seen, folder: &Path) {
     seen.got("made", shown(&own));
     seen.got("write", pwrite(&own, &[7; 300_000], 10));
     seen.code("fsync", own.sync_all());
-    seen.code("an attribute", {
-        let path = format!("/proc/self/fd/{}", own.as_raw_fd());
-        // SAFETY: path, name and value live.
-        super::sys::done(unsafe {
-            libc::setxattr(super::sys::c(&path).as_ptr(), c"user.a".as_ptr(), b"kept".as_ptr().cast(), 4, 0)
-        })
-    });
+    let path = format!("/proc/self/fd/{}", own.as_raw_fd());
+    seen.code("an attribute", rustix::fs::setxattr(path, "user.a", b"kept", XattrFlags::empty()));
     drop_caches();
     let mut bytes = [1; 20];
     seen.got("read", own.read_at(&mut bytes, 0));
@@ -107,13 +103,11 @@ fn unnamed(seen: &mut Seen, folder: &Path) {
 fn owners(seen: &mut Seen, folder: &Path) {
     let shared = folder.join("shared");
     mkdir(&shared, 0o755).expect("mkdir");
-    chown(&shared, 0, i64::from(CLUB)).expect("chown");
-    chmod(&shared, 0o2777).expect("chmod");
+    set_owner_and_mode(&shared, 0, CLUB, 0o2777);
     mkdir(folder.join("closed"), 0o755).expect("mkdir");
     for (who, user) in [("a member", ALICE_OF_CLUB), ("another", ALICE)] {
         as_user(seen, folder, user, |seen| {
-            // SAFETY: of this process only.
-            unsafe { libc::umask(0o027) };
+            rustix::process::umask(0o027.into());
             for (what, mode) in [("666", 0o666), ("2777", 0o2777), ("2767", 0o2767), ("0", 0)] {
                 let own = temporary(&shared, 0, mode).expect("O_TMPFILE");
                 let found = own.metadata().expect("fstat");
@@ -129,8 +123,7 @@ fn owners(seen: &mut Seen, folder: &Path) {
         [2, 0, 0, 0, 1, 0, 7, 0, 255, 255, 255, 255, 4, 0, 5, 0, 255, 255, 255, 255, 32, 0, 0, 0, 255, 255, 255, 255];
     setxattr(&shared, "system.posix_acl_default", &list, 0).expect("setxattr");
     as_user(seen, folder, ALICE, |seen| {
-        // SAFETY: of this process only.
-        unsafe { libc::umask(0o077) };
+        rustix::process::umask(0o077.into());
         let own = temporary(&shared, 0, 0o777).expect("O_TMPFILE");
         seen.got("under a default list", own.metadata().map(|found| format!("{:o}", found.mode())));
     });

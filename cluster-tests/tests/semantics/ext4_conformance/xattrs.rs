@@ -2,12 +2,14 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::Path;
+
+use rustix::fs::{XattrFlags, fgetxattr, flistxattr, fsetxattr, llistxattr};
 
 use super::seen::Seen;
 use super::sys::{
-    ALICE, as_user, c, chmod, chown, done, file, getxattr, ignore, mkdir, mknod, pwrite, removexattr, setxattr, symlink,
+    ALICE, as_user, chmod, chown, copy, fallocate, file, getxattr, ignore, link, mkdir, mknod, open, opened, pwrite,
+    removexattr, rename, setxattr, symlink, truncate,
 };
 use super::{Case, Case2};
 
@@ -29,9 +31,8 @@ const REPLACE: i32 = libc::XATTR_REPLACE;
 /// listxattr(2): names in order. What the machine's security modules add is left out.
 fn list(path: &Path) -> io::Result<Vec<String>> {
     let mut bytes = vec![0_u8; 65_536];
-    // SAFETY: the buffer has that length.
-    let length = unsafe { done(libc::llistxattr(c(path).as_ptr(), bytes.as_mut_ptr().cast(), bytes.len()) as i64)? };
-    let names = bytes[..length as usize].split(|byte| *byte == 0).filter(|name| !name.is_empty());
+    let length = llistxattr(path, &mut bytes[..])?;
+    let names = bytes[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty());
     let mut names: Vec<String> = names.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     names.sort();
     Ok(names)
@@ -61,23 +62,17 @@ fn values(seen: &mut Seen, folder: &Path) {
     seen.is("list", format!("{:?}", list(&path)));
     for room in [0_usize, 1, 4, 5, 6, 100] {
         let mut value = vec![0_u8; room];
-        // SAFETY: the buffer has that length.
-        let (got, listed) = unsafe {
-            let got = libc::fgetxattr(own.as_raw_fd(), c"user.a".as_ptr(), value.as_mut_ptr().cast(), room);
-            let got = done(got as i64);
-            (got, done(libc::flistxattr(own.as_raw_fd(), value.as_mut_ptr().cast(), room) as i64))
-        };
-        seen.got(format!("value into {room} bytes"), got);
-        seen.got(format!("list into {room} bytes"), listed);
+        seen.got(format!("value into {room} bytes"), fgetxattr(&own, "user.a", &mut value[..]));
+        seen.got(format!("list into {room} bytes"), flistxattr(&own, &mut value[..]));
     }
     seen.code("remove", removexattr(&path, "user.a"));
     seen.code("remove again", removexattr(&path, "user.a"));
     seen.got("after it", text(getxattr(&path, "user.a")));
     seen.code("set on nothing", setxattr(folder.join("nothing"), "user.a", b"1", 0));
     seen.code("list of nothing", list(&folder.join("nothing")));
-    super::sys::rename(&path, folder.join("renamed"), 0).expect("rename");
+    rename(&path, folder.join("renamed"), 0).expect("rename");
     seen.is("list under a new name", format!("{:?}", list(&folder.join("renamed"))));
-    super::sys::link(folder.join("renamed"), folder.join("linked")).expect("link");
+    link(folder.join("renamed"), folder.join("linked")).expect("link");
     seen.is("list under another name", format!("{:?}", list(&folder.join("linked"))));
 }
 
@@ -140,10 +135,8 @@ fn kinds(seen: &mut Seen, folder: &Path) {
             seen.code(format!("{kind}: remove {name}"), removexattr(at(kind), name));
         }
     }
-    let own = super::sys::open(at("file"), libc::O_PATH, 0).expect("open");
-    // SAFETY: name and value live.
-    let set = unsafe { libc::fsetxattr(own.as_raw_fd(), c"user.a".as_ptr(), b"1".as_ptr().cast(), 1, 0) };
-    seen.code("through O_PATH", done(set));
+    let own = open(at("file"), libc::O_PATH, 0).expect("open");
+    seen.code("through O_PATH", fsetxattr(&own, "user.a", b"1", XattrFlags::empty()));
     ignore(File::open(at("file")));
 }
 
@@ -169,10 +162,7 @@ fn users(seen: &mut Seen, folder: &Path) {
                 seen.code(format!("{file}: remove {name}root"), removexattr(file, &format!("{name}root")));
                 seen.code(format!("{file}: remove {name}nothing"), removexattr(file, &format!("{name}nothing")));
             }
-            seen.is(
-                format!("{file}: list"),
-                format!("{:?}", list(Path::new(file)).map_err(|error| error.raw_os_error())),
-            );
+            seen.got(format!("{file}: list"), list(Path::new(file)).map(|names| format!("{names:?}")));
         }
     });
 }
@@ -208,7 +198,7 @@ fn capabilities_of_two(seen: &mut Seen, one: &Path, two: &Path) {
     let (here, there, name) = (one.join("program"), two.join("program"), "security.capability");
     for (what, flags) in [("write", libc::O_RDWR), ("append", libc::O_RDWR | libc::O_APPEND)] {
         ignore(file(&here, b"program"));
-        let own = super::sys::open(&here, flags, 0).expect("open");
+        let own = open(&here, flags, 0).expect("open");
         pwrite(&own, b"before", 0).expect("write");
         seen.code(format!("set there before {what}"), setxattr(&there, name, &capability(), 0));
         seen.got(format!("here before {what}"), text(getxattr(&here, name)));
@@ -230,22 +220,20 @@ fn capabilities(seen: &mut Seen, folder: &Path) {
     let (name, capability) = ("security.capability", capability());
     type Operation = fn(&Path);
     let operations: &[(&str, Operation)] = &[
-        ("write", |path| ignore(pwrite(&super::sys::open(path, libc::O_RDWR, 0).expect("open"), b"x", 0))),
+        ("write", |path| ignore(pwrite(&opened(path), b"x", 0))),
         ("append", |path| {
-            let own = super::sys::open(path, libc::O_WRONLY | libc::O_APPEND, 0).expect("open");
+            let own = open(path, libc::O_WRONLY | libc::O_APPEND, 0).expect("open");
             ignore(pwrite(&own, b"x", 0));
         }),
         ("copy", |path| {
-            let own = super::sys::open(path, libc::O_RDWR, 0).expect("open");
-            ignore(super::sys::copy(&own, 0, &own, 5, 1));
+            let own = opened(path);
+            ignore(copy(&own, 0, &own, 5, 1));
         }),
-        ("truncate", |path| ignore(super::sys::truncate(path, 3))),
+        ("truncate", |path| ignore(truncate(path, 3))),
         ("chown", |path| ignore(chown(path, 1, 1))),
         ("chmod", |path| ignore(chmod(path, 0o700))),
         ("chown of nothing", |path| ignore(chown(path, -1, -1))),
-        ("fallocate", |path| {
-            ignore(super::sys::fallocate(&super::sys::open(path, libc::O_RDWR, 0).expect("open"), 0, 0, 9_000));
-        }),
+        ("fallocate", |path| ignore(fallocate(&opened(path), 0, 0, 9_000))),
     ];
     for (what, operation) in operations {
         seen.code(format!("set before {what}"), setxattr(&path, name, &capability, 0));

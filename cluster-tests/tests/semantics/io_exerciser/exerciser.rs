@@ -1,21 +1,20 @@
 //! A file that is exercised, and what must be in it.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{ErrorKind, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use cairn_cluster_tests::harness::{SharedMapping, open};
+use cairn_cluster_tests::harness::{Seed, SharedMapping, open};
+use cairn_cluster_tests::oracle::listing::read_fully;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
-use rustix::fs::{Advice, FallocateFlags, copy_file_range, fadvise, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
 use super::operation::Operation;
-
-/// Steps that a failure shows.
-const SHOWN: usize = 30;
+use crate::calls::copy_fully;
+use crate::history::History;
 
 /// Sizes, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -37,8 +36,7 @@ pub(crate) struct IoExerciser {
     failovers: bool,
     /// Reads that were right when they were tried again.
     cut: u64,
-    steps: u64,
-    last: VecDeque<String>,
+    history: History,
 }
 
 fn span(range: &Range<u64>) -> Range<usize> {
@@ -47,20 +45,17 @@ fn span(range: &Range<u64>) -> Range<usize> {
 
 impl IoExerciser {
     /// Makes the file, empty, at the first of the paths; all of them lead to it.
-    pub(crate) fn new(rng: StdRng, limits: Limits, paths: Vec<PathBuf>, failovers: bool) -> Self {
+    pub(crate) fn new(seed: Seed, usage: u64, limits: Limits, paths: Vec<PathBuf>, failovers: bool) -> Self {
+        let history = History::new(seed, &paths[0].to_string_lossy());
         let sites = paths.into_iter().map(|path| (path.clone(), open(&path))).collect();
-        Self { rng, limits, sites, expected: Vec::new(), failovers, cut: 0, steps: 0, last: VecDeque::new() }
+        Self { rng: seed.rng(usage), limits, sites, expected: Vec::new(), failovers, cut: 0, history }
     }
 
     /// One operation on one of the mounts.
     pub(crate) fn step(&mut self) {
         let site = self.rng.random_range(0..self.sites.len());
         let operation = Operation::random(&mut self.rng, self.limits, self.expected.len() as u64);
-        self.steps += 1;
-        if self.last.len() == SHOWN {
-            self.last.pop_front();
-        }
-        self.last.push_back(format!("{} mount {site} {operation:?}, {} bytes", self.steps, self.expected.len()));
+        self.history.record(site, format_args!("{operation:?}, {} bytes", self.expected.len()));
         self.carry_out(site, operation);
         if self.rng.random_bool(0.02) {
             self.compare_all();
@@ -70,7 +65,8 @@ impl IoExerciser {
     /// Reads all of it on every mount.
     pub(crate) fn compare_all(&mut self) {
         for site in 0..self.sites.len() {
-            let whole = std::fs::read(&self.sites[site].0).unwrap_or_else(|error| self.fail("read all", &error));
+            let whole = std::fs::read(&self.sites[site].0)
+                .unwrap_or_else(|error| self.history.fail(format!("read all: {error}")));
             self.compare(site, "read all", 0, &whole, self.expected.len());
         }
     }
@@ -115,19 +111,13 @@ impl IoExerciser {
                 let keeps = if *keep { FallocateFlags::KEEP_SIZE } else { FallocateFlags::empty() };
                 self.fallocate(site, FallocateFlags::ZERO_RANGE | keeps, range).map(|()| self.zero(range, *keep))
             }
-            Operation::Allocate(range) => self.fallocate(site, FallocateFlags::empty(), range).map(|()| {
-                let length = self.expected.len().max(range.end as usize);
-                self.expected.resize(length, 0);
-            }),
+            Operation::Allocate(range) => {
+                self.fallocate(site, FallocateFlags::empty(), range).map(|()| self.grow(range))
+            }
             Operation::CopyRange(source, to) => self.copy(site, source, *to),
             Operation::Size => file.metadata().map(|seen| self.check_length(site, seen.len())),
-            Operation::Sync(data) => {
-                if *data {
-                    file.sync_data()
-                } else {
-                    file.sync_all()
-                }
-            }
+            Operation::Sync(true) => file.sync_data(),
+            Operation::Sync(false) => file.sync_all(),
             Operation::Reopen => {
                 self.sites[site].1 = open(&self.sites[site].0);
                 Ok(())
@@ -137,7 +127,7 @@ impl IoExerciser {
                 File::options().write(true).truncate(true).open(&self.sites[site].0).map(|_| self.expected.clear())
             }
         };
-        result.unwrap_or_else(|error| self.fail("failed", &error));
+        result.unwrap_or_else(|error| self.history.fail(error));
     }
 
     fn fallocate(&self, site: usize, flags: FallocateFlags, range: &Range<u64>) -> std::io::Result<()> {
@@ -176,16 +166,12 @@ impl IoExerciser {
         let file = &self.sites[site].1;
         // Linux cuts the range at the length that it knows, and asks for none (docs/posix.md).
         self.know_length(site, file)?;
-        let (mut from, mut at) = (source.start, to);
-        while from < source.end {
-            let left = (source.end - from) as usize;
-            let copied = copy_file_range(file, Some(&mut from), file, Some(&mut at), left)?;
-            if copied == 0 {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
+        let length = source.end - source.start;
+        if copy_fully(file, source.start, file, to, length)? < length {
+            return Err(ErrorKind::UnexpectedEof.into());
         }
         let bytes = self.expected[span(source)].to_vec();
-        self.put(&(to..to + bytes.len() as u64), &bytes);
+        self.put(&(to..to + length), &bytes);
         Ok(())
     }
 
@@ -196,15 +182,18 @@ impl IoExerciser {
         bytes
     }
 
+    fn grow(&mut self, range: &Range<u64>) {
+        self.expected.resize(self.expected.len().max(range.end as usize), 0);
+    }
+
     fn put(&mut self, range: &Range<u64>, bytes: &[u8]) {
-        let length = self.expected.len().max(range.end as usize);
-        self.expected.resize(length, 0);
+        self.grow(range);
         self.expected[span(range)].copy_from_slice(bytes);
     }
 
     fn zero(&mut self, range: &Range<u64>, keep_length: bool) {
-        if !keep_length && self.expected.len() < range.end as usize {
-            self.expected.resize(range.end as usize, 0);
+        if !keep_length {
+            self.grow(range);
         }
         let end = self.expected.len().min(range.end as usize);
         let from = end.min(range.start as usize);
@@ -221,7 +210,7 @@ impl IoExerciser {
                 return Ok(());
             }
         }
-        self.fail("failed", &"the kernel does not take the length in")
+        self.history.fail("the kernel does not take the length in")
     }
 
     /// Reads that were cut at an older length while a new leader took over.
@@ -231,7 +220,7 @@ impl IoExerciser {
 
     fn check_length(&self, site: usize, length: u64) {
         if length != self.expected.len() as u64 {
-            self.fail(&format!("mount {site}: the length"), &format!("{length} instead of {}", self.expected.len()));
+            self.history.fail(format!("mount{}: a length of {length} instead of {}", site + 1, self.expected.len()));
         }
     }
 
@@ -245,33 +234,9 @@ impl IoExerciser {
         let at = found.iter().zip(right).position(|(a, b)| a != b).unwrap_or(found.len().min(right.len()));
         let wrong = found.iter().zip(right).filter(|(a, b)| a != b).count();
         let show = |bytes: &[u8]| bytes.iter().skip(at).take(16).copied().collect::<Vec<u8>>();
-        self.fail(
-            &format!("mount {site}: {what} of {wanted} bytes at {offset}"),
-            &format!(
-                "{} bytes instead of {}; {wrong} differ, the first at {}: {:?} instead of {:?}",
-                found.len(),
-                right.len(),
-                offset as usize + at,
-                show(found),
-                show(right)
-            ),
-        )
+        let read = format!("mount{}: {what} of {wanted} bytes at {offset}", site + 1);
+        let lengths = format!("{} bytes instead of {}", found.len(), right.len());
+        let first = format!("the first at {}: {:?} instead of {:?}", offset as usize + at, show(found), show(right));
+        self.history.fail(format!("{read}: {lengths}; {wrong} differ, {first}"))
     }
-
-    fn fail(&self, what: &str, error: &dyn std::fmt::Display) -> ! {
-        let last: Vec<&str> = self.last.iter().map(String::as_str).collect();
-        panic!("step {}: {what}: {error}\n{}", self.steps, last.join("\n"))
-    }
-}
-
-/// Up to the end of the file.
-fn read_fully(file: &File, offset: u64, bytes: &mut [u8]) -> std::io::Result<usize> {
-    let mut done = 0;
-    while done < bytes.len() {
-        match file.read_at(&mut bytes[done..], offset + done as u64)? {
-            0 => break,
-            count => done += count,
-        }
-    }
-    Ok(done)
 }

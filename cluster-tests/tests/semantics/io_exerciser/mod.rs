@@ -23,7 +23,7 @@ const LARGE: Limits = Limits { length: 12 << 20, operation: 5 << 20 };
 fn exercise(seed: Seed, folders: &[PathBuf], operations: usize, failovers: bool) {
     for (run, (limits, share)) in [(SMALL, 10), (MIDDLE, 9), (LARGE, 1)].into_iter().enumerate() {
         let paths = folders.iter().map(|folder| folder.join(format!("exercised{run}"))).collect();
-        let mut exerciser = IoExerciser::new(seed.rng(run as u64 + 1), limits, paths, failovers);
+        let mut exerciser = IoExerciser::new(seed, run as u64 + 1, limits, paths, failovers);
         let begun = Instant::now();
         let count = operations * share / 20;
         (0..count).for_each(|_| exerciser.step());

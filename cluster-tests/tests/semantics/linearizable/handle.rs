@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 
-use cairn_cluster_tests::checker::{Call, Inode, Reply, Value, cells};
+use cairn_cluster_tests::checker::{Call, Inode, Value, cells};
 use rustix::fs::{Mode, fchmod, fstat, ftruncate};
 use rustix::io::{Errno, pread, pwrite, write};
 
@@ -83,12 +83,7 @@ impl Handle {
 
     pub(super) fn change_mode(&self, recorder: &mut Recorder<'_>, mode: u32) {
         let (result, span) = recorder.call("chmod", || fchmod(&self.fd, Mode::from_raw_mode(mode)));
-        let call = Call::ChangeMode { inode: self.inode, mode };
-        let reply = match result {
-            Ok(()) => Reply::Done,
-            Err(error) => recorder.failure(&call, error),
-        };
-        recorder.fact(span, call, reply);
+        recorder.done(span, Call::ChangeMode { inode: self.inode, mode }, &result);
     }
 }
 

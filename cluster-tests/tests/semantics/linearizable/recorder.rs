@@ -136,8 +136,9 @@ impl<'a> Recorder<'a> {
         self.seen.through_pages.extend(self.seen.operations.pop());
     }
 
-    /// Records the result of a call that has resolved a name.
-    pub(super) fn fact_of_path(&mut self, span: Span, call: Call, reply: Reply) {
+    /// Records the reply or the failure of a call. A lookup counts as one that Linux may have answered from its cache.
+    pub(super) fn outcome(&mut self, span: Span, call: Call, result: Result<Reply, Errno>) {
+        let reply = result.unwrap_or_else(|error| self.failure(&call, error));
         let (is_lookup, before) = (matches!(call, Call::Lookup { .. }), self.seen.operations.len());
         self.fact(span, call, reply);
         if is_lookup {
@@ -147,11 +148,7 @@ impl<'a> Recorder<'a> {
 
     /// The fact of a call that tells nothing but that it was done.
     pub(super) fn done<T>(&mut self, span: Span, call: Call, result: &Result<T, Errno>) {
-        let reply = match result {
-            Ok(_) => Reply::Done,
-            Err(error) => self.failure(&call, *error),
-        };
-        self.fact(span, call, reply);
+        self.outcome(span, call, result.as_ref().map(|_| Reply::Done).map_err(|error| *error));
     }
 
     /// What a failure says: nothing was changed, or nothing is known.

@@ -33,6 +33,11 @@ const FILES: [&[&str]; 3] = [&["f0", "f1", "f2"], &["f0", "f1"], &["f0", "f1"]];
 const FOLDERS: [&[&str]; 3] = [&["d0", "d1", "d2"], &["s0", "s1"], &[]];
 const MODES: [u32; 4] = [0o600, 0o640, 0o644, 0o755];
 
+/// The names that directories of this depth may hold.
+fn names(depth: usize) -> Vec<&'static str> {
+    [FILES[depth], FOLDERS[depth]].concat()
+}
+
 /// A mount and the directories that its programs keep open.
 pub(super) struct Site {
     life: Life,
@@ -204,10 +209,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// A name that directories of this depth may hold.
     fn name(&mut self, depth: usize) -> &'static str {
-        let all: Vec<&'static str> = FILES[depth].iter().chain(FOLDERS[depth]).copied().collect();
-        all.choose(&mut self.dice).expect("every depth has names")
+        names(depth).choose(&mut self.dice).expect("every depth has names")
     }
 
     fn create(&mut self, directory: &Directory) -> Option<()> {
@@ -246,11 +249,11 @@ impl<'a> Worker<'a> {
     /// What an open tells.
     fn opened(&mut self, span: Span, call: Call, result: Result<OwnedFd, Errno>, appends: bool) -> Option<Handle> {
         let opened = result.and_then(|fd| Ok((inode_of(&fd)?, fd)));
-        let reply = match &opened {
-            Ok((inode, _)) => Reply::Node(*inode),
-            Err(error) => self.recorder.failure(&call, *error),
-        };
-        self.recorder.fact_of_path(span, call, reply);
+        self.recorder.outcome(
+            span,
+            call,
+            opened.as_ref().map(|(inode, _)| Reply::Node(*inode)).map_err(|error| *error),
+        );
         let (inode, fd) = opened.ok()?;
         Some(Handle { inode, fd, appends })
     }
@@ -304,11 +307,7 @@ impl<'a> Worker<'a> {
         };
         let (result, span) = self.recorder.call("rename", || renameat(&*from.fd, *old, &*to.fd, *new));
         let call = Call::Rename { from: (from.inode, (*old).into()), to: (to.inode, (*new).into()) };
-        let reply = match result {
-            Ok(()) => Reply::DoneOrSame,
-            Err(error) => self.recorder.failure(&call, error),
-        };
-        self.recorder.fact(span, call, reply);
+        self.recorder.outcome(span, call, result.map(|()| Reply::DoneOrSame));
     }
 
     /// A name more for a file that is kept open.
@@ -328,17 +327,11 @@ impl<'a> Worker<'a> {
     fn stat(&mut self, directory: &Directory, name: &str) {
         let (result, span) = self.recorder.call("stat", || statat(&*directory.fd, name, AtFlags::SYMLINK_NOFOLLOW));
         let call = Call::Lookup { directory: directory.inode, name: name.into() };
-        match result {
-            Ok(found) => {
-                self.recorder.fact_of_path(span, call, Reply::Node(found.st_ino));
-                if name.starts_with('f') {
-                    content::attributes(&mut self.recorder, span, found.st_ino, &found);
-                }
-            }
-            Err(error) => {
-                let reply = self.recorder.failure(&call, error);
-                self.recorder.fact_of_path(span, call, reply);
-            }
+        self.recorder.outcome(span, call, result.map(|found| Reply::Node(found.st_ino)));
+        if let Ok(found) = result
+            && name.starts_with('f')
+        {
+            content::attributes(&mut self.recorder, span, found.st_ino, &found);
         }
     }
 
@@ -351,13 +344,9 @@ impl<'a> Worker<'a> {
         });
         let found = match result {
             Ok(found) => found,
-            Err(error) => {
-                let call = Call::List { directory: directory.inode };
-                let reply = self.recorder.failure(&call, error);
-                return self.recorder.fact(span, call, reply);
-            }
+            Err(error) => return self.recorder.outcome(span, Call::List { directory: directory.inode }, Err(error)),
         };
-        for name in FILES[directory.depth].iter().chain(FOLDERS[directory.depth]) {
+        for name in &names(directory.depth) {
             let inodes: Vec<Inode> = found.iter().filter(|(found, _)| found == name).map(|(_, inode)| *inode).collect();
             let call = || Call::Lookup { directory: directory.inode, name: (*name).into() };
             if inodes.is_empty() {
@@ -368,11 +357,7 @@ impl<'a> Worker<'a> {
             }
             inodes.into_iter().for_each(|inode| self.recorder.fact(span, call(), Reply::Node(inode)));
         }
-        let known = |name: &str| {
-            [".", ".."].contains(&name)
-                || FILES[directory.depth].contains(&name)
-                || FOLDERS[directory.depth].contains(&name)
-        };
+        let known = |name: &str| [".", ".."].contains(&name) || names(directory.depth).contains(&name);
         if let Some((name, _)) = found.iter().find(|(name, _)| !known(name)) {
             self.recorder.broken(format!("{name:?} is listed in {}, and nobody made it", directory.inode));
         }

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{Locker, signal};
 
-use super::two_lockers;
-
-const KEPT_OUT: i32 = libc::EAGAIN;
+use super::{KEPT_OUT, two_lockers};
 
 /// The close of any descriptor of a file by a process takes all its POSIX locks on it along.
 pub(super) fn closes(one: &Path, two: &Path) {

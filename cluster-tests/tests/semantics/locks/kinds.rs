@@ -5,9 +5,7 @@ use std::process::Command;
 
 use cairn_cluster_tests::harness::{Locker, program};
 
-use super::{file, two_lockers};
-
-const KEPT_OUT: i32 = libc::EAGAIN;
+use super::{KEPT_OUT, file, two_lockers};
 
 pub(super) fn flock_excludes(one: &Path, two: &Path) {
     let (mut a, mut b) = two_lockers(one, two, "f");

@@ -21,6 +21,8 @@ type WakingCase = fn(&Path, &Path, Duration);
 
 /// How soon a wait on one mount ends after an unlock on the other, if the machine is idle.
 const WOKEN: Duration = Duration::from_millis(1000);
+/// The error of a request that conflicts with a lock and does not wait.
+const KEPT_OUT: i32 = libc::EAGAIN;
 /// Only turns a hang into a failure.
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use cairn_cluster_tests::harness::{DevCluster, Locker, OwnMount, program, wait_until};
 use cairn_proto::limits::CALL_TIMEOUT;
 
-use super::TIMEOUT;
+use super::{KEPT_OUT, TIMEOUT};
 
-const KEPT_OUT: i32 = libc::EAGAIN;
 /// The call timeout of the mount on which a wait must time out.
 const CALL: Duration = Duration::from_secs(3);
 

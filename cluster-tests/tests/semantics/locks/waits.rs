@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::{Locker, is_alive, wait_until};
 
-use super::{file, two_lockers};
-
-const KEPT_OUT: i32 = libc::EAGAIN;
+use super::{KEPT_OUT, file, two_lockers};
 
 pub(super) fn woken(one: &Path, two: &Path, within: Duration) {
     // Taken with a wait: the end of an open file of the round before may come late.

@@ -254,16 +254,7 @@ impl DiskSlot {
                  afterwards"
                 .to_owned(),
         };
-        StoreReport {
-            capacity_bytes: self.capacity_bytes,
-            free_bytes: 0,
-            reserve_bytes: 0,
-            room_bytes: 0,
-            file_system: 0,
-            blocks: 0,
-            damaged_blocks: 0,
-            failure: Some(failure),
-        }
+        StoreReport { capacity_bytes: self.capacity_bytes, failure: Some(failure), ..StoreReport::default() }
     }
 }
 

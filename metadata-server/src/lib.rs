@@ -6,6 +6,7 @@
 
 pub mod arguments;
 pub mod block_gc;
+mod errors;
 mod leader;
 pub mod lease;
 pub mod lock_queue;
@@ -16,4 +17,6 @@ pub mod raft;
 pub mod service;
 pub mod stalls;
 pub mod storage;
+#[cfg(test)]
+mod tests;
 pub mod write_reserve;

@@ -70,7 +70,7 @@ pub enum StoreError {
 }
 
 /// The state of a disk, as reported to the leader.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreReport {
     /// Capacity in bytes.
     pub capacity_bytes: u64,

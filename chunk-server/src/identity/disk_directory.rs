@@ -48,9 +48,7 @@ impl DiskDirectory {
 
     /// Formats an empty directory.
     pub(super) fn format(path: &Path, identity: &DiskIdentity) -> Result<Self, DirectoryError> {
-        durable_file::create_private_directory(path)?;
-        let directory = Self { path: path.to_path_buf(), _lock: DirectoryLock::take(path)? };
-        durable_file::create_directory(&directory.segments())?;
+        let directory = Self::open(path)?;
         let text = Text {
             version: VERSION,
             uuid: identity.uuid.to_string(),

@@ -8,18 +8,13 @@ use tokio::sync::watch;
 const MAX_YIELD: Duration = Duration::from_millis(50);
 
 /// The number of client requests in progress, which the service and the background tasks share.
+#[derive(Default)]
 pub struct Traffic {
     requests: watch::Sender<usize>,
 }
 
 /// A guard that counts one client request until it is dropped.
 pub struct UserRequest<'a>(&'a Traffic);
-
-impl Default for Traffic {
-    fn default() -> Self {
-        Self { requests: watch::Sender::new(0) }
-    }
-}
 
 impl Traffic {
     /// Counts a request until the guard is dropped.

@@ -31,6 +31,7 @@ use super::sessions::revocation::LeaseRevocation;
 use super::snapshots::release::HistoryRelease;
 use super::snapshots::schedule::Scheduler;
 use super::workers::Runner;
+use crate::errors::internal;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster;
 use crate::namespace::command::Action;
@@ -117,15 +118,13 @@ async fn begin(context: &Context, term: u64) -> Result<Arc<Leader>, ServiceError
         let view = context.group.view();
         (cluster::cluster(&*view).map_err(broken)?, cluster::sessions(&*view).map_err(broken)?)
     };
-    let record = record
-        .ok_or_else(|| ServiceError::Internal { reason: "the cluster record is missing after Initialize".into() })?;
+    let record = record.ok_or_else(|| internal("the cluster record is missing after Initialize"))?;
     if record.cluster != cluster {
-        let reason = format!(
+        return Err(internal(format!(
             "the stored state belongs to cluster {}, but this server belongs to {cluster}: the data directory is \
              from another cluster",
             record.cluster
-        );
-        return Err(ServiceError::Internal { reason });
+        )));
     }
     let known = || sessions.iter().map(|record| record.session);
     let leases = LeaseTable::new(options.timings.leases.clone(), term, began, known());

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use cairn_net::identity::KnownCertificates;
 use cairn_net::transport::Transport;
 use cairn_proto::clock::Clock;
-use cairn_proto::ids::RequestId;
+use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 
@@ -16,6 +16,8 @@ use super::access::list_cache::AccessLists;
 use super::cluster::data_directory::DataDirectory;
 use super::options::ServiceOptions;
 use super::replication::table_cache::TableCache;
+use crate::errors::{internal, invalid};
+use crate::namespace::cluster;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::feature_level::{Feature, Features};
 use crate::raft::MetadataGroup;
@@ -55,7 +57,7 @@ impl Context {
     pub(crate) fn joining_authority(&self) -> Result<&JoiningAuthority, ServiceError> {
         let reason = "this metadata server has no [joining] section in its configuration; run \
                       `cairnctl cluster joining` for instructions";
-        self.joining.get().ok_or_else(|| ServiceError::Invalid { reason: reason.to_owned() })
+        self.joining.get().ok_or_else(|| invalid(reason))
     }
 
     /// Returns a view that includes everything that was committed before this call.
@@ -90,11 +92,10 @@ impl Context {
             return Ok(());
         }
         let (needed, level) = (feature.level(), features.level);
-        let reason = format!(
+        Err(invalid(format!(
             "this operation requires feature level {needed}, but the cluster is at level {level}; raise it with \
              `cairnctl feature-level --raise`"
-        );
-        Err(ServiceError::Invalid { reason })
+        )))
     }
 
     /// Proposes an action that does not belong to any request.
@@ -106,12 +107,17 @@ impl Context {
 /// Logs a storage error and converts it to an error for the caller.
 pub(crate) fn broken(error: StorageError) -> ServiceError {
     tracing::error!(%error, "cannot read the metadata state");
-    ServiceError::Internal { reason: format!("cannot read the metadata state: {error}; see this server's log") }
+    internal(format!("cannot read the metadata state: {error}; see this server's log"))
+}
+
+/// Rejects the request of a session that does not exist in the view.
+pub(crate) fn require_session(view: &dyn ReadView, session: SessionId) -> Result<(), ServiceError> {
+    cluster::session(view, session).map_err(broken)?.map(drop).ok_or(ServiceError::SessionFenced { session })
 }
 
 /// Returns the error for an outcome that does not match the proposed action.
 pub(crate) fn unexpected(outcome: &Outcome) -> ServiceError {
-    ServiceError::Internal { reason: format!("the state machine returned an unexpected result: {outcome:?}") }
+    internal(format!("the state machine returned an unexpected result: {outcome:?}"))
 }
 
 /// Runs a large read of the state on a thread that may block. Its long scans do not fill the engine's cache.
@@ -120,6 +126,6 @@ pub(crate) async fn read_state<T: Send + 'static>(
 ) -> Result<T, ServiceError> {
     match cairn_runtime::blocking::run(move || in_background(read)).await {
         Ok(result) => result.map_err(broken),
-        Err(error) => Err(ServiceError::Internal { reason: format!("cannot read the metadata state: {error}") }),
+        Err(error) => Err(internal(format!("cannot read the metadata state: {error}"))),
     }
 }

@@ -131,10 +131,7 @@ impl Leader {
 
     /// Reloads the chunk server records from the state, and wakes the placement worker if the disks have changed.
     pub(crate) fn reload_chunk_servers(&self, context: &Context) -> Result<(), ServiceError> {
-        let records = {
-            let view = context.group.view();
-            cluster::chunk_servers(&*view).map_err(broken)?
-        };
+        let records = cluster::chunk_servers(&*context.group.view()).map_err(broken)?;
         if self.chunk_servers.update(records, context.clock.monotonic()) {
             self.disks_changed.notify_one();
         }

@@ -27,18 +27,11 @@ fn spread(disks: &[PlacementDisk], replicas: u8) -> (usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_proto::ids::{ChunkNodeId, DiskId};
+    use crate::tests::disk_on;
 
     /// Creates disks from pairs of server and weight.
     fn disks(of: &[(u32, u64)]) -> Vec<PlacementDisk> {
-        let disk = |(disk, (node, weight)): (u32, &(u32, u64))| PlacementDisk {
-            disk: DiskId(disk),
-            node: ChunkNodeId(*node),
-            failure_domain: node.to_string(),
-            weight: *weight,
-            gains: true,
-        };
-        (1..).zip(of).map(disk).collect()
+        (1..).zip(of).map(|(disk, &(node, weight))| PlacementDisk { weight, ..disk_on(disk, node) }).collect()
     }
 
     #[test]

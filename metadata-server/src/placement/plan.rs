@@ -75,22 +75,10 @@ fn towards(row: &PartitionRow, mut owners: Vec<DiskId>, present: &BTreeSet<DiskI
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_proto::ids::ChunkNodeId;
+    use crate::tests::{disk_on, row};
 
     fn disks(numbers: &[u32]) -> Vec<PlacementDisk> {
-        let disk = |number: &u32| PlacementDisk {
-            disk: DiskId(*number),
-            node: ChunkNodeId(*number),
-            failure_domain: number.to_string(),
-            weight: 1,
-            gains: true,
-        };
-        numbers.iter().map(disk).collect()
-    }
-
-    fn row(current: &[u32], next: &[u32]) -> PartitionRow {
-        let ids = |list: &[u32]| list.iter().copied().map(DiskId).collect();
-        PartitionRow { current: ids(current), next: ids(next) }
+        numbers.iter().map(|number| disk_on(*number, *number)).collect()
     }
 
     /// Returns the single row of a table with three replicas, after planning for the disks in `present`.

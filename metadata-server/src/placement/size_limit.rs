@@ -97,11 +97,7 @@ mod tests {
     use cairn_proto::partition_table::DiskLocation;
 
     use super::*;
-
-    fn row(current: &[u32], next: &[u32]) -> PartitionRow {
-        let ids = |list: &[u32]| list.iter().copied().map(DiskId).collect();
-        PartitionRow { current: ids(current), next: ids(next) }
-    }
+    use crate::tests::row;
 
     /// Returns the partitions that change, in order, and whether the plan is partial. The table lists the disks 1 to 5.
     /// Disk 5 is lost, and disk 6 is new.

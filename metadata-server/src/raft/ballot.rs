@@ -10,6 +10,7 @@ use cairn_proto::clock::Clock;
 use cairn_proto::protocol::ServiceError;
 
 use super::options::GroupTimings;
+use crate::errors::unavailable;
 
 /// Allows voting once enough time has passed since the server started.
 pub(super) struct Ballot {
@@ -30,10 +31,9 @@ impl Ballot {
         if self.clock.monotonic() >= self.opens {
             return Ok(());
         }
-        Err(ServiceError::Unavailable {
-            reason: "this server has just started and cannot vote yet, because it may have promised its vote to the \
-             current leader"
-                .into(),
-        })
+        Err(unavailable(
+            "this server has just started and cannot vote yet, because it may have promised its vote to the \
+             current leader",
+        ))
     }
 }

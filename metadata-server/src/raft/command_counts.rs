@@ -127,18 +127,18 @@ fn mutation_word(mutation: &Mutation) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+    use cairn_proto::ids::InodeId;
     use cairn_proto::protocol::FsError;
-    use cairn_proto::protocol::metadata::{MutationResult, Stamp};
+    use cairn_proto::protocol::metadata::MutationResult;
 
     use super::*;
+    use crate::tests::STAMP;
 
     #[test]
     fn changes_are_told_apart_by_what_they_do_and_how_they_end() {
-        let stamp = Stamp { session: SessionId(1), epoch: SessionEpoch(1), slot: SlotId(0), sequence: 1 };
         let mutation = Mutation::AcquireExclusive { inode: InodeId(1) };
         let taken_for = Vec::new();
-        let change = Action::Mutate { stamp, mutation, pinned: Vec::new(), keep_open: None, taken_for };
+        let change = Action::Mutate { stamp: STAMP, mutation, pinned: Vec::new(), keep_open: None, taken_for };
         let ended = |result| Outcome::Mutated { result, changed: Vec::new(), remembered: false };
         let mut counts = CommandCounts::default();
         counts.add(&change, &ended(Ok(MutationResult::Done)));

@@ -43,6 +43,7 @@ use super::status::{self, GroupStatus};
 use super::types::TypeConfig;
 use super::watcher::Watched;
 use super::{handover, last_stamp, lineage, maintenance, membership, new_address, readiness, watcher};
+use crate::errors::unavailable;
 use crate::namespace::command::{Action, Outcome};
 use crate::storage::{ReadView, RocksEngine};
 
@@ -383,8 +384,7 @@ impl MetadataGroup {
             }
             Ok(())
         };
-        let late =
-            || ServiceError::Unavailable { reason: "this server is the leader but cannot reach a majority".into() };
+        let late = || unavailable("this server is the leader but cannot reach a majority");
         tokio::time::timeout(self.timings.propose_timeout, ready).await.unwrap_or_else(|_| Err(late()))
     }
 }

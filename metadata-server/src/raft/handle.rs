@@ -13,6 +13,7 @@ use openraft::{Raft, RaftState};
 
 use super::state_machine::StateMachine;
 use super::types::{Member, TypeConfig};
+use crate::errors::unavailable;
 
 /// A handle to the Raft instance. It is cheap to clone.
 #[derive(Clone)]
@@ -104,13 +105,11 @@ impl RaftHandle {
     /// Returns the error for a request that only the leader can serve.
     pub(super) fn not_leader(&self) -> ServiceError {
         match self.leader() {
-            Some(leader) if leader.node == self.own.node => ServiceError::Unavailable {
-                reason: format!(
-                    "{} has just become the leader and is not ready yet, or it is losing contact with the \
-                     majority",
-                    leader.name
-                ),
-            },
+            Some(leader) if leader.node == self.own.node => unavailable(format!(
+                "{} has just become the leader and is not ready yet, or it is losing contact with the \
+                 majority",
+                leader.name
+            )),
             leader => ServiceError::NotLeader { leader: leader.map(|leader| leader.address) },
         }
     }

@@ -27,6 +27,7 @@ use super::leader_lease::LeaderLease;
 use super::link::{Link, Network};
 use super::status::{self, MemberRole, MemberStatus};
 use super::wire::{Fitness, RaftRequest};
+use crate::errors::{invalid, unavailable};
 
 /// The interval at which a server checks whether it is woken up on time.
 const TICK: Duration = Duration::from_millis(20);
@@ -145,10 +146,8 @@ impl Handover {
         let asked = others(&self.raft).map(|other| async move {
             let link = Link { network: self.network.clone(), target: other.clone() };
             // A server that runs an older version does not report how suitable it is as a leader, and is skipped.
-            match link.send(typed!(RaftRequest::Fitness), Vec::new(), ANSWER_TIMEOUT).await {
-                Ok(fitness) => Some((fitness, other)),
-                _ => None,
-            }
+            let fitness = link.send(typed!(RaftRequest::Fitness), Vec::new(), ANSWER_TIMEOUT).await.ok()?;
+            Some((fitness, other))
         });
         let is_better = |fitness: &Fitness, other: &MetadataMember| match is_slow {
             // The other server's wake-ups must be much less late than this server's. A transfer gains nothing if all
@@ -216,17 +215,16 @@ pub(super) async fn hand_over(
             ),
             None => "no other metadata server can become the leader now; see `cairnctl status`".to_owned(),
         };
-        return Err(ServiceError::Invalid { reason });
+        return Err(invalid(reason));
     };
     transfer_leadership(raft, lease, callers, group.term, &successor.member).await;
     let begun = Instant::now();
     while status::of(raft, 0).leader.is_none_or(|leader| leader.node != successor.member.node) {
         if begun.elapsed() > ELECTION {
-            let reason = format!(
+            return Err(unavailable(format!(
                 "{} was not elected in time; check which server is the leader, and try again",
                 successor.member.name
-            );
-            return Err(ServiceError::Unavailable { reason });
+            )));
         }
         tokio::time::sleep(TICK).await;
     }

@@ -84,11 +84,6 @@ impl Link {
         }
     }
 
-    /// Returns the member that this link connects to, for error messages.
-    pub(super) fn target(&self) -> &MetadataMember {
-        &self.target
-    }
-
     /// Sends one request and converts a failure to openraft's error type.
     pub(super) async fn ask<T>(
         &self,

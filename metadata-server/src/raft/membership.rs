@@ -17,6 +17,7 @@ use super::handle::RaftHandle;
 use super::quorum::{MOST_VOTERS, check_removal};
 use super::status::{self, GroupStatus, MemberRole, MemberStatus};
 use super::types::{Member, TypeConfig};
+use crate::errors::{invalid, unavailable};
 
 /// The timeout of one call. The caller then retries, and the change resumes where it stopped.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(25);
@@ -56,10 +57,10 @@ pub(super) async fn add(raft: &RaftHandle, new: MetadataMember) -> Result<(), Se
         return Ok(());
     }
     if voters.len() >= MOST_VOTERS {
-        return invalid(format!(
+        return Err(invalid(format!(
             "there are already {} metadata servers, and more would only slow the cluster down",
             voters.len()
-        ));
+        )));
     }
     learn(raft, deadline, &new).await?;
     let change = raft.raft().change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([new.node.0])), false);
@@ -76,10 +77,10 @@ pub(super) async fn remove(raft: &RaftHandle, node: MetadataNodeId) -> Result<()
     let Some(member) = group.members.iter().find(|member| member.member.node == node) else { return Ok(()) };
     check_remove(raft, member).await?;
     if node == group.member.node {
-        return invalid(format!(
+        return Err(invalid(format!(
             "{} is the leader; transfer the leadership to another server first",
             member.member.name
-        ));
+        )));
     }
     if member.role == MemberRole::Voter {
         let change = raft.raft().change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([node.0])), false);
@@ -119,7 +120,7 @@ fn without(group: &GroupStatus, member: &MemberStatus) -> Result<(), ServiceErro
     }
     let answering = voters().filter(|member| group.hears(member)).count();
     check_removal(voters().count(), answering, group.hears(member))
-        .or_else(|reason| invalid(format!("{} cannot be removed: {reason}", member.member.name)))
+        .map_err(|reason| invalid(format!("{} cannot be removed: {reason}", member.member.name)))
 }
 
 /// Removes a non-voting member from the group, if it is still a member.
@@ -144,10 +145,6 @@ async fn learn(raft: &RaftHandle, deadline: Instant, new: &MetadataMember) -> Re
     catch_up(raft, deadline, new).await
 }
 
-pub(super) fn invalid<T>(reason: String) -> Result<T, ServiceError> {
-    Err(ServiceError::Invalid { reason })
-}
-
 pub(super) fn check_leads(raft: &RaftHandle) -> Result<(), ServiceError> {
     if raft.metrics().state == ServerState::Leader { Ok(()) } else { Err(raft.not_leader()) }
 }
@@ -155,14 +152,14 @@ pub(super) fn check_leads(raft: &RaftHandle) -> Result<(), ServiceError> {
 fn check(raft: &RaftHandle, lost: MetadataNodeId, new: &MetadataMember) -> Result<(), ServiceError> {
     check_leads(raft)?;
     if lost == new.node {
-        return invalid(format!("metadata server {lost} cannot replace itself; the new server needs a new ID"));
+        return Err(invalid(format!("metadata server {lost} cannot replace itself; the new server needs a new ID")));
     }
     if lost == raft.member().node {
-        return invalid(format!("metadata server {lost} is the leader, so it is not lost"));
+        return Err(invalid(format!("metadata server {lost} is the leader, so it is not lost")));
     }
     check_new(raft, new, Some(lost))?;
     if raft.known_member(lost).is_none() && raft.known_member(new.node).is_none() {
-        return invalid(format!("metadata server {lost} is not a member of the group"));
+        return Err(invalid(format!("metadata server {lost} is not a member of the group")));
     }
     Ok(())
 }
@@ -174,11 +171,13 @@ fn check_new(raft: &RaftHandle, new: &MetadataMember, lost: Option<MetadataNodeI
     for member in raft.members() {
         let (node, same) = (member.node, member.node == new.node);
         if same && member != *new {
-            return invalid(format!("metadata server {node} is already a member, with different details: {member:?}"));
+            return Err(invalid(format!(
+                "metadata server {node} is already a member, with different details: {member:?}"
+            )));
         }
         let is_taken = member.address == new.address || (lost.is_none() && member.name == new.name);
         if !same && (member.incarnation == new.incarnation || (is_taken && Some(node) != lost)) {
-            return invalid(format!("{} has the same name, address or incarnation as member {node}", new.name));
+            return Err(invalid(format!("{} has the same name, address or incarnation as member {node}", new.name)));
         }
     }
     Ok(())
@@ -198,7 +197,7 @@ async fn catch_up(raft: &RaftHandle, deadline: Instant, new: &MetadataMember) ->
                  running server";
             let state = matched.map_or(nothing.into(), |matched| format!("it has {matched} of {last} entries"));
             let reason = format!("{} at {} is still catching up ({state}); try again", new.name, new.address);
-            return Err(ServiceError::Unavailable { reason });
+            return Err(unavailable(reason));
         }
         tokio::time::sleep(PERIOD).await;
     }
@@ -211,14 +210,14 @@ async fn finish(
     change: impl Future<Output = WriteResult>,
 ) -> Result<(), ServiceError> {
     let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_secs(1));
-    let unavailable = |reason: String| Err(ServiceError::Unavailable { reason: format!("{what}: {reason}") });
+    let failed = |reason: String| Err(unavailable(format!("{what}: {reason}")));
     match tokio::time::timeout(left, change).await {
-        Err(_) => unavailable("no majority confirmed the change in time; try again".into()),
+        Err(_) => failed("no majority confirmed the change in time; try again".into()),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(raft.not_leader()),
         Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
             error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
-        )))) => unavailable(format!("{error}; try again")),
-        Ok(Err(error)) => unavailable(error.to_string()),
+        )))) => failed(format!("{error}; try again")),
+        Ok(Err(error)) => failed(error.to_string()),
     }
 }

@@ -63,6 +63,7 @@ struct Contents {
     purged: Option<LogId>,
 }
 
+#[derive(Clone)]
 enum Change {
     Append(Vec<Entry>),
     Vote(Vote),
@@ -195,18 +196,6 @@ impl Contents {
     }
 }
 
-impl Change {
-    fn copy(&self) -> Self {
-        match self {
-            Self::Append(entries) => Self::Append(entries.clone()),
-            Self::Vote(vote) => Self::Vote(*vote),
-            Self::Committed(committed) => Self::Committed(*committed),
-            Self::Truncate(next) => Self::Truncate(*next),
-            Self::Purge(upto) => Self::Purge(*upto),
-        }
-    }
-}
-
 impl MemoryLog {
     /// Opens the log with the current contents of the disk. The log refuses to purge entries above `purge_limit`.
     pub fn open(disk: Arc<LogDisk>, purge_limit: PurgeLimit) -> Self {
@@ -219,7 +208,7 @@ impl MemoryLog {
         if state.run != self.run {
             return Err(io::Error::other("the server that owns this log has crashed"));
         }
-        state.now.take(change.copy());
+        state.now.take(change.clone());
         state.unsynced.push_back(change);
         state.waiting.extend(waiting);
         if !std::mem::replace(&mut state.syncing, true) {

@@ -18,8 +18,9 @@ use futures::future::join_all;
 
 use super::handle::RaftHandle;
 use super::link::{Link, Network};
-use super::membership::{self, invalid};
+use super::membership;
 use super::wire::RaftRequest;
+use crate::errors::invalid;
 
 /// The time within which a running member responds.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -73,19 +74,22 @@ pub(super) async fn accept(
 ) -> Result<(), ServiceError> {
     membership::check_leads(raft)?;
     let Some(known) = raft.known_member(node) else {
-        return invalid(format!("metadata server {node} is not a member of the group"));
+        return Err(invalid(format!("metadata server {node} is not a member of the group")));
     };
     match raft.members().iter().find(|member| member.address == address) {
         Some(member) if member.node == node => return Ok(()),
-        Some(other) => return invalid(format!("{address} is the address of {}; remove that server first", other.name)),
+        Some(other) => {
+            return Err(invalid(format!("{address} is the address of {}; remove that server first", other.name)));
+        }
         None => {}
     }
     let moved = MetadataMember { address, ..known.clone() };
     match tokio::join!(answers(network, &known), answers(network, &moved)) {
-        (true, _) => {
-            invalid(format!("{} still runs at {}; stop the duplicate server at {address}", known.name, known.address))
-        }
-        (_, false) => invalid(format!("the leader cannot reach {address}; check that the firewall allows UDP")),
+        (true, _) => Err(invalid(format!(
+            "{} still runs at {}; stop the duplicate server at {address}",
+            known.name, known.address
+        ))),
+        (_, false) => Err(invalid(format!("the leader cannot reach {address}; check that the firewall allows UDP"))),
         (false, true) => membership::set_address(raft, moved).await,
     }
 }

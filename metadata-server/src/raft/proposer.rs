@@ -23,6 +23,7 @@ use super::clock_watch::Compared;
 use super::handle::RaftHandle;
 use super::metrics;
 use super::types::{CommandBatch, TypeConfig};
+use crate::errors::{internal, invalid, unavailable};
 use crate::namespace::command::{Action, Command, Outcome};
 
 /// The maximum number of entries that are proposed but not yet applied. A higher limit would put fewer commands into
@@ -65,8 +66,7 @@ impl Proposer {
 
     /// Proposes the action and waits until it is applied or the timeout expires.
     pub(super) async fn propose(&self, request: RequestId, action: Action) -> Result<Outcome, ServiceError> {
-        let invalid = |reason: String| ServiceError::Invalid { reason };
-        let bytes = entry_cost(&action).map_err(|e| invalid(e.to_string()))?;
+        let bytes = entry_cost(&action).map_err(invalid)?;
         if bytes > MAX_ENTRY_BYTES {
             return Err(invalid(format!(
                 "the command has {bytes} bytes, but a log entry can hold at most {MAX_ENTRY_BYTES}"
@@ -156,11 +156,11 @@ impl Batcher {
         metrics::proposed(commands.len());
         let entry = match CommandBatch::new(commands) {
             Ok(entry) => entry,
-            Err(error) => return answer_all(answers, &internal(error.to_string())),
+            Err(error) => return answer_all(answers, &internal(error)),
         };
         let (responder, result) = ProgressResponder::complete_only();
         if let Err(fatal) = self.raft.raft().write(entry).with_leader(term).responder(responder).await {
-            return answer_all(answers, &internal(fatal.to_string()));
+            return answer_all(answers, &internal(fatal));
         }
         let raft = self.raft.clone();
         tokio::spawn(async move {
@@ -185,9 +185,9 @@ fn deliver(raft: &RaftHandle, answers: Vec<Answer>, result: ClientWriteResult<Ty
         }
         Err(ClientWriteError::ForwardToLeader(_)) => raft.not_leader(),
         Err(ClientWriteError::LogEntryDiscarded(_)) => {
-            unavailable("the leader changed; the operation may or may not have been applied".into())
+            unavailable("the leader changed; the operation may or may not have been applied")
         }
-        Err(error) => internal(error.to_string()),
+        Err(error) => internal(error),
     };
     answer_all(answers, &error);
 }
@@ -196,16 +196,8 @@ fn answer_all(answers: Vec<Answer>, error: &ServiceError) {
     answers.into_iter().for_each(|answer| drop(answer.send(Err(error.clone()))));
 }
 
-fn unavailable(reason: String) -> ServiceError {
-    ServiceError::Unavailable { reason }
-}
-
 fn stopped() -> ServiceError {
-    unavailable("this server is stopping; the operation may or may not have been applied".into())
-}
-
-fn internal(reason: String) -> ServiceError {
-    ServiceError::Internal { reason }
+    unavailable("this server is stopping; the operation may or may not have been applied")
 }
 
 #[cfg(test)]
@@ -213,11 +205,12 @@ mod tests {
     use bytes::Bytes;
     use cairn_proto::clock::Timestamp;
     use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
-    use cairn_proto::ids::{Generation, InodeId, SessionEpoch, SessionId, SlotId, TableEpoch};
+    use cairn_proto::ids::{Generation, InodeId, TableEpoch};
     use cairn_proto::limits::MAX_EXTENTS_PER_MESSAGE;
-    use cairn_proto::protocol::metadata::{Mutation, Stamp};
+    use cairn_proto::protocol::metadata::Mutation;
 
     use super::*;
+    use crate::tests::STAMP;
 
     /// Returns an entry filled with commits of one-byte writes, assuming that each commit takes `room` bytes.
     fn full_entry(room: impl Fn(&Action) -> usize) -> CommandBatch {
@@ -239,8 +232,8 @@ mod tests {
             mtime: None,
             clear_suid_sgid: false,
         };
-        let stamp = Stamp { session: SessionId(1), epoch: SessionEpoch(1), slot: SlotId(0), sequence: 1 };
-        let action = Action::Mutate { stamp, mutation, pinned: Vec::new(), keep_open: None, taken_for: Vec::new() };
+        let action =
+            Action::Mutate { stamp: STAMP, mutation, pinned: Vec::new(), keep_open: None, taken_for: Vec::new() };
         let count = MAX_ENTRY_BYTES / room(&action);
         CommandBatch::new(vec![Command { time: Timestamp::default(), request: RequestId(1), action }; count]).unwrap()
     }

@@ -28,6 +28,7 @@ use super::leader_lease::LeaderLease;
 use super::metrics;
 use super::options::GroupTimings;
 use super::types::TypeConfig;
+use crate::errors::{internal, unavailable};
 
 /// The maximum number of concurrent rounds of heartbeats. The second round collects readers while the first is in
 /// flight.
@@ -95,7 +96,7 @@ impl ReadBarrier {
         if self.passes_under_lease(need) {
             return Ok(());
         }
-        let stopped = || ServiceError::Unavailable { reason: "this server is stopping".into() };
+        let stopped = || unavailable("this server is stopping");
         let (waiter, passed) = oneshot::channel();
         let wait = async {
             self.waiters.send((need, waiter)).await.map_err(|_| stopped())?;
@@ -167,8 +168,7 @@ async fn round(shared: Arc<Shared>, mut waiters: Vec<Waiter>, permit: OwnedSemap
 }
 
 fn late(timeout: Duration) -> ServiceError {
-    let reason = format!("no majority of the metadata servers responded within {timeout:?}, or the leader has stalled");
-    ServiceError::Unavailable { reason }
+    unavailable(format!("no majority of the metadata servers responded within {timeout:?}, or the leader has stalled"))
 }
 
 fn explain(raft: &RaftHandle, error: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> ServiceError {
@@ -176,10 +176,8 @@ fn explain(raft: &RaftHandle, error: RaftError<TypeConfig, LinearizableReadError
         RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => raft.not_leader(),
         RaftError::APIError(LinearizableReadError::QuorumNotEnough(error)) => {
             let (here, all) = (error.got.len(), raft.members().len());
-            ServiceError::Unavailable {
-                reason: format!("only {here} of {all} metadata servers respond, which is not a majority"),
-            }
+            unavailable(format!("only {here} of {all} metadata servers respond, which is not a majority"))
         }
-        RaftError::Fatal(error) => ServiceError::Internal { reason: error.to_string() },
+        RaftError::Fatal(error) => internal(error),
     }
 }

@@ -22,6 +22,7 @@ use super::types::Vote;
 use super::wire::{Acquaintance, Envelope, MemberIncarnation, RaftReply, RaftRequest, decode_entries};
 use super::{MetadataGroup, handover};
 use super::{lineage, metrics, new_address};
+use crate::errors::{forbidden, internal, invalid};
 
 /// The minimum interval between log messages about rejected requests. Rejections can be frequent: a server that takes
 /// over the address of a lost server receives the lost server's heartbeats until the replacement is complete.
@@ -45,7 +46,7 @@ impl RaftService {
 
     fn check(&self, peer: &PeerIdentity, envelope: &Envelope) -> Result<(), ServiceError> {
         let own = MemberIncarnation::of(self.raft.member());
-        let refuse = |reason: String| Err(ServiceError::Forbidden { reason });
+        let refuse = |reason: String| Err(forbidden(reason));
         let Envelope { cluster, from, to, request } = envelope;
         if *cluster != self.raft.cluster() {
             return refuse(format!(
@@ -92,8 +93,7 @@ impl RaftService {
         let raft = self.raft.raft();
         match request {
             RaftRequest::Append { vote, previous, committed, entries } => {
-                let entries =
-                    decode_entries(entries, &incoming.payload).map_err(|reason| ServiceError::Invalid { reason })?;
+                let entries = decode_entries(entries, &incoming.payload).map_err(invalid)?;
                 let (vote, prev_log_id, leader_commit) = (restored(vote)?, restored(previous)?, restored(committed)?);
                 let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
                 Ok(RaftReply::Append(raft.append_entries(request).await.map_err(internal)?.record()))
@@ -167,7 +167,7 @@ impl RaftService {
         let inbox = self.inbox.clone();
         let result = cairn_runtime::blocking::run(move || work(&inbox)).await.map_err(internal)?;
         result.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidInput => ServiceError::Invalid { reason: error.to_string() },
+            io::ErrorKind::InvalidInput => invalid(error),
             io::ErrorKind::StorageFull => ServiceError::NoSpace { reason: error.to_string() },
             _ => internal(error),
         })
@@ -176,11 +176,7 @@ impl RaftService {
 
 /// Converts a received record to openraft's type.
 fn restored<T: Recorded>(record: T::Record) -> Result<T, ServiceError> {
-    T::restore(record).map_err(|error| ServiceError::Invalid { reason: error.to_string() })
-}
-
-fn internal(error: impl std::fmt::Display) -> ServiceError {
-    ServiceError::Internal { reason: error.to_string() }
+    T::restore(record).map_err(invalid)
 }
 
 #[async_trait]

@@ -210,29 +210,27 @@ mod tests {
     #[test]
     fn only_whole_and_true_snapshots_come_through() {
         let directory = tempfile::tempdir().unwrap();
-        let open = RocksEngine::opener(Cache::new_lru_cache(1 << 20));
-        let inbox = SnapshotInbox::new(Arc::new(StateStore::open(directory.path(), open).unwrap()));
+        let inbox = open_inbox(directory.path());
         let snapshots = || std::fs::read_dir(directory.path().join("snapshots")).unwrap().count();
-        let hash = |piece: &Bytes| *blake3::hash(piece).as_bytes();
         let (one, two) = (Bytes::from_static(b"first piece, "), Bytes::from_static(b"second"));
         let files = vec![("a.sst".to_owned(), 19), ("empty".to_owned(), 0)];
 
         assert!(inbox.begin(1, SnapshotMeta::default(), vec![("../escape".into(), 1)]).is_err());
         inbox.begin(1, SnapshotMeta::default(), files.clone()).unwrap();
-        inbox.piece(1, 0, 0, hash(&one), &one).unwrap();
-        assert!(inbox.piece(1, 0, 13, hash(&one), &two).is_err(), "a wrong hash");
-        assert!(inbox.piece(1, 0, 15, hash(&two), &two).is_err(), "a gap, and beyond the end");
-        assert!(inbox.piece(1, 2, 0, hash(&one), &one).is_err(), "no such file");
+        inbox.piece(1, 0, 0, hash_of(&one), &one).unwrap();
+        assert!(inbox.piece(1, 0, 13, hash_of(&one), &two).is_err(), "a wrong hash");
+        assert!(inbox.piece(1, 0, 15, hash_of(&two), &two).is_err(), "a gap, and beyond the end");
+        assert!(inbox.piece(1, 2, 0, hash_of(&one), &one).is_err(), "no such file");
         assert!(inbox.finish(1).is_err(), "a piece is missing");
-        assert!(inbox.piece(9, 0, 13, hash(&two), &two).is_err(), "another transfer");
+        assert!(inbox.piece(9, 0, 13, hash_of(&two), &two).is_err(), "another transfer");
 
         // The sender starts again, which discards the earlier transfer.
         inbox.begin(2, SnapshotMeta::default(), files).unwrap();
         assert_eq!(snapshots(), 1);
-        assert!(inbox.piece(1, 0, 13, hash(&two), &two).is_err());
-        inbox.piece(2, 0, 0, hash(&one), &one).unwrap();
-        inbox.piece(2, 0, 0, hash(&one), &one).unwrap();
-        inbox.piece(2, 0, 13, hash(&two), &two).unwrap();
+        assert!(inbox.piece(1, 0, 13, hash_of(&two), &two).is_err());
+        inbox.piece(2, 0, 0, hash_of(&one), &one).unwrap();
+        inbox.piece(2, 0, 0, hash_of(&one), &one).unwrap();
+        inbox.piece(2, 0, 13, hash_of(&two), &two).unwrap();
         let snapshot = inbox.finish(2).unwrap();
         assert_eq!(std::fs::read(snapshot.database().join("a.sst")).unwrap(), b"first piece, second");
         assert!(inbox.finish(2).is_err(), "only once");

@@ -56,7 +56,7 @@ pub(super) async fn send(
         files: files.iter().map(|file| (file.name.clone(), file.bytes)).collect(),
     });
     link.ask(begin, Vec::new(), PIECE_TIMEOUT).await?;
-    let target = &link.target().name;
+    let target = &link.target.name;
     tracing::info!(%target, meta = %snapshot.meta, files = files.len(), bytes = total, "sending a snapshot");
     let candidates = candidates(link, transfer).await?;
     for (number, file) in (0..).zip(files) {

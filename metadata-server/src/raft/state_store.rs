@@ -275,18 +275,11 @@ fn newest_snapshot(snapshots: &Path) -> io::Result<Option<Arc<SnapshotDirectory>
         let path = entry?.path();
         match SnapshotDirectory::open(path.clone())? {
             None => std::fs::remove_dir_all(&path)?,
+            Some(found) if newest.as_ref().is_some_and(|best| best.meta().last_log_id > found.meta().last_log_id) => {
+                found.retire();
+            }
             Some(found) => {
-                let older = match newest.take() {
-                    Some(best) if best.meta().last_log_id > found.meta().last_log_id => {
-                        newest = Some(best);
-                        Some(found)
-                    }
-                    best => {
-                        newest = Some(found);
-                        best
-                    }
-                };
-                if let Some(older) = older {
+                if let Some(older) = newest.replace(found) {
                     older.retire();
                 }
             }

@@ -27,8 +27,8 @@ impl StoreBuilder<TypeConfig, RaftLog, StateMachine, TempDir> for Builder {
         let logic = |_: &mut Transaction<'_>, _: &Command| Ok(Outcome::Done);
         let clock = Arc::new(HybridClock::new(Arc::new(SystemClock)));
         let state = StateMachine::new(store, Arc::new(logic), clock).unwrap();
-        Ok((directory.path().join("log"), directory))
-            .map(|(log, directory)| (directory, RaftLog::open(&log).unwrap(), state))
+        let log = RaftLog::open(&directory.path().join("log")).unwrap();
+        Ok((directory, log, state))
     }
 }
 
@@ -42,14 +42,12 @@ impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for InMemory {
     }
 }
 
-#[test]
-fn storage_suite_of_the_log_of_simulations() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(Suite::test_all(InMemory)).unwrap();
+#[tokio::test]
+async fn storage_suite_of_the_log_of_simulations() {
+    Suite::test_all(InMemory).await.unwrap();
 }
 
-#[test]
-fn storage_suite() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(Suite::test_all(Builder)).unwrap();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn storage_suite() {
+    Suite::test_all(Builder).await.unwrap();
 }

@@ -9,6 +9,7 @@ use cairn_proto::protocol::access_list::{AccessPage, AccessVersion};
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 
+use crate::errors::forbidden;
 use crate::leader::access::access_lists;
 use crate::leader::access::key_records;
 use crate::leader::access::list_cache::Lists;
@@ -29,14 +30,12 @@ pub(super) async fn page(
         if role == Role::Mount { lists.of_servers.clone() } else { lists.whole.clone() }
     };
     if role == Role::Guest {
-        return Err(ServiceError::Forbidden {
-            reason: "only members of the cluster may fetch its access list".to_owned(),
-        });
+        return Err(forbidden("only members of the cluster may fetch its access list"));
     }
     let page = |list: &AccessList, is_current| {
         list.page(usize::try_from(from).unwrap_or(usize::MAX), tunables().access_entries_per_message, is_current)
     };
-    let mut changes = context.access_lists.subscribe();
+    let mut changes = context.access_lists.lists.subscribe();
     let leader = match current.get() {
         Ok(leader) => leader,
         Err(redirect) => {

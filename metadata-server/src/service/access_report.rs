@@ -10,6 +10,7 @@ use cairn_proto::protocol::metadata::NodeKind;
 use cairn_runtime::config::check_name;
 
 use super::{lease_report, mutations};
+use crate::errors::{invalid, unavailable};
 use crate::leader::access::access_lists;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -73,25 +74,20 @@ pub(super) async fn resolve_directory(
 ) -> Result<InodeId, ServiceError> {
     let view = context.fresh_view().await?;
     if !ancestry::names_are_indexed(&*view).map_err(broken)? {
-        let reason = "the leader is still indexing the directory entries of older files; try again later".to_owned();
-        return Err(ServiceError::Unavailable { reason });
+        return Err(unavailable("the leader is still indexing the directory entries of older files; try again later"));
     }
     let folder = lease_report::resolve(context, leader, path).await?;
     let attributes = mutations::attributes(&*context.group.view(), folder).map_err(broken)?;
     match attributes.is_some_and(|attributes| attributes.kind == NodeKind::Directory) {
         true => Ok(folder),
-        false => {
-            Err(ServiceError::Invalid { reason: format!("{:?} is not a directory", String::from_utf8_lossy(path)) })
-        }
+        false => Err(invalid(format!("{:?} is not a directory", String::from_utf8_lossy(path)))),
     }
 }
 
 pub(super) fn check_users(users: (u32, u32)) -> Result<(), ServiceError> {
     match users.0 <= users.1 {
         true => Ok(()),
-        false => {
-            Err(ServiceError::Invalid { reason: "the first user ID of the range is greater than the last".to_owned() })
-        }
+        false => Err(invalid("the first user ID of the range is greater than the last")),
     }
 }
 
@@ -105,9 +101,5 @@ pub(super) fn grants(view: &dyn ReadView) -> Result<Vec<GrantStatus>, ServiceErr
 }
 
 fn check(name: &str) -> Result<(), ServiceError> {
-    check_name(name).map_err(|reason| ServiceError::Invalid { reason: format!("the name {reason}") })
-}
-
-pub(super) fn invalid(reason: String) -> ServiceError {
-    ServiceError::Invalid { reason }
+    check_name(name).map_err(|reason| invalid(format!("the name {reason}")))
 }

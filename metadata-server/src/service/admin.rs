@@ -16,6 +16,7 @@ use super::{
     access_report, block_report, folder_replicas, gateways, identities, lease_report, lock_report, management,
     quota_admin, snapshot_admin, status, tokens,
 };
+use crate::errors::{forbidden, invalid};
 use crate::leader::cluster::{backups, feature_level, members};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::defrag;
@@ -36,17 +37,27 @@ pub(super) async fn handle(
     let message = incoming.message::<AdminRequest>()?;
     if peer.role != Role::Admin && !is_for_members(peer, &message) {
         let reason = format!("{:?} has the role {}; only an administrator may do this", peer.name, peer.role.as_str());
-        return Err(ServiceError::Forbidden { reason });
+        return Err(forbidden(reason));
     }
+    // Every server answers the requests about itself. All other requests need the leader.
+    let leader = match message {
+        AdminRequest::Local => return Ok(AdminReply::Local(status::local(context))),
+        AdminRequest::Abilities => return Ok(AdminReply::Abilities(feature_level::abilities(context))),
+        AdminRequest::Describe => {
+            let (program, room) = (members::own_program(), members::own_disk_space(context).await);
+            return Ok(AdminReply::Described { program, room });
+        }
+        _ => current.get()?,
+    };
     match message {
-        AdminRequest::Local => Ok(AdminReply::Local(status::local(context))),
+        AdminRequest::Local | AdminRequest::Abilities | AdminRequest::Describe => {
+            Err(invalid("this request should have been handled at an earlier stage"))
+        }
         AdminRequest::Status => {
-            let leader = current.get()?;
             leader.second_group.check()?;
             Ok(AdminReply::Status(Box::new(status::cluster_status(context, &leader).await?)))
         }
         AdminRequest::ReplaceMetadata { lost, new } => {
-            current.get()?;
             tracing::warn!(
                 request = incoming.request.0, by = peer.name, %lost, new = %new.node,
                 "replacing a metadata server"
@@ -55,110 +66,84 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::AllocateMetadataNode => {
-            current.get()?;
             match context.group.propose(incoming.request, Action::AllocateMetadataNode).await? {
                 Outcome::MetadataNode(node) => Ok(AdminReply::NodeId(node)),
                 other => Err(unexpected(&other)),
             }
         }
         AdminRequest::Leases(of) => {
-            let leader = current.get()?;
             Ok(AdminReply::Leases(Box::new(lease_report::report(context, &leader, &of).await?)))
         }
         AdminRequest::Locks { path } => {
-            let leader = current.get()?;
             let report = lock_report::report(context, &leader, path.as_deref()).await?;
             Ok(AdminReply::Locks(Box::new(report)))
         }
         AdminRequest::EvictSession { session } => {
-            let leader = current.get()?;
             evict(context, &leader, incoming.request, peer, session).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::Abilities => Ok(AdminReply::Abilities(feature_level::abilities(context))),
         AdminRequest::Redundancy => {
-            let leader = current.get()?;
             let count = leader.replica_counter.count_now(context, &leader.chunk_servers).await?;
             Ok(AdminReply::Redundancy(Box::new(count.result)))
         }
-        AdminRequest::Certificates => {
-            let leader = current.get()?;
-            Ok(AdminReply::Certificates(status::certificates(context, &leader)))
-        }
+        AdminRequest::Certificates => Ok(AdminReply::Certificates(status::certificates(context, &leader))),
         AdminRequest::SlowDisks => {
             let (timeout, now) = (context.options.timings.chunk_timeout, context.clock.monotonic());
-            let leader = current.get()?;
             // Commands find the leader with this request or with `Status`, before they change anything.
             leader.second_group.check()?;
             Ok(AdminReply::SlowDisks(leader.chunk_servers.slow_disks(timeout, now)))
         }
-        AdminRequest::Space => Ok(AdminReply::Space(block_report::space(context, &*current.get()?)?)),
+        AdminRequest::Space => Ok(AdminReply::Space(block_report::space(context, &leader)?)),
         AdminRequest::Check { disk, after, repair } => {
-            let leader = current.get()?;
             Ok(AdminReply::Checked(Box::new(block_report::check(context, &leader, (disk, after), repair).await?)))
         }
-        AdminRequest::Paths { inodes, after } => {
-            current.get()?;
-            block_report::paths(context, inodes, after).await
-        }
-        AdminRequest::Sessions => Ok(AdminReply::Sessions(access_report::sessions(context, &*current.get()?)?)),
+        AdminRequest::Paths { inodes, after } => block_report::paths(context, inodes, after).await,
+        AdminRequest::Sessions => Ok(AdminReply::Sessions(access_report::sessions(context, &leader)?)),
         AdminRequest::Revoke(revocation) => {
-            identities::revoke(context, &*current.get()?, incoming.request, peer, revocation).await?;
+            identities::revoke(context, &leader, incoming.request, peer, revocation).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::Identities { from } => {
-            Ok(AdminReply::Identities(identities::list(context, &*current.get()?, from).await?))
+            Ok(AdminReply::Identities(identities::list(context, &leader, from).await?))
         }
         AdminRequest::AdmitKey { key, has_joined } => {
-            identities::admit(context, &*current.get()?, incoming.request, peer, (key, has_joined)).await?;
+            identities::admit(context, &leader, incoming.request, peer, (key, has_joined)).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::RequireKeyRecords => {
-            identities::require_records(context, &*current.get()?, incoming.request, peer).await?;
+            identities::require_records(context, &leader, incoming.request, peer).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::AccessStatus => {
-            current.get()?;
-            Ok(AdminReply::AccessStatus(identities::status(context)?))
-        }
+        AdminRequest::AccessStatus => Ok(AdminReply::AccessStatus(identities::status(context)?)),
         AdminRequest::Revocations => {
-            current.get()?;
             Ok(AdminReply::Revocations(access::revocations(&*context.fresh_view().await?).map_err(broken)?))
         }
         AdminRequest::Grant { certificate, folder, read_only, users } => {
             let wanted = access_report::Wanted { certificate, folder, read_only, users };
-            access_report::grant(context, &current.get()?, incoming.request, peer, wanted).await?;
+            access_report::grant(context, &leader, incoming.request, peer, wanted).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::Grants => {
-            current.get()?;
-            Ok(AdminReply::Grants(access_report::grants(&*context.fresh_view().await?)?))
-        }
-        AdminRequest::Describe => {
-            Ok(AdminReply::Described { program: members::own_program(), room: members::own_disk_space(context).await })
-        }
-        AdminRequest::Members => Ok(AdminReply::Members(members::list(context, &*current.get()?).await?)),
+        AdminRequest::Grants => Ok(AdminReply::Grants(access_report::grants(&*context.fresh_view().await?)?)),
+        AdminRequest::Members => Ok(AdminReply::Members(members::list(context, &leader).await?)),
         AdminRequest::Availability { without } => {
-            Ok(AdminReply::Availability(availability::report(context, &*current.get()?, &without).await?))
+            Ok(AdminReply::Availability(availability::report(context, &leader, &without).await?))
         }
         AdminRequest::SetWeight { of, percent } => {
-            let leader = current.get()?;
             tracing::warn!(request = incoming.request.0, by = peer.name, ?of, percent, "changing a placement weight");
             drain::set_weight(context, &leader, incoming.request, of, percent).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::RepairOutlook => Ok(AdminReply::RepairOutlook(early_repair::outlook(context, &*current.get()?)?)),
+        AdminRequest::RepairOutlook => Ok(AdminReply::RepairOutlook(early_repair::outlook(context, &leader)?)),
         AdminRequest::StartRepair { servers } => {
-            let servers = early_repair::start(context, &*current.get()?, &servers)?;
+            let servers = early_repair::start(context, &leader, &servers)?;
             if !servers.is_empty() {
                 tracing::warn!(request = incoming.request.0, by = peer.name, ?servers, "starting repair early");
             }
             Ok(AdminReply::RepairStarted(servers))
         }
-        AdminRequest::Losses => Ok(AdminReply::Losses(current.get()?.losses.list(context.clock.monotonic()))),
-        AdminRequest::Workers => Ok(AdminReply::Workers(current.get()?.workers.list(context.clock.monotonic()))),
+        AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
+        AdminRequest::Workers => Ok(AdminReply::Workers(leader.workers.list(context.clock.monotonic()))),
         AdminRequest::Defrag { enable } => {
-            let leader = current.get()?;
             if let Some(enabled) = enable {
                 context.require(Feature::Defragmentation)?;
                 tracing::warn!(request = incoming.request.0, by = peer.name, enabled, "switching defragmentation");
@@ -167,31 +152,28 @@ pub(super) async fn handle(
             Ok(AdminReply::Defrag(defrag::status::report(context, &leader).await?))
         }
         AdminRequest::Snapshot(message) => {
-            snapshot_admin::handle(context, &current.get()?, peer, incoming, message).await.map(AdminReply::Snapshot)
+            snapshot_admin::handle(context, &leader, peer, incoming, message).await.map(AdminReply::Snapshot)
         }
         AdminRequest::Quota(message) => {
-            quota_admin::handle(context, &current.get()?, peer, incoming, message).await.map(AdminReply::Quota)
+            quota_admin::handle(context, &leader, peer, incoming, message).await.map(AdminReply::Quota)
         }
         AdminRequest::AppointManager { certificate } => {
-            current.get()?;
             management::appoint(context, incoming.request, peer, certificate).await.map(|()| AdminReply::Done)
         }
         AdminRequest::Managers => {
-            current.get()?;
             Ok(AdminReply::Managers(access::managers(&*context.fresh_view().await?).map_err(broken)?))
         }
         AdminRequest::Catalog(message) => {
-            gateways::administer(context, &current.get()?, peer, incoming, message).await.map(AdminReply::Catalog)
+            gateways::administer(context, &leader, peer, incoming, message).await.map(AdminReply::Catalog)
         }
-        AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &*current.get()?).await?)),
+        AdminRequest::Weights => Ok(AdminReply::Weights(drain::list(context, &leader).await?)),
         AdminRequest::RemoveChunkServer { name } => {
-            let leader = current.get()?;
             tracing::warn!(request = incoming.request.0, by = peer.name, name, "removing a chunk server");
             drain::remove(context, &leader, incoming.request, name).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::AddMetadata { new } => {
-            let (leader, name) = (current.get()?, new.name.clone());
+            let name = new.name.clone();
             tracing::warn!(
                 request = incoming.request.0, by = peer.name, new = %new.node, name = %new.name,
                 "adding a metadata server"
@@ -201,13 +183,11 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::RemoveMetadata { node } => {
-            current.get()?;
             tracing::warn!(request = incoming.request.0, by = peer.name, %node, "removing a metadata server");
             context.group.remove_member(node).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::LeadMetadata { node } => {
-            current.get()?;
             tracing::warn!(
                 request = incoming.request.0, by = peer.name, %node,
                 "transferring the leadership on request"
@@ -216,53 +196,43 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::CreateToken { roles, uses, valid_s, folder, read_only, users } => {
-            let leader = current.get()?;
             let wanted = tokens::Wanted { roles, uses, valid_s, folder, read_only, users };
             let token = tokens::create(context, &leader, incoming, wanted, Appointment::None).await?;
             Ok(AdminReply::Token(Box::new(token)))
         }
         AdminRequest::CreateManagerToken { uses, valid_s, folder } => {
-            let (leader, roles) = (current.get()?, vec![Role::Mount]);
+            let roles = vec![Role::Mount];
             context.require(Feature::Quotas)?;
             let wanted = tokens::Wanted { roles, uses, valid_s, folder, read_only: false, users: (0, u32::MAX) };
             let token = tokens::create(context, &leader, incoming, wanted, Appointment::Manager).await?;
             Ok(AdminReply::Token(Box::new(token)))
         }
-        AdminRequest::ManagerTokens => {
-            current.get()?;
-            Ok(AdminReply::ManagerTokens(tokens::list_for_managers(context).await?))
-        }
-        AdminRequest::Tokens => {
-            current.get()?;
-            Ok(AdminReply::Tokens(tokens::list(context).await?))
-        }
+        AdminRequest::ManagerTokens => Ok(AdminReply::ManagerTokens(tokens::list_for_managers(context).await?)),
+        AdminRequest::Tokens => Ok(AdminReply::Tokens(tokens::list(context).await?)),
         AdminRequest::RemoveToken { token } => {
-            current.get()?;
             tokens::remove(context, incoming, token).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::BeginBackup { keep_s } => {
-            let (leader, keep) = (current.get()?, Duration::from_secs(keep_s));
+            let keep = Duration::from_secs(keep_s);
             tracing::info!(request = incoming.request.0, by = peer.name, "starting a metadata backup");
             Ok(AdminReply::BackupBegun(Box::new(
                 backups::begin(context, &leader.backups, incoming.request, keep).await?,
             )))
         }
         AdminRequest::ReadBackup { backup, from } => {
-            Ok(AdminReply::BackupPage(Box::new(backups::read(context, &current.get()?.backups, backup, from).await?)))
+            Ok(AdminReply::BackupPage(Box::new(backups::read(context, &leader.backups, backup, from).await?)))
         }
         AdminRequest::EndBackup { backup } => {
-            backups::end(context, &current.get()?.backups, incoming.request, backup).await?;
+            backups::end(context, &leader.backups, incoming.request, backup).await?;
             Ok(AdminReply::Done)
         }
         AdminRequest::Backups => {
-            current.get()?;
             let view = context.fresh_view().await?;
             let all = namespace::backups::all(&*view).map_err(broken)?;
             Ok(AdminReply::Backups(all, namespace::backups::kept_blocks(&*view).map_err(broken)?))
         }
         AdminRequest::ForgetBackup { backup } => {
-            current.get()?;
             tracing::warn!(
                 request = incoming.request.0, by = peer.name, %backup,
                 "removing the record of a metadata backup"
@@ -271,7 +241,6 @@ pub(super) async fn handle(
             Ok(AdminReply::Done)
         }
         AdminRequest::SetReplicas { folder, replicas } => {
-            let leader = current.get()?;
             let folder = access_report::resolve_directory(context, &leader, &folder).await?;
             tracing::warn!(
                 request = incoming.request.0, by = peer.name, %folder, ?replicas,
@@ -280,9 +249,8 @@ pub(super) async fn handle(
             folder_replicas::set(context, &leader, incoming.request, folder, replicas).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::Replicas => Ok(AdminReply::Replicas(folder_replicas::report(context, &*current.get()?).await?)),
+        AdminRequest::Replicas => Ok(AdminReply::Replicas(folder_replicas::report(context, &leader).await?)),
         AdminRequest::FeatureLevel { raise } => {
-            current.get()?;
             let status = match raise {
                 true => feature_level::raise(context, incoming.request).await?,
                 false => feature_level::status(context).await?,

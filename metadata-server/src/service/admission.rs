@@ -18,6 +18,7 @@ use cairn_proto::protocol::chunk::ChunkRequest;
 use cairn_proto::protocol::chunk_control::Registration;
 use cairn_proto::typed;
 
+use crate::errors::{forbidden, unavailable};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::rebalance;
@@ -49,12 +50,11 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
     let group_is_local = members.iter().all(|member| member.member.address.ip().is_loopback());
     check_address(new.address, group_is_local)?;
     if weights::was_removed(&*context.group.view(), new.incarnation).map_err(broken)? {
-        let reason = format!(
+        return Err(forbidden(format!(
             "{} was removed from this cluster with `cairnctl node remove`; stop it. To add its machine again, start \
              the server with empty data and disk directories",
             new.name
-        );
-        return Err(ServiceError::Forbidden { reason });
+        )));
     }
     let servers = leader.chunk_servers.servers();
     let timings = &context.options.timings;
@@ -64,14 +64,13 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
         // prove that this is the same machine. A different name is therefore accepted only after the heartbeats under
         // the old name have stopped.
         if known.record.name != new.name && known.silence(context.clock.monotonic()) <= timings.chunk_timeout {
-            let reason = format!(
+            return Err(forbidden(format!(
                 "{} is registering with the data directory and the address of {}. If that server was renamed, it \
                  will be accepted once no heartbeat has arrived under the old name for {} s",
                 new.name,
                 known.record.name,
                 timings.chunk_timeout.as_secs()
-            );
-            return Err(ServiceError::Forbidden { reason });
+            )));
         }
         return Ok(());
     }
@@ -90,20 +89,16 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
         }
     }
     match identify(context, new.address).await {
-        Responder::Nobody => Err(ServiceError::Forbidden {
-            reason: format!(
-                "{} is registering with the address {}, but the metadata leader cannot reach it there; allow UDP \
-                 traffic to that address, or correct `listen` in the server's configuration",
-                new.name, new.address
-            ),
-        }),
-        Responder::Server(incarnation) if incarnation != new.incarnation => Err(ServiceError::Forbidden {
-            reason: format!(
-                "{} is registering with the address {}, but another chunk server responds there; correct `listen` in \
-                 its configuration",
-                new.name, new.address
-            ),
-        }),
+        Responder::Nobody => Err(forbidden(format!(
+            "{} is registering with the address {}, but the metadata leader cannot reach it there; allow UDP \
+             traffic to that address, or correct `listen` in the server's configuration",
+            new.name, new.address
+        ))),
+        Responder::Server(incarnation) if incarnation != new.incarnation => Err(forbidden(format!(
+            "{} is registering with the address {}, but another chunk server responds there; correct `listen` in \
+             its configuration",
+            new.name, new.address
+        ))),
         Responder::Server(_) | Responder::Unidentified => reset_partitions(context, leader, new).await,
     }
 }
@@ -113,20 +108,17 @@ pub(super) async fn check(context: &Context, leader: &Leader, new: &Registration
 /// disks are available. The disks then receive partitions as if they were empty, and the presence of every block is
 /// checked.
 async fn reset_partitions(context: &Context, leader: &Leader, new: &Registration) -> Result<(), ServiceError> {
-    let known = {
-        let view = context.group.view();
-        cluster::chunk_servers(&*view).map_err(broken)?.into_iter().find(|known| known.incarnation == new.incarnation)
-    };
+    let servers = cluster::chunk_servers(&*context.group.view()).map_err(broken)?;
+    let known = servers.into_iter().find(|known| known.incarnation == new.incarnation);
     let Some(former) = known.filter(|known| known.address != new.address) else { return Ok(()) };
     leader.chunk_servers.retire(former.node);
     leader.disks_changed.notify_one();
     let disks: BTreeSet<_> = former.disks.iter().map(|(disk, _, _)| *disk).collect();
     if rebalance::are_leaving(context, leader, disks).await? {
-        let reason = format!(
+        return Err(unavailable(format!(
             "{} has moved from {}; it can register once its partitions have been reassigned",
             new.name, former.address
-        );
-        return Err(ServiceError::Unavailable { reason });
+        )));
     }
     Ok(())
 }
@@ -137,22 +129,20 @@ fn check_size(new: &Registration) -> Result<(), ServiceError> {
     if domain <= FAILURE_DOMAIN_MAX_BYTES && disks <= DISKS_MAX {
         return Ok(());
     }
-    let reason = format!(
+    Err(forbidden(format!(
         "{} is registering with {disks} disks and a failure domain name of {domain} bytes, but the limits are \
          {DISKS_MAX} disks and {FAILURE_DOMAIN_MAX_BYTES} bytes",
         new.name
-    );
-    Err(ServiceError::Forbidden { reason })
+    )))
 }
 
 fn check_address(address: SocketAddr, group_is_local: bool) -> Result<(), ServiceError> {
     let ip = address.ip();
     if ip.is_unspecified() || address.port() == 0 || (ip.is_loopback() && !group_is_local) {
-        let reason = format!(
+        return Err(forbidden(format!(
             "other machines cannot reach a chunk server at {address}; set `listen` in its configuration to the \
              address of its machine"
-        );
-        return Err(ServiceError::Forbidden { reason });
+        )));
     }
     Ok(())
 }
@@ -179,7 +169,7 @@ fn duplicate_server(
             new.name, new.address
         ),
     };
-    ServiceError::Forbidden { reason }
+    forbidden(reason)
 }
 
 async fn identify(context: &Context, address: SocketAddr) -> Responder {

@@ -11,6 +11,7 @@ use cairn_proto::protocol::admin::{AdminReply, NamePosition};
 use cairn_proto::protocol::block_gc::HeldBlock;
 use cairn_proto::protocol::block_report::{CheckedPage, Finding, MAX_FILES_OF_FINDING, MAX_FINDINGS, SpaceReport};
 
+use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, read_state};
 use crate::leader::gc::inventory;
 use crate::leader::leadership::Leader;
@@ -41,18 +42,14 @@ pub(super) async fn check(
     (disk, after): (DiskId, Option<BlockId>),
     repair: bool,
 ) -> Result<CheckedPage, ServiceError> {
-    let address = leader
-        .chunk_servers
-        .address_of(disk)
-        .ok_or_else(|| ServiceError::Invalid { reason: format!("no chunk server has disk {disk}") })?;
+    let address =
+        leader.chunk_servers.address_of(disk).ok_or_else(|| invalid(format!("no chunk server has disk {disk}")))?;
     // The leader takes its view of the metadata first, and only then asks the disk for a list of blocks. In the
     // opposite order, a block that was stored and committed between the two steps would wrongly appear to be missing
     // from the disk.
     let (view, table, deleting) =
         (context.fresh_view().await?, context.partition_table()?, leader.collection.deleting());
-    let (held, end) = inventory::page(context, address, disk, after)
-        .await
-        .map_err(|error| ServiceError::Unavailable { reason: error.to_string() })?;
+    let (held, end) = inventory::page(context, address, disk, after).await.map_err(unavailable)?;
     let next = if end { None } else { held.last().map(|last| last.block) };
     let compare = move || compare(&*view, &table, disk, (&held, &deleting), (after, next));
     let (page, lacking) = read_state(compare).await?;

@@ -11,6 +11,8 @@ use cairn_proto::protocol::programs::MAX_PROGRAM_TEXT;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::tunables::tunables;
 
+use crate::errors::invalid;
+
 /// The maximum number of disks that a commit can report as lacking a block. No block is assigned to this many disks.
 const MISSED_MAX: usize = 64;
 /// The maximum number of expected dentries in one mutation. An expected dentry states which directory a name refers to
@@ -81,7 +83,7 @@ fn check_logged(mutation: &Mutation) -> Result<(), ServiceError> {
         | Mutation::RemoveDirectory { .. }
         | Mutation::Rename { .. }
         | Mutation::CommitStored { append: false, .. } => check_mutation(mutation),
-        other => Err(ServiceError::Invalid { reason: format!("a batch cannot contain {other:?}") }),
+        other => Err(invalid(format!("a batch cannot contain {other:?}"))),
     }
 }
 
@@ -89,15 +91,14 @@ fn check_lock(lock: &LockRequest) -> Result<(), ServiceError> {
     if lock.range.is_valid() {
         return Ok(());
     }
-    let reason = format!("invalid lock range from byte {} to byte {}", lock.range.start, lock.range.end);
-    Err(ServiceError::Invalid { reason })
+    Err(invalid(format!("invalid lock range from byte {} to byte {}", lock.range.start, lock.range.end)))
 }
 
-fn at_most(what: &str, count: usize, limit: usize) -> Result<(), ServiceError> {
+pub(super) fn at_most(what: &str, count: usize, limit: usize) -> Result<(), ServiceError> {
     if count <= limit {
         return Ok(());
     }
-    Err(ServiceError::Invalid { reason: format!("the message contains {count} {what}, but the limit is {limit}") })
+    Err(invalid(format!("the message contains {count} {what}, but the limit is {limit}")))
 }
 
 /// Returns the report with each number capped, so that sums of these numbers cannot overflow.
@@ -108,15 +109,14 @@ pub(super) fn bounded(report: ReserveReport) -> ReserveReport {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::{InodeId, SessionEpoch, SessionId, SlotId};
+    use cairn_proto::ids::InodeId;
     use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange};
-    use cairn_proto::protocol::metadata::Stamp;
 
     use super::*;
+    use crate::tests::STAMP;
 
     fn mutate(mutation: Mutation) -> MetadataRequest {
-        let stamp = Stamp { session: SessionId(1), epoch: SessionEpoch(1), slot: SlotId(0), sequence: 1 };
-        MetadataRequest::Mutate { stamp, mutation, covered: Vec::new(), taken_for: Vec::new() }
+        MetadataRequest::Mutate { stamp: STAMP, mutation, covered: Vec::new(), taken_for: Vec::new() }
     }
 
     #[test]

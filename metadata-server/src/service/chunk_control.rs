@@ -13,6 +13,7 @@ use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlReques
 
 use super::metadata::newer_table;
 use super::{admission, compat, heartbeats, status};
+use crate::errors::forbidden;
 use crate::leader::access::access_lists;
 use crate::leader::context::{Context, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -90,12 +91,11 @@ async fn register(
     registration: Registration,
 ) -> Result<ChunkControlReply, ServiceError> {
     if registration.name != peer.name {
-        let reason = format!(
+        return Err(forbidden(format!(
             "a chunk server with the certificate of {:?} is registering as {:?}; give it a certificate that was \
              issued for its own name",
             peer.name, registration.name
-        );
-        return Err(ServiceError::Forbidden { reason });
+        )));
     }
     admission::check(context, leader, &registration).await.inspect_err(|error| {
         tracing::warn!(request = request.0, server = peer.name, %error, "rejected a chunk server");

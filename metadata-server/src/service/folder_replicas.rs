@@ -10,6 +10,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
 
 use super::compat;
+use crate::errors::invalid;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::replication::drain;
@@ -32,10 +33,10 @@ pub(super) async fn set(
     context.require(Feature::DirectoryPools)?;
     let folders = folder_pools::directories_with_replicas(&*context.group.view()).map_err(broken)?;
     if replicas.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {
-        return reject(format!(
+        return Err(invalid(format!(
             "the limit of {MAX_FOLDERS} directories with their own replication factor is reached; set the factor \
              on a common parent directory instead"
-        ));
+        )));
     }
     if let Some(replicas) = replicas.filter(|replicas| *replicas != leader.cluster.replicas) {
         check_disks(context, leader, replicas)?;
@@ -46,21 +47,17 @@ pub(super) async fn set(
     Ok(())
 }
 
-fn reject(reason: String) -> Result<(), ServiceError> {
-    Err(ServiceError::Invalid { reason })
-}
-
 fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), ServiceError> {
     if !(1..=MAX_REPLICAS).contains(&replicas) {
-        return reject(format!("the replication factor must be between 1 and {MAX_REPLICAS}, not {replicas}"));
+        return Err(invalid(format!("the replication factor must be between 1 and {MAX_REPLICAS}, not {replicas}")));
     }
     let (disks, table) = (drain::placement_disks(context, leader)?, context.partition_table()?);
     let servers = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
     if servers < replicas.into() || table.rows.is_empty() {
-        return reject(format!(
+        return Err(invalid(format!(
             "only {servers} chunk servers accept data, but each replica needs its own server; add chunk servers \
              first"
-        ));
+        )));
     }
     // The size of the partition table is limited. The table must have space for the new pool's owner lists twice: once
     // for the disks that own each partition, and once for the disks to which a partition may move.
@@ -68,11 +65,10 @@ fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), S
     if table.rows_of(pool).is_empty()
         && table.capacity_for_owners(disks.len()) < 2 * table.capacity_needed_by_pool(pool)
     {
-        return reject(
+        return Err(invalid(
             "the partition table has no space for another replication factor; choose a factor that other directories \
-             already use, or wait until no partitions are moving"
-                .to_owned(),
-        );
+             already use, or wait until no partitions are moving",
+        ));
     }
     Ok(())
 }

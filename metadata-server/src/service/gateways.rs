@@ -11,9 +11,10 @@ use cairn_proto::protocol::catalog::{
 use cairn_proto::protocol::{FsError, Role, ServiceError};
 use cairn_runtime::config::check_name;
 
-use super::access_report::{invalid, resolve_directory};
+use super::access_report::resolve_directory;
 use super::snapshot_admin::PAGE_PATH_BYTES;
 use super::tokens;
+use crate::errors::{forbidden, invalid};
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Appointment, CatalogChange, Outcome};
@@ -34,7 +35,7 @@ pub(super) async fn serve(
     let Some(grant) = access::gateway_grant(&*view, &peer.name).map_err(broken)? else {
         let name = &peer.name;
         let reason = format!("the certificate {name} is not a gateway; run `cairnctl grant add {name} --gateway`");
-        return Err(ServiceError::Forbidden { reason });
+        return Err(forbidden(reason));
     };
     let change = match message {
         GatewayRequest::Fetch { keys, buckets } => {
@@ -63,7 +64,7 @@ pub(super) async fn administer(
         CatalogRequest::CreateKey { name, credentials, user, folder } => {
             check_name(&name).map_err(|reason| invalid(format!("the name {reason}")))?;
             if !credentials.are_well_formed() {
-                return Err(invalid("an access key needs an ID of 20 and a secret of 40 letters or digits".to_owned()));
+                return Err(invalid("an access key needs an ID of 20 and a secret of 40 letters or digits"));
             }
             if user.groups.len() > MAX_GROUPS {
                 return Err(invalid(format!("an access key can have at most {MAX_GROUPS} supplementary groups")));

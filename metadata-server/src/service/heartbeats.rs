@@ -53,10 +53,7 @@ pub(super) async fn record(
     request: RequestId,
     heartbeat: Heartbeat,
 ) -> Result<Instructions, ServiceError> {
-    let table = {
-        let view = context.group.view();
-        cluster::table_epoch(&*view).map_err(broken)?
-    };
+    let table = cluster::table_epoch(&*context.group.view()).map_err(broken)?;
     let unknown = Instructions { table, tasks: Vec::new(), register: true };
     let Heartbeat { node, incarnation, disks, damaged, repaired, .. } = heartbeat;
     leader.second_group.check_disks(table, &peer.name, &disks)?;

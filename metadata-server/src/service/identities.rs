@@ -11,7 +11,7 @@ use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 use cairn_runtime::config::check_name;
 
-use super::access_report::invalid;
+use crate::errors::invalid;
 use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -61,8 +61,7 @@ pub(super) async fn revoke(
     if (role, &name) == (by.role, &by.name) {
         return Err(invalid(
             "you cannot revoke the certificate that you are using; revoke it with another administrator's \
-             certificate"
-                .to_owned(),
+             certificate",
         ));
     }
     // If the cluster has not recorded a key, the key's certificate is revoked by date: the revocation covers all
@@ -153,7 +152,7 @@ fn names_in_use(context: &Context, list: &AccessList) -> Result<BTreeSet<(Role, 
 
 fn check(role: Role, name: &str) -> Result<(), ServiceError> {
     if role == Role::Guest {
-        return Err(invalid("a guest has no certificate".to_owned()));
+        return Err(invalid("a guest has no certificate"));
     }
     check_name(name).map_err(|reason| invalid(format!("the name {reason}")))
 }

@@ -12,8 +12,8 @@ use cairn_proto::protocol::joining::{Joined, JoiningReply, JoiningRequest, Token
 use cairn_proto::protocol::{Role, ServiceError};
 use cairn_runtime::config::check_name;
 
-use super::access_report::invalid;
 use super::{access_distribution, identities, tokens};
+use crate::errors::{forbidden, invalid, unavailable};
 use crate::leader::access::{access_lists, key_records};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -69,7 +69,7 @@ async fn renew(
 ) -> Result<String, ServiceError> {
     let own = context.joining_authority()?;
     let shown = incoming.certificate.as_ref().filter(|shown| shown.key.key == key_id(public_key));
-    let shown = shown.ok_or_else(|| forbidden("only the certificate of this connection can be renewed".to_owned()))?;
+    let shown = shown.ok_or_else(|| forbidden("only the certificate of this connection can be renewed"))?;
     let _changing = leader.keys.lock.lock().await;
     let list = access_lists::current(context).await?.whole;
     list.admit(shown).map_err(|why| forbidden(format!("cannot renew the certificate: {why}")))?;
@@ -79,7 +79,7 @@ async fn renew(
         }
     } else if list.admit(&ShownCertificate { is_delegated: true, ..(**shown).clone() }).is_err() {
         let reason = "renewing this certificate requires feature level 6; run `cairnctl feature-level --raise`";
-        return Err(invalid(reason.to_owned()));
+        return Err(invalid(reason));
     }
     tracing::info!(
         request = incoming.request.0,
@@ -106,7 +106,7 @@ async fn join(
     let mut allowed = terms.roles.iter();
     // The requested roles and the allowed roles are both sorted, so one pass over the allowed roles is enough.
     if programs.is_empty() || !programs.iter().all(|(role, ..)| allowed.any(|allowed| allowed == role)) {
-        return Err(invalid("the token does not allow the requested roles".to_owned()));
+        return Err(invalid("the token does not allow the requested roles"));
     }
     let named =
         |(role, name, key): &(Role, String, Vec<u8>)| NamedKey { role: *role, name: name.clone(), key: key_id(key) };
@@ -114,7 +114,7 @@ async fn join(
     let new_member = keys.iter().find(|key| key.role == Role::Metadata).map(|key| key.name.clone());
     if new_member.is_some() && has_enough_metadata_servers(context, leader, &terms) {
         let reason = "other machines have just joined as the remaining metadata servers; run the command again";
-        return Err(ServiceError::Unavailable { reason: reason.to_owned() });
+        return Err(unavailable(reason));
     }
     let list = access_lists::current(context).await?.whole;
     keys.iter().try_for_each(|key| check_free(context, &list, key))?;
@@ -213,9 +213,5 @@ fn check_free(context: &Context, list: &AccessList, new: &NamedKey) -> Result<()
 }
 
 fn used_up() -> ServiceError {
-    forbidden("the token is used up or has expired; create a new token with `cairnctl token create`".to_owned())
-}
-
-fn forbidden(reason: String) -> ServiceError {
-    ServiceError::Forbidden { reason }
+    forbidden("the token is used up or has expired; create a new token with `cairnctl token create`")
 }

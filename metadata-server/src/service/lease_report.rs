@@ -11,10 +11,10 @@ use cairn_proto::protocol::admin::{HeldLease, InodeLeaseStatus, LeaseReport, Lea
 use cairn_proto::protocol::metadata::{Query, QueryResult};
 use tokio::time::Instant;
 
-use super::queries::recall_exclusive;
+use crate::errors::invalid;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::mutation_fence::recall_all;
 use crate::namespace::cluster::SessionRecord;
 use crate::namespace::{self, cluster};
 use crate::storage::ReadView;
@@ -58,7 +58,7 @@ pub(super) async fn report(
 
 /// Returns the error for a session that does not exist.
 pub(super) fn no_session(session: SessionId) -> ServiceError {
-    ServiceError::Invalid { reason: format!("there is no session {session}") }
+    invalid(format!("there is no session {session}"))
 }
 
 async fn session(
@@ -114,15 +114,12 @@ fn inode(
 /// that directory is delegated to the client. The function first recalls these delegations, which makes the clients
 /// send their changes.
 pub(super) async fn resolve(context: &Context, leader: &Arc<Leader>, path: &[u8]) -> Result<InodeId, ServiceError> {
-    let unknown = || ServiceError::Invalid {
-        reason: format!("there is no file or directory {:?}", String::from_utf8_lossy(path)),
-    };
+    let unknown = || invalid(format!("there is no file or directory {:?}", String::from_utf8_lossy(path)));
     let (mut parent, mut view) = (InodeId::ROOT, context.fresh_view().await?);
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         let name = Name::new(name.to_vec()).map_err(|_| unknown())?;
         if let Some(holder) = cluster::exclusive_holder(&*view, parent).map_err(broken)? {
-            recall_exclusive(context, leader, &Patience::until(Instant::now() + RECALL_TIMEOUT), None, parent, holder)
-                .await?;
+            recall_all(context, leader, Instant::now() + RECALL_TIMEOUT, vec![(parent, holder)]).await?;
             view = context.fresh_view().await?;
         }
         match namespace::answer(&*view, &Query::Lookup { parent, name }).map_err(broken)? {

@@ -14,6 +14,7 @@ use cairn_proto::protocol::locks::{HeldLock, LockRequest};
 use futures::future::join_all;
 
 use super::queries::recall_exclusive;
+use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::Patience;
@@ -54,7 +55,7 @@ pub(super) async fn await_releases(
     if let Some(holder) = exclusive.filter(|holder| *holder != session) {
         // The client that holds the exclusive lease may have granted locks locally. The recall makes the client report
         // these locks.
-        recall_exclusive(context, leader, patience, Some(session), lock.inode, holder).await?;
+        recall_exclusive(context, leader, patience, session, lock.inode, holder).await?;
     }
     let held = expire_silent_holders(context, leader, session, lock).await?;
     let may_be_closed = |held: &&HeldLock| {
@@ -75,7 +76,7 @@ pub(super) async fn await_releases(
         _ = tokio::time::timeout(RESPONSE_TIMEOUT, join_all(holders.into_iter().map(ask))) => Ok(()),
         () = leader.ended() => Err(ServiceError::NotLeader { leader: None }),
         () = tokio::time::sleep_until(patience.deadline) => {
-            Err(ServiceError::Unavailable { reason: "the holder of a lock has not responded yet; try again".into() })
+            Err(unavailable("the holder of a lock has not responded yet; try again"))
         }
     }
 }

@@ -10,10 +10,9 @@ use cairn_proto::protocol::admin::LockReport;
 use tokio::time::Instant;
 
 use super::lease_report::{RECALL_TIMEOUT, resolve};
-use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::mutation_fence::recall_all;
 use crate::namespace::{cluster, locks};
 
 /// Returns the locks on a path, or all locks that the cluster knows.
@@ -30,8 +29,7 @@ pub(super) async fn report(
     if let Some(inode) = inode
         && let Some(holder) = cluster::exclusive_holder(&*view, inode).map_err(broken)?
     {
-        recall_exclusive(context, leader, &Patience::until(Instant::now() + RECALL_TIMEOUT), None, inode, holder)
-            .await?;
+        recall_all(context, leader, Instant::now() + RECALL_TIMEOUT, vec![(inode, holder)]).await?;
         view = context.fresh_view().await?;
     }
     let mut held = match inode {

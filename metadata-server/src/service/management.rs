@@ -11,8 +11,8 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
-use super::access_report::invalid;
 use super::snapshot_admin;
+use crate::errors::{forbidden, invalid};
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
@@ -29,8 +29,7 @@ pub(super) async fn handle(
 ) -> Result<Result<ManageReply, FsError>, ServiceError> {
     let (request, view) = (incoming.request, context.fresh_view().await?);
     let Some(granted) = access::managed_directory(&*view, &peer.name).map_err(broken)? else {
-        let reason = "this certificate may not manage quotas and snapshots; grant it with `--manage`".to_owned();
-        return Err(ServiceError::Forbidden { reason });
+        return Err(forbidden("this certificate may not manage quotas and snapshots; grant it with `--manage`"));
     };
     let manager = Some(granted);
     match message {
@@ -102,6 +101,6 @@ pub(super) async fn appoint(
     tracing::warn!(request = request.0, by = by.name, certificate, "making a certificate a manager");
     match context.group.propose(request, Action::AppointManager { certificate }).await? {
         Outcome::Done => Ok(()),
-        _ => Err(invalid("a manager needs a grant that is not read-only and includes the user root".to_owned())),
+        _ => Err(invalid("a manager needs a grant that is not read-only and includes the user root")),
     }
 }

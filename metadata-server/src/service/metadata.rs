@@ -10,6 +10,7 @@ use cairn_proto::protocol::access::{Grant, KnownGrant};
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult, wake_ticket};
 use cairn_proto::protocol::{FsError, ServiceError, WireVersion};
 use cairn_proto::rooted_ids::with_root;
+use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
 use super::audit::Author;
@@ -29,6 +30,7 @@ use super::resumption;
 use super::scope;
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
+use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
@@ -97,49 +99,7 @@ async fn serve(
     checks::check(&message)?;
     let admission = scope::admit(context, leader, patience, (&peer.name, grant), &mut message).await?;
     moved_directories::flush_holders(context, leader, patience, &message).await?;
-    let mut reply = match message {
-        MetadataRequest::Grant { .. } => {
-            MetadataReply::Grant(KnownGrant { grant, is_subdirectory: grant.folder != InodeId::ROOT })
-        }
-        MetadataRequest::Rights { .. } => compat::v2::rights_reply(grant),
-        MetadataRequest::PoolOf { inodes, .. } => MetadataReply::Pool(
-            folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes).map_err(broken)?,
-        ),
-        MetadataRequest::Snapshots { session, directory, of_ancestors, name } => {
-            snapshot_reads::list(context, (session, grant), directory, of_ancestors, name).await?
-        }
-        MetadataRequest::QueryAt { session, snapshot, query } => {
-            snapshot_reads::query(context, leader.clone(), (session, grant), snapshot, query).await?
-        }
-        MetadataRequest::SnapshotChanges { session, comparison, from } => {
-            let read = move |view: &dyn ReadView| changes::page(view, grant.folder, comparison, from).map_err(broken);
-            MetadataReply::Changes(read_for(context, session, read).await?)
-        }
-        MetadataRequest::Locate { session, snapshot, top, inodes } => {
-            let read = move |view: &dyn ReadView| {
-                changes::locate(view, grant.folder, (snapshot, top), &inodes).map_err(broken)
-            };
-            MetadataReply::Located(read_for(context, session, read).await?)
-        }
-        MetadataRequest::Usage { session, inode } => {
-            let usage = read_for(context, session, move |view| reports::of_inode(view, inode).map_err(broken)).await?;
-            MetadataReply::Usage(usage.ok_or(FsError::Stale))
-        }
-        MetadataRequest::Manage { request, .. } => {
-            MetadataReply::Managed(management::handle(context, leader, peer, incoming, request).await?)
-        }
-        MetadataRequest::Gateway { request, .. } => {
-            MetadataReply::Gateway(gateways::serve(context, peer, incoming.request, request).await?)
-        }
-        MetadataRequest::ResumeSession { session, epoch } => {
-            resumption::resume(context, leader, incoming.request, session, epoch).await?
-        }
-        MetadataRequest::Holdings { session, after } => resumption::holdings(context, session, after).await?,
-        MetadataRequest::ReportLosses { session, report } => {
-            loss_reports::record(context, leader, (peer, grant), session, report).await?
-        }
-        message => answer(context, leader.clone(), peer, incoming, patience, (user, in_turn), message).await?,
-    };
+    let mut reply = answer(context, leader, (peer, grant), incoming, patience, (user, in_turn), message).await?;
     if let MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } = &mut reply {
         *statfs = reports::tightest(&*context.group.view(), grant.folder).map_err(broken)?.apply_to(*statfs);
     }
@@ -155,8 +115,8 @@ async fn serve(
 
 async fn answer(
     context: &Arc<Context>,
-    leader: Arc<Leader>,
-    peer: &PeerIdentity,
+    leader: &Arc<Leader>,
+    (peer, grant): (&PeerIdentity, Grant),
     incoming: &Incoming,
     patience: &Patience,
     (user, in_turn): (Option<u32>, bool),
@@ -166,7 +126,7 @@ async fn answer(
     let received = context.clock.monotonic();
     match message {
         MetadataRequest::OpenSession { client } => {
-            let reply = sessions::open(context, &leader, request, peer, client).await?;
+            let reply = sessions::open(context, leader, request, peer, client).await?;
             if let MetadataReply::Session { session, .. } = &reply {
                 leader.access.record_address(*session, incoming.from);
             }
@@ -176,10 +136,10 @@ async fn answer(
             leader.access.record_address(session, incoming.from);
             let reserve = checks::bounded(reserve);
             let sent = KeepAlive { session, epoch, leases, reserve, received };
-            sessions::keep_alive(context, &leader, patience.deadline, sent).await
+            sessions::keep_alive(context, leader, patience.deadline, sent).await
         }
         MetadataRequest::CloseSession { session, epoch } => {
-            sessions::close(context, &leader, request, session, epoch).await
+            sessions::close(context, leader, request, session, epoch).await
         }
         MetadataRequest::Mutate { stamp, mutation, covered, taken_for } => {
             leader.sessions.renew_if_known(stamp.session, received);
@@ -201,30 +161,30 @@ async fn answer(
             // (`ticket` is 0) waits here until that release is complete. A blocking request waits in the lock queue
             // instead, and is woken when the conflicting lock is released.
             if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
-                await_releases(context, &leader, patience, stamp.session, lock).await?;
+                await_releases(context, leader, patience, stamp.session, lock).await?;
             }
             let mutation = leader.locks.enqueue(context, stamp.session, mutation);
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
             let sent =
                 MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for, in_turn };
-            let reply = mutations::mutate(context, &leader, request, patience, sent).await?;
-            if is_v1_commit { compat::v1::commit_reply(context, &leader, reply).await } else { Ok(reply) }
+            let reply = mutations::mutate(context, leader, request, patience, sent).await?;
+            if is_v1_commit { compat::v1::commit_reply(context, leader, reply).await } else { Ok(reply) }
         }
         MetadataRequest::Query { session, query, lease } => {
             leader.sessions.renew_if_known(session, received);
             if let Query::LockInTheWay { lock, .. } = &query {
-                await_releases(context, &leader, patience, session, lock).await?;
+                await_releases(context, leader, patience, session, lock).await?;
             }
             let sent = QueryRequest { session, query: &query, lease };
-            queries::answer(context, &leader, patience, &sent).await
+            queries::answer(context, leader, patience, &sent).await
         }
         MetadataRequest::Reclaim { session, inodes } => {
             leader.sessions.renew_if_known(session, received);
-            sessions::reclaim(context, &leader, session, inodes).await
+            sessions::reclaim(context, leader, session, inodes).await
         }
         MetadataRequest::ReturnLeases { session, generation, number, inodes } => {
             leader.sessions.renew_if_known(session, received);
-            sessions::check_count(&inodes)?;
+            checks::at_most("inodes", inodes.len(), tunables().leases_per_message)?;
             leader.leases.with(|table| table.return_leases(session, generation, number, &inodes));
             Ok(MetadataReply::Done)
         }
@@ -232,7 +192,7 @@ async fn answer(
             let wait = poll_wait(incoming, wait_ms);
             Ok(MetadataReply::Events(tokio::select! {
                 biased;
-                recalls = sessions::poll(context, &leader, session, wait) => recalls?,
+                recalls = sessions::poll(context, leader, session, wait) => recalls?,
                 checks = leader.release_checks.next(&leader.leases, session) => checks,
                 wakes = leader.parked.next(&leader.leases, session) => wakes,
             }))
@@ -240,16 +200,16 @@ async fn answer(
         MetadataRequest::RecallsDone { session, recalls } => {
             recalls
                 .into_iter()
-                .for_each(|(ticket, open)| sessions::recall_done(context, &leader, session, ticket, open));
+                .for_each(|(ticket, open)| sessions::recall_done(context, leader, session, ticket, open));
             Ok(MetadataReply::Done)
         }
         MetadataRequest::RecallDone { session, ticket, open } => {
-            sessions::recall_done(context, &leader, session, ticket, open);
+            sessions::recall_done(context, leader, session, ticket, open);
             Ok(MetadataReply::Done)
         }
         MetadataRequest::AwaitLock { session, ticket, lock, wait_ms } => {
             leader.sessions.renew_if_known(session, received);
-            lock_wait::wait(context, &leader, (session, ticket), &lock, poll_wait(incoming, wait_ms)).await
+            lock_wait::wait(context, leader, (session, ticket), &lock, poll_wait(incoming, wait_ms)).await
         }
         MetadataRequest::LeaveLockQueue { session, ticket } => {
             leader.sessions.renew_if_known(session, received);
@@ -281,23 +241,51 @@ async fn answer(
             leader.client_releases.learn(session, program);
             Ok(MetadataReply::Done)
         }
-        MetadataRequest::Rights { .. }
-        | MetadataRequest::Grant { .. }
-        | MetadataRequest::MutateFor { .. }
-        | MetadataRequest::MutateInTurn { .. }
-        | MetadataRequest::Snapshots { .. }
-        | MetadataRequest::QueryAt { .. }
-        | MetadataRequest::SnapshotChanges { .. }
-        | MetadataRequest::Locate { .. }
-        | MetadataRequest::Usage { .. }
-        | MetadataRequest::Gateway { .. }
-        | MetadataRequest::Manage { .. }
-        | MetadataRequest::ResumeSession { .. }
-        | MetadataRequest::Holdings { .. }
-        | MetadataRequest::ReportLosses { .. }
-        | MetadataRequest::PoolOf { .. } => Err(ServiceError::Invalid {
-            reason: "this request should have been handled at an earlier stage".to_owned(),
-        }),
+        MetadataRequest::Grant { .. } => {
+            Ok(MetadataReply::Grant(KnownGrant { grant, is_subdirectory: grant.folder != InodeId::ROOT }))
+        }
+        MetadataRequest::Rights { .. } => Ok(compat::v2::rights_reply(grant)),
+        MetadataRequest::PoolOf { inodes, .. } => {
+            folder_replicas::pool_of(&*context.group.view(), grant.folder, &inodes)
+                .map(MetadataReply::Pool)
+                .map_err(broken)
+        }
+        MetadataRequest::Snapshots { session, directory, of_ancestors, name } => {
+            snapshot_reads::list(context, (session, grant), directory, of_ancestors, name).await
+        }
+        MetadataRequest::QueryAt { session, snapshot, query } => {
+            snapshot_reads::query(context, leader.clone(), (session, grant), snapshot, query).await
+        }
+        MetadataRequest::SnapshotChanges { session, comparison, from } => {
+            let read = move |view: &dyn ReadView| changes::page(view, grant.folder, comparison, from).map_err(broken);
+            read_for(context, session, read).await.map(MetadataReply::Changes)
+        }
+        MetadataRequest::Locate { session, snapshot, top, inodes } => {
+            let read = move |view: &dyn ReadView| {
+                changes::locate(view, grant.folder, (snapshot, top), &inodes).map_err(broken)
+            };
+            read_for(context, session, read).await.map(MetadataReply::Located)
+        }
+        MetadataRequest::Usage { session, inode } => {
+            let usage = read_for(context, session, move |view| reports::of_inode(view, inode).map_err(broken)).await?;
+            Ok(MetadataReply::Usage(usage.ok_or(FsError::Stale)))
+        }
+        MetadataRequest::Manage { request: message, .. } => {
+            management::handle(context, leader, peer, incoming, message).await.map(MetadataReply::Managed)
+        }
+        MetadataRequest::Gateway { request: message, .. } => {
+            gateways::serve(context, peer, request, message).await.map(MetadataReply::Gateway)
+        }
+        MetadataRequest::ResumeSession { session, epoch } => {
+            resumption::resume(context, leader, request, session, epoch).await
+        }
+        MetadataRequest::Holdings { session, after } => resumption::holdings(context, session, after).await,
+        MetadataRequest::ReportLosses { session, report } => {
+            loss_reports::record(context, leader, (peer, grant), session, report).await
+        }
+        MetadataRequest::MutateFor { .. } | MetadataRequest::MutateInTurn { .. } => {
+            Err(invalid("this request should have been handled at an earlier stage"))
+        }
         MetadataRequest::Discard { session, blocks } => {
             leader.sessions.renew_if_known(session, received);
             // If the feature level does not allow deleting blocks yet, the request is ignored.

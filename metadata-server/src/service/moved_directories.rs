@@ -29,7 +29,7 @@ pub(super) async fn flush_holders(
     }
     let holders = holders(&*context.group.view(), leader, mutation).map_err(broken)?;
     for (holder, directory) in holders.into_iter().filter(|(holder, _)| *holder != stamp.session) {
-        recall_exclusive(context, leader, patience, Some(stamp.session), directory, holder).await?;
+        recall_exclusive(context, leader, patience, stamp.session, directory, holder).await?;
     }
     Ok(())
 }
@@ -41,8 +41,8 @@ fn holders(view: &dyn ReadView, leader: &Leader, rename: &Mutation) -> Result<Ve
     for (from, to) in directory_moves(view, rename)? {
         for (certificate, grant, _) in access::grants(view)? {
             if let Some(grant) = grant
-                && leader.access.lies_within(view, from, grant.folder)?
-                && !leader.access.lies_within(view, to, grant.folder)?
+                && leader.access.locations.lies_within(view, from, grant.folder)?
+                && !leader.access.locations.lies_within(view, to, grant.folder)?
             {
                 losers.push(certificate);
             }

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::audit::{self, Audited, Author};
 use super::lease_releases;
 use super::scope;
+use crate::errors::{internal, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::{MutationFence, Patience, deadline_missed};
@@ -123,9 +124,7 @@ pub(super) async fn mutate(
             other => return Err(unexpected(&other)),
         }
         if Instant::now() >= deadline {
-            return Err(ServiceError::Unavailable {
-                reason: "the set of inodes that this operation affects keeps changing".into(),
-            });
+            return Err(unavailable("the set of inodes that this operation affects keeps changing"));
         }
     }
 }
@@ -287,7 +286,7 @@ async fn propose(
             }
         }
     });
-    proposing.await.unwrap_or_else(|panic| Err(ServiceError::Internal { reason: panic.to_string() }))
+    proposing.await.unwrap_or_else(|panic| Err(internal(panic)))
 }
 
 /// Keeps a command's mutation fence in place until the command has been applied, or can no longer be applied.

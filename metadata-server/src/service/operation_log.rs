@@ -5,6 +5,7 @@ use cairn_proto::limits::MAX_STAMP_AHEAD;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::metadata::Mutation;
 
+use crate::errors::invalid;
 use crate::leader::context::Context;
 use crate::namespace::feature_level::Feature;
 
@@ -13,9 +14,7 @@ use crate::namespace::feature_level::Feature;
 /// timestamps.
 pub(super) async fn check(context: &Context, mutation: &Mutation) -> Result<(), ServiceError> {
     if !context.features()?.has(Feature::OperationLog) {
-        return Err(ServiceError::Invalid {
-            reason: format!("this operation requires feature level {}", Feature::OperationLog.level()),
-        });
+        return Err(invalid(format!("this operation requires feature level {}", Feature::OperationLog.level())));
     }
     if let Mutation::Batch { operations } = mutation {
         // A client takes timestamps from its own clock, which may be ahead of cluster time. A timestamp advances the

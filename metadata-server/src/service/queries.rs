@@ -13,9 +13,10 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
-use crate::leader::context::{Context, broken};
+use crate::errors::unavailable;
+use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::{MutationFence, Patience, recall_all, still_held};
+use crate::leader::sessions::mutation_fence::{MutationFence, Patience, still_held};
 use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};
 
@@ -43,15 +44,13 @@ pub(super) async fn answer(
     if let Some(inode) = needs_of_holder(sent.query)
         && let Some(holder) = other_exclusive_holder(&*context.group.view(), sent.session, inode).map_err(broken)?
     {
-        recall_exclusive(context, leader, patience, Some(sent.session), inode, holder).await?;
+        recall_exclusive(context, leader, patience, sent.session, inode, holder).await?;
     }
     loop {
         let mut grants = LeaseGrants::new(context, leader, sent);
         grants.take(&subject(sent.query).into_iter().collect());
         let view = context.fresh_view().await?;
-        if cluster::session(&*view, sent.session).map_err(broken)?.is_none() {
-            return Err(ServiceError::SessionFenced { session: sent.session });
-        }
+        require_session(&*view, sent.session)?;
         match read(context, &mut grants, view).map_err(broken)? {
             Read::Answer { answer, view } => {
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
@@ -59,30 +58,25 @@ pub(super) async fn answer(
                 return Ok(MetadataReply::Answered { answer: complete(leader, answer), sequence, grant });
             }
             Read::Exclusive { inode, holder } => {
-                recall_exclusive(context, leader, patience, Some(sent.session), inode, holder).await?;
+                recall_exclusive(context, leader, patience, sent.session, inode, holder).await?;
             }
         }
         if Instant::now() >= patience.deadline {
-            return Err(ServiceError::Unavailable {
-                reason: "other clients are continuously writing to the file".into(),
-            });
+            return Err(unavailable("other clients are continuously writing to the file"));
         }
     }
 }
 
 /// Waits until `holder` no longer has the exclusive lease on the file. Either the holder flushes the file and releases
-/// the lease, or the holder loses the lease. `session` is the requesting session, or None for an administrator.
+/// the lease, or the holder loses the lease. `session` is the requesting session.
 pub(super) async fn recall_exclusive(
     context: &Context,
     leader: &Arc<Leader>,
     patience: &Patience,
-    session: Option<SessionId>,
+    session: SessionId,
     inode: InodeId,
     holder: SessionId,
 ) -> Result<(), ServiceError> {
-    let Some(session) = session else {
-        return recall_all(context, leader, patience.deadline, vec![(inode, holder)]).await;
-    };
     let mut fence = MutationFence::begin(leader, session, |table, id| {
         let now = context.clock.monotonic();
         table.need(id, &still_held(&*context.group.view(), &[(inode, holder)])?, now);

@@ -6,8 +6,9 @@ use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
 
-use super::access_report::{invalid, resolve_directory};
+use super::access_report::resolve_directory;
 use super::snapshot_admin::PAGE_PATH_BYTES;
+use crate::errors::invalid;
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Outcome};
@@ -28,7 +29,7 @@ pub(super) async fn handle(
             tracing::warn!(request = request.0, by = peer.name, %directory, ?quota, "setting a quota");
             match context.group.propose(request, Action::SetQuota { directory, quota, manager: None }).await? {
                 Outcome::Done => Ok(QuotaReply::Done),
-                _ => Err(invalid("the directory has been removed in the meantime".to_owned())),
+                _ => Err(invalid("the directory has been removed in the meantime")),
             }
         }
         QuotaRequest::Usage(path) => {

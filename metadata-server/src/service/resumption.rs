@@ -9,7 +9,7 @@ use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names as names;
 
 use crate::leader::access::enforcement;
-use crate::leader::context::{Context, broken, read_state, unexpected};
+use crate::leader::context::{Context, broken, read_state, require_session, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::session_end;
 use crate::namespace::command::{Action, Outcome};
@@ -84,9 +84,7 @@ pub(super) async fn holdings(
     after: Option<InodeId>,
 ) -> Result<MetadataReply, ServiceError> {
     let view = context.fresh_view().await?;
-    if cluster::session(&*view, session).map_err(broken)?.is_none() {
-        return Err(ServiceError::SessionFenced { session });
-    }
+    require_session(&*view, session)?;
     let limit = tunables().registrations_page as usize;
     read_state(move || claims::holdings(&*view, session, after, limit)).await.map(MetadataReply::Holdings)
 }

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 
 use super::status_page::StatusPage;
 use super::{JoiningAuthority, admin, chunk_control, joining, metadata};
+use crate::errors::invalid;
 use crate::leader::access::access_lists;
 use crate::leader::access::audit_trail::{AuditTrail, SeenRequests};
 use crate::leader::background;
@@ -126,9 +127,7 @@ impl RequestHandler for MetadataService {
             Service::Joining => {
                 joining::handle(context, leader, &peer, &incoming).await.and_then(|reply| Answer::message(&reply))
             }
-            Service::Chunk => Err(ServiceError::Invalid {
-                reason: "this is a metadata server; block requests must be sent to a chunk server".into(),
-            }),
+            Service::Chunk => Err(invalid("this is a metadata server; block requests must be sent to a chunk server")),
         };
         if let Err(error @ ServiceError::Internal { .. }) = &answer {
             tracing::error!(request = incoming.request.0, peer = peer.name, %error, "a request failed");

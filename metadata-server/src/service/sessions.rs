@@ -15,7 +15,8 @@ use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use super::mutations;
-use crate::leader::context::{Context, broken, unexpected};
+use crate::errors::unavailable;
+use crate::leader::context::{Context, broken, require_session, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::RECALLS_PER_LOCK;
 use crate::leader::sessions::session_end;
@@ -44,11 +45,7 @@ pub(super) async fn open(
     leader.second_group.check()?;
     // The name appears in listings and logs, so it must be printable.
     let mut client = Printable(&client).to_string();
-    let mut cut = client.len().min(CLIENT_NAME_MAX_BYTES);
-    while !client.is_char_boundary(cut) {
-        cut -= 1;
-    }
-    client.truncate(cut);
+    client.truncate(client.floor_char_boundary(CLIENT_NAME_MAX_BYTES));
     tracing::info!(request = request.0, %client, "opening a session");
     let (name, slots) = (client.clone(), tunables().session_slots);
     let features = context.features()?;
@@ -136,7 +133,7 @@ pub(super) async fn keep_alive(
             Renewal::Fenced => return Err(fenced),
         };
         if Instant::now() >= deadline {
-            return Err(ServiceError::Unavailable { reason: "the client has not responded to a lease recall".into() });
+            return Err(unavailable("the client has not responded to a lease recall"));
         }
         tokio::select! {
             () = notified => {}
@@ -199,16 +196,6 @@ pub(super) async fn reclaim(
     Ok(MetadataReply::Reclaimed { held, sequence, generation: epoch })
 }
 
-/// Checks that a message about leases does not list too many inodes.
-pub(super) fn check_count(inodes: &[InodeId]) -> Result<(), ServiceError> {
-    if inodes.len() > tunables().leases_per_message {
-        let reason =
-            format!("the message contains {} inodes, but the limit is {}", inodes.len(), tunables().leases_per_message);
-        return Err(ServiceError::Invalid { reason });
-    }
-    Ok(())
-}
-
 /// Waits until there are lease recalls for the session, but no longer than `wait`.
 pub(super) async fn poll(
     context: &Context,
@@ -222,12 +209,7 @@ pub(super) async fn poll(
     let ended = leader.ended();
     tokio::pin!(ended);
     loop {
-        {
-            let view = context.group.view();
-            if cluster::session(&*view, session).map_err(broken)?.is_none() {
-                return Err(ServiceError::SessionFenced { session });
-            }
-        }
+        require_session(&*context.group.view(), session)?;
         // This task subscribes to notifications before it takes the pending recalls, so that no later recall is missed.
         let notify = leader.leases.session_notify(session);
         let notified = notify.notified();
@@ -264,10 +246,7 @@ pub(super) async fn close(
     session: SessionId,
     epoch: SessionEpoch,
 ) -> Result<MetadataReply, ServiceError> {
-    let record = {
-        let view = context.fresh_view().await?;
-        cluster::session(&*view, session).map_err(broken)?
-    };
+    let record = cluster::session(&*context.fresh_view().await?, session).map_err(broken)?;
     // If the session no longer exists, this is a retry of a close request whose response was lost.
     if let Some(record) = record {
         if record.epoch != epoch {

@@ -9,7 +9,8 @@ use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, Snapshots
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
-use super::access_report::{invalid, resolve_directory};
+use super::access_report::resolve_directory;
+use crate::errors::invalid;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::recall_all;
@@ -42,7 +43,7 @@ pub(super) async fn handle(
                     .await?;
             tracing::info!(request = request.0, by = peer.name, %directory, snapshot = %id, "created a snapshot");
             let created = catalog::status(&*context.group.view(), id).map_err(broken)?.map(SnapshotReply::Created);
-            created.ok_or_else(|| invalid("the snapshot was deleted right after its creation".to_owned()))
+            created.ok_or_else(|| invalid("the snapshot was deleted right after its creation"))
         }
         SnapshotRequest::Delete(snapshot) => {
             context.require(Feature::Snapshots)?;
@@ -67,7 +68,7 @@ pub(super) async fn handle(
         SnapshotRequest::List(of) => {
             let directory = match of {
                 SnapshotsOf::Path(path) => resolve_directory(context, leader, &path).await?,
-                SnapshotsOf::Number(InodeId(0)) => return Err(invalid("no directory has the number 0".to_owned())),
+                SnapshotsOf::Number(InodeId(0)) => return Err(invalid("no directory has the number 0")),
                 SnapshotsOf::Number(directory) => directory,
             };
             let view = context.fresh_view().await?;

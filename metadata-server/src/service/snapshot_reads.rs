@@ -10,7 +10,8 @@ use cairn_proto::protocol::metadata::{MetadataReply, Query};
 use cairn_proto::protocol::{FsError, ServiceError};
 
 use super::scope;
-use crate::leader::context::{Context, broken};
+use crate::errors::{internal, invalid};
+use crate::leader::context::{Context, broken, require_session};
 use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
 use crate::namespace::snapshots::{SnapshotView, reads};
@@ -40,7 +41,7 @@ pub(super) async fn query(
     mut query: Query,
 ) -> Result<MetadataReply, ServiceError> {
     let Some(inode) = query.inode().filter(|_| !matches!(query, Query::LockInTheWay { .. })) else {
-        return Err(ServiceError::Invalid { reason: "this query cannot be answered in a snapshot".to_owned() });
+        return Err(invalid("this query cannot be answered in a snapshot"));
     };
     read_for(context, session, move |live| {
         let answer = match SnapshotView::open(live, snapshot).map_err(broken)? {
@@ -62,9 +63,7 @@ pub(super) async fn read_for<T: Send + 'static>(
     read: impl FnOnce(&dyn ReadView) -> Result<T, ServiceError> + Send + 'static,
 ) -> Result<T, ServiceError> {
     let view = context.fresh_view().await?;
-    if cluster::session(&*view, session).map_err(broken)?.is_none() {
-        return Err(ServiceError::SessionFenced { session });
-    }
+    require_session(&*view, session)?;
     let done = cairn_runtime::blocking::run(move || read(&*view)).await;
-    done.map_err(|error| ServiceError::Internal { reason: format!("cannot read the metadata: {error}") })?
+    done.map_err(|error| internal(format!("cannot read the metadata: {error}")))?
 }

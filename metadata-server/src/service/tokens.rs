@@ -9,7 +9,8 @@ use cairn_proto::protocol::join_token::{JoinToken, TokenSecret};
 use cairn_proto::protocol::joining::{TokenStatus, TokenTerms};
 use cairn_proto::protocol::{Role, ServiceError};
 
-use super::access_report::{check_users, invalid, resolve_directory};
+use super::access_report::{check_users, resolve_directory};
+use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Appointment, CatalogChange};
@@ -42,7 +43,7 @@ pub(super) async fn create(
     roles.sort();
     roles.dedup();
     if roles.is_empty() || roles.contains(&Role::Guest) || uses == 0 {
-        return Err(invalid("a token must allow at least one role and one use, and cannot be for guests".to_owned()));
+        return Err(invalid("a token must allow at least one role and one use, and cannot be for guests"));
     }
     let grant = Grant { folder: resolve_directory(context, leader, &wanted.folder).await?, read_only, users };
     let mut until = context.group.clock().now();

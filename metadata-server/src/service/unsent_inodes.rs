@@ -31,7 +31,7 @@ pub(super) async fn flush_creators(
         creators.filter_map(Result::transpose).collect::<Result<_, _>>().map_err(broken)?
     };
     for (creator, directory) in creators {
-        recall_exclusive(context, leader, patience, Some(session), directory, creator).await?;
+        recall_exclusive(context, leader, patience, session, directory, creator).await?;
     }
     Ok(())
 }
@@ -47,6 +47,6 @@ fn creator(
     let Some(creator) = cluster::reserved_by(view, inode)?.filter(|creator| *creator != session) else {
         return Ok(None);
     };
-    let is_granted = |directory| leader.access.lies_within(view, directory, granted);
+    let is_granted = |directory| leader.access.locations.lies_within(view, directory, granted);
     Ok(cluster::delegated_directory(view, creator, &is_granted)?.map(|directory| (creator, directory)))
 }

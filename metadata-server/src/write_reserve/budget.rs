@@ -90,6 +90,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::tests::row;
 
     const HEALTHY: DiskReserve = disk(100, 100, 0);
     /// A full disk with no usable reserve.
@@ -97,11 +98,6 @@ mod tests {
 
     const fn disk(reserve: u64, available: u64, file_system: u64) -> DiskReserve {
         DiskReserve { reserve, available, file_system }
-    }
-
-    fn row(current: &[u32], next: &[u32]) -> PartitionRow {
-        let ids = |disks: &[u32]| disks.iter().copied().map(DiskId).collect();
-        PartitionRow { current: ids(current), next: ids(next) }
     }
 
     /// Numbers the disks from 0. Owners with higher numbers count as unresponsive.

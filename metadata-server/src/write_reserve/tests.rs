@@ -86,10 +86,7 @@ impl World {
             }
             Step::Arrive(index) => {
                 let Some(session) = at(index) else { return };
-                let Some((knows, report)) = self.mounts[&session].sent.map(|sent| (self.mounts[&session].knows, sent))
-                else {
-                    return;
-                };
+                let Mount { knows, sent: Some(report), .. } = self.mounts[&session] else { return };
                 let share = self.deliver(session, knows, report);
                 let leader = self.leader;
                 self.mounts.get_mut(&session).unwrap().answer = Some((leader, share));

@@ -36,21 +36,13 @@ impl SeenRequests {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::SessionEpoch;
-
     use super::*;
+    use crate::tests::STAMP;
 
     #[test]
     fn the_oldest_session_is_forgotten_when_the_table_is_full() {
         let seen = SeenRequests::default();
-        let insert = |session: usize, sequence| {
-            seen.insert(&Stamp {
-                session: SessionId(session as u64),
-                epoch: SessionEpoch(1),
-                slot: SlotId(0),
-                sequence,
-            })
-        };
+        let insert = |id: usize, sequence| seen.insert(&Stamp { session: SessionId(id as u64), sequence, ..STAMP });
         assert!((0..MAX_SLOTS).all(|session| insert(session, 1)));
         assert!(!insert(0, 1) && insert(0, 2));
         assert!(insert(MAX_SLOTS, 1));

@@ -9,6 +9,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::access::Grant;
 use parking_lot::{Mutex, RwLock};
 
+use crate::errors::forbidden;
 use crate::leader::context::{Context, broken};
 use crate::namespace::{access, ancestry, cluster};
 use crate::storage::{ReadView, StorageError};
@@ -60,11 +61,11 @@ impl Access {
                 grant
             }
         };
-        grant.ok_or_else(|| ServiceError::Forbidden {
-            reason: format!(
+        grant.ok_or_else(|| {
+            forbidden(format!(
                 "the certificate {certificate} has no grant, so it authorizes no access; add one with `cairnctl \
                  grant add`"
-            ),
+            ))
         })
     }
 
@@ -86,9 +87,7 @@ impl Access {
         // session no longer exists.
         match is_owner.unwrap_or(true) {
             true => Ok(()),
-            false => Err(ServiceError::Forbidden {
-                reason: format!("session {session} does not belong to the certificate {certificate}"),
-            }),
+            false => Err(forbidden(format!("session {session} does not belong to the certificate {certificate}"))),
         }
     }
 
@@ -139,16 +138,6 @@ impl Access {
     /// Clears the cache of grants. Must be called after a grant has changed.
     pub(crate) fn forget_grants(&self) {
         self.grants.write().clear();
-    }
-
-    /// Returns whether an inode is inside the subtree of a directory.
-    pub(crate) fn lies_within(
-        &self,
-        view: &dyn ReadView,
-        inode: InodeId,
-        ancestor: InodeId,
-    ) -> Result<bool, StorageError> {
-        self.locations.lies_within(view, inode, ancestor)
     }
 }
 

@@ -7,6 +7,8 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::join_token::AuthorityPin;
 use cairn_runtime::config::JoiningFiles;
 
+use crate::errors::invalid;
+
 /// The CA with which this server issues certificates to joining machines.
 pub struct JoiningAuthority {
     pub(crate) authority: ClusterAuthority,
@@ -30,12 +32,12 @@ impl JoiningAuthority {
     /// Returns the CA pin, which a machine that has no certificate yet uses to recognize the cluster.
     pub(crate) fn pin(&self) -> Result<AuthorityPin, ServiceError> {
         let identity = self.refreshed();
-        identity.pin().ok_or_else(|| ServiceError::Invalid {
-            reason: format!(
+        identity.pin().ok_or_else(|| {
+            invalid(format!(
                 "the certificate of {} has expired, or its certificate authority is not in that server's `ca.pem`; \
                  issue a new certificate with `cairnctl cluster issue`",
                 identity.peer().name
-            ),
+            ))
         })
     }
 
@@ -60,7 +62,7 @@ impl JoiningAuthority {
             );
             Err(IdentityError::Joining { reason })
         });
-        checked.map_err(|error| ServiceError::Invalid { reason: error.to_string() })
+        checked.map_err(invalid)
     }
 
     /// Returns the identity after refreshing it, because an administrator may have just replaced its files.

@@ -11,6 +11,7 @@ use cairn_proto::protocol::{Role, ServiceError};
 use cairn_proto::tunables::tunables;
 
 use super::access_lists;
+use crate::errors::unavailable;
 use crate::leader::context::{Context, unexpected};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
@@ -36,9 +37,7 @@ pub(crate) async fn record(
     match outcome {
         Outcome::Done => Ok(true),
         Outcome::Fenced => Ok(false),
-        Outcome::BadSequence => {
-            Err(ServiceError::Unavailable { reason: "the access list has just changed; try again".to_owned() })
-        }
+        Outcome::BadSequence => Err(unavailable("the access list has just changed; try again")),
         other => Err(unexpected(&other)),
     }
 }
@@ -80,7 +79,7 @@ impl Worker for KeyRecords {
     const WAITS_FIRST: bool = true;
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        let list = context.access_lists.subscribe().borrow().whole.clone();
+        let list = context.access_lists.lists.borrow().whole.clone();
         if are_recorded(&list) && !unrecorded(context, &list).is_empty() {
             let _changing = leader.keys.lock.lock().await;
             record_seen(context, None).await.map_err(Failure::expected)?;

@@ -23,10 +23,3 @@ pub(crate) struct AccessLists {
     /// refreshes.
     pub(crate) counters: Mutex<Option<[u64; 3]>>,
 }
-
-impl AccessLists {
-    /// Returns a receiver that sees every new list.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Lists> {
-        self.lists.subscribe()
-    }
-}

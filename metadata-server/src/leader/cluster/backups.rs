@@ -13,6 +13,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::backups::{BackupHead, BackupPage};
 use parking_lot::Mutex;
 
+use crate::errors::{internal, invalid};
 use crate::leader::context::{Context, read_state, unexpected};
 use crate::namespace::backups;
 use crate::namespace::command::{Action, Outcome};
@@ -46,11 +47,11 @@ impl Backups {
     /// Returns the view of the state that a backup reads.
     fn view(&self, backup: BackupId, now: Duration) -> Result<Arc<dyn ReadView + Send + Sync>, ServiceError> {
         let mut read = self.read.lock();
-        let reading = read.get_mut(&backup).ok_or_else(|| ServiceError::Invalid {
-            reason: format!(
+        let reading = read.get_mut(&backup).ok_or_else(|| {
+            invalid(format!(
                 "the leader does not know backup {backup}, because the leader has changed or the backup was idle for \
                  too long; start the backup again"
-            ),
+            ))
         })?;
         reading.last_read = now;
         Ok(reading.view.clone())
@@ -68,10 +69,10 @@ pub(crate) async fn begin(
     let backup = match context.group.propose(request, Action::BeginBackup { until }).await? {
         Outcome::Backup(backup) => backup,
         Outcome::Done => {
-            let reason = "the cluster's feature level is too low to retain blocks for backups; run `cairnctl \
-                 feature-level --raise`"
-                .to_owned();
-            return Err(ServiceError::Invalid { reason });
+            return Err(invalid(
+                "the cluster's feature level is too low to retain blocks for backups; run `cairnctl \
+                 feature-level --raise`",
+            ));
         }
         other => return Err(unexpected(&other)),
     };
@@ -90,7 +91,7 @@ pub(crate) async fn read(
 ) -> Result<BackupPage, ServiceError> {
     let view = being_read.view(backup, context.clock.monotonic())?;
     let (records, next) = read_state(move || backups::page(&*view, &from, PAGE_BYTES)).await?;
-    let records = codec::encode(&records).map_err(|error| ServiceError::Internal { reason: error.to_string() })?;
+    let records = codec::encode(&records).map_err(internal)?;
     Ok(BackupPage { records: records.into(), next: next.map(Bytes::from) })
 }
 
@@ -103,7 +104,7 @@ pub(crate) async fn end(
 ) -> Result<(), ServiceError> {
     match context.group.propose(request, Action::EndBackup { backup }).await? {
         Outcome::Done => {}
-        _ => return Err(ServiceError::Invalid { reason: format!("backup {backup} took too long and was discarded") }),
+        _ => return Err(invalid(format!("backup {backup} took too long and was discarded"))),
     }
     being_read.read.lock().remove(&backup);
     Ok(())

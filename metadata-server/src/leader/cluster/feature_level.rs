@@ -9,6 +9,7 @@ use cairn_proto::protocol::admin::{Abilities, FeatureLevelStatus};
 use futures::future::join_all;
 
 use super::compat;
+use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
@@ -47,7 +48,7 @@ pub(crate) async fn raise(context: &Context, request: RequestId) -> Result<Featu
         let Some(newest) = newest else {
             let reason =
                 format!("{name} has not reported which feature level it supports; start or replace it, then try again");
-            return Err(ServiceError::Unavailable { reason });
+            return Err(unavailable(reason));
         };
         level = level.min(*newest);
     }

@@ -39,10 +39,7 @@ pub(crate) async fn list(context: &Context, leader: &Leader) -> Result<Vec<Membe
     let chunk = join_all(servers.iter().map(|server| chunk_server(context, server)));
     let (mut members, chunk) = tokio::join!(metadata, chunk);
     members.extend(chunk);
-    let sessions = {
-        let view = context.group.view();
-        cluster::sessions(&*view).map_err(broken)?
-    };
+    let sessions = cluster::sessions(&*context.group.view()).map_err(broken)?;
     members.extend(sessions.into_iter().map(|record| Member {
         role: Role::Mount,
         name: record.client,

@@ -21,6 +21,8 @@ use cairn_proto::protocol::chunk_control::DiskReport;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::errors::unavailable;
+
 /// The time within which running chunk servers find a new leader.
 const FIRST_LINEAGE_WAIT: Duration = Duration::from_secs(1);
 
@@ -106,14 +108,14 @@ impl SecondGroup {
     pub(crate) fn check_not_superseded(&self) -> Result<(), ServiceError> {
         match self.support.load(Ordering::Relaxed) {
             0.. => Ok(()),
-            _ => Err(ServiceError::Unavailable { reason: SUPERSEDED.to_owned() }),
+            _ => Err(unavailable(SUPERSEDED)),
         }
     }
 
     /// Returns an error if this group must not serve requests.
     pub(crate) fn check(&self) -> Result<(), ServiceError> {
         match self.empty.get() {
-            Some(reason) => Err(ServiceError::Unavailable { reason: reason.clone() }),
+            Some(reason) => Err(unavailable(reason)),
             None => self.check_not_superseded(),
         }
     }

@@ -292,10 +292,7 @@ impl Peer {
 async fn collect(context: &Context, address: SocketAddr, run: Run, deletes: &[DeleteReplicas]) -> Response {
     let failed = |error: ServiceError| TransportError::Refused { address, error };
     context.group.linearize().await.map_err(failed)?;
-    let watermark = {
-        let view = context.group.view();
-        condemned::watermark(&*view).map_err(broken).map_err(failed)?
-    };
+    let watermark = condemned::watermark(&*context.group.view()).map_err(broken).map_err(failed)?;
     let message = typed!(ChunkRequest::Collect {
         run,
         newest: watermark.generation,

@@ -47,6 +47,7 @@ pub(crate) struct CondemnedBatches {
     strays: BTreeMap<Generation, BTreeMap<DiskId, Vec<BlockId>>>,
 }
 
+#[derive(Default)]
 struct Batch {
     /// The time at which this leader first saw the batch.
     seen: Duration,
@@ -80,14 +81,7 @@ impl CondemnedBatches {
 
     /// Adds a batch that is open in the replicated state.
     pub(crate) fn add(&mut self, generation: Generation, now: Duration) {
-        self.open.entry(generation).or_insert(Batch {
-            seen: now,
-            targets: None,
-            sent: BTreeMap::new(),
-            confirmed: BTreeMap::new(),
-            skipped: BTreeSet::new(),
-            is_done: false,
-        });
+        self.open.entry(generation).or_insert(Batch { seen: now, ..Batch::default() });
     }
 
     /// Records that some blocks of a batch are also stored on disks other than their owners.
@@ -211,14 +205,9 @@ impl CondemnedBatches {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_proto::block::BlockHash;
-    use cairn_proto::ids::PoolId;
+    use crate::tests::block;
 
     const SECOND: Duration = Duration::from_secs(1);
-
-    fn block(first: u8) -> BlockId {
-        BlockId { pool: PoolId::DEFAULT, hash: BlockHash([first; 32]) }
-    }
 
     fn disks(ids: &[u32]) -> BTreeSet<DiskId> {
         ids.iter().map(|id| DiskId(*id)).collect()

@@ -285,16 +285,10 @@ pub(crate) fn differences(
         stored.iter().map(|stored| (stored.block, (!stored.is_damaged, false, stored.generation))).collect();
     for (run, mut from) in owned_runs(table, disk, (after, upto)) {
         let partitions = table.rows.len() as u32;
+        let limit = tunables().referenced_blocks_page;
         loop {
-            let page = partition_blocks::blocks_of_partitions(
-                view,
-                run.clone(),
-                partitions,
-                from,
-                tunables().referenced_blocks_page,
-            )?;
-            let is_last =
-                page.len() < tunables().referenced_blocks_page || page.last().copied() >= upto && upto.is_some();
+            let page = partition_blocks::blocks_of_partitions(view, run.clone(), partitions, from, limit)?;
+            let is_last = page.len() < limit || page.last().copied() >= upto && upto.is_some();
             for block in page.iter().take_while(|block| upto.is_none_or(|upto| **block <= upto)) {
                 let is_intact = stored.get_mut(block).is_some_and(|(is_intact, is_referenced, _)| {
                     *is_referenced = true;
@@ -345,17 +339,12 @@ fn owned_runs(table: &PartitionTable, disk: DiskId, (after, upto): (Option<Block
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_proto::block::BlockHash;
     use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
-    use cairn_proto::ids::{InodeId, PoolId, TableEpoch};
-    use cairn_proto::partition_table::PartitionRow;
+    use cairn_proto::ids::{InodeId, TableEpoch};
     use cairn_proto::protocol::metadata::{Mutation, NewNode};
 
     use crate::namespace::tests::machine::Machine;
-
-    fn block(first: u8) -> BlockId {
-        BlockId { pool: PoolId::DEFAULT, hash: BlockHash([first; 32]) }
-    }
+    use crate::tests::{block, row, table_of};
 
     /// Creates a state in which a file references these blocks.
     fn referring(blocks: &[u8]) -> Machine {
@@ -385,16 +374,7 @@ mod tests {
     fn pages_of_a_disk_are_compared_with_what_files_refer_to() {
         let mut machine = referring(&[1, 2, 70, 130, 131, 200]);
         // Partitions begin at 0, 64, 128 and 192; the disk owns the first and the third.
-        let row = |disk| PartitionRow { current: vec![DiskId(disk)], next: vec![] };
-        let rows = vec![row(1), row(2), row(1), row(2)];
-        let table = PartitionTable {
-            epoch: TableEpoch(1),
-            pool: PoolId::DEFAULT,
-            folder_pools: Default::default(),
-            replicas: 1,
-            rows,
-            disks: BTreeMap::new(),
-        };
+        let table = table_of(1, [1, 2, 1, 2].map(|disk| row(&[disk], &[])).into());
         let stored = |first: u8, is_damaged: bool| HeldBlock {
             block: block(first),
             generation: Generation(1),

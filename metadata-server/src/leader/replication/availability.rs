@@ -84,40 +84,27 @@ fn assess(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use cairn_proto::block::{BlockHash, BlockId};
-    use cairn_proto::ids::{DiskUuid, Incarnation, PoolId, TableEpoch};
-    use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+    use cairn_proto::ids::{DiskUuid, Incarnation, TableEpoch};
+    use cairn_proto::partition_table::{DiskLocation, PartitionTable};
     use cairn_proto::protocol::chunk_control::{RegisteredDisk, Registration};
 
     use super::*;
     use crate::namespace::command::Action;
     use crate::namespace::tests::machine::Machine;
+    use crate::tests::{block, row, table_of};
 
     /// Creates four servers with one disk each, numbered like the server. The second of the two partitions is moving
     /// from disk 3 to disk 1.
     fn disk_view(present: &[u32]) -> DiskView {
-        let disks = |numbers: &[u32]| numbers.iter().map(|number| DiskId(*number)).collect::<Vec<_>>();
         let at = |number: u32| DiskLocation {
             node: ChunkNodeId(number),
             name: format!("chunk{number}"),
             address: ([127, 0, 0, 1], 7000).into(),
         };
-        let rows = vec![
-            PartitionRow { current: disks(&[1, 2, 3]), next: vec![] },
-            PartitionRow { current: disks(&[2, 3, 4]), next: disks(&[1, 2, 4]) },
-        ];
-        let located: BTreeMap<_, _> = (1..=4).map(|number| (DiskId(number), at(number))).collect();
-        let table = PartitionTable {
-            epoch: TableEpoch(1),
-            pool: PoolId::DEFAULT,
-            folder_pools: Default::default(),
-            replicas: 3,
-            rows,
-            disks: located,
-        };
-        let present = disks(present).into_iter().collect();
+        let rows = vec![row(&[1, 2, 3], &[]), row(&[2, 3, 4], &[1, 2, 4])];
+        let disks = (1..=4).map(|number| (DiskId(number), at(number))).collect();
+        let table = PartitionTable { disks, ..table_of(3, rows) };
+        let present = present.iter().copied().map(DiskId).collect();
         DiskView { table: Arc::new(table), replicas: 3, present, queued: BTreeSet::new() }
     }
 
@@ -146,12 +133,10 @@ mod tests {
         state.act(Action::RegisterChunkServer(Registration { incarnation, name, address, failure_domain, disks }));
         let rows = (0..).map(PartitionId).zip(disk_view(&[]).table.rows.iter().cloned()).collect();
         state.act(Action::InstallRows { base: TableEpoch(0), rows });
-        let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash([0; 32]) };
-        state.act(Action::RecordDamage { damaged: vec![(block, DiskId(2)), (block, DiskId(3))] });
+        state.act(Action::RecordDamage { damaged: vec![(block(0), DiskId(2)), (block(0), DiskId(3))] });
         assert_eq!(found(&state, &[1, 2, 3, 4], None), (2, 0, 1, 3, 1));
         assert_eq!(found(&state, &[1, 2, 3, 4], Some(&[4])), (1, 0, 1, 2, 0), "no matter of this server");
-        let block = BlockId { hash: BlockHash([1; 32]), ..block };
-        state.act(Action::RecordDamage { damaged: vec![(block, DiskId(2)), (block, DiskId(3))] });
+        state.act(Action::RecordDamage { damaged: vec![(block(1), DiskId(2)), (block(1), DiskId(3))] });
         let short = |limit| assess(&state.base, disk_view(&[1, 2, 3, 4]), None, limit).unwrap().short_blocks;
         assert_eq!([2, 3].map(short), [1, 2]);
     }

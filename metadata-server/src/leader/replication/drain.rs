@@ -10,6 +10,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
 
 use super::chunk_server_registry::Server;
+use crate::errors::{invalid, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::namespace::command::{Action, Outcome};
@@ -101,18 +102,17 @@ pub(crate) async fn remove(
     // count, the count still included replicas on this server.
     let partitions = partitions_of(&table, &disks).max(partitions_of(&counted, &disks));
     if partitions > 0 {
-        let reason = format!(
+        return Err(invalid(format!(
             "{partitions} of {} partitions have not moved to other disks yet; wait until `cairnctl status` shows \
              that the drain is complete",
             table.all_rows().count()
-        );
-        return Err(invalid(reason));
+        )));
     }
     let nodes = lives.iter().map(|life| life.node).collect();
     match context.group.propose(request, Action::RemoveChunkServer { base: table.epoch, name, nodes }).await? {
         Outcome::TableInstalled { installed: true, .. } => leader.reload_chunk_servers(context),
         Outcome::TableInstalled { installed: false, .. } => {
-            Err(ServiceError::Unavailable { reason: "the partition table has just changed; try again".to_owned() })
+            Err(unavailable("the partition table has just changed; try again"))
         }
         other => Err(unexpected(&other)),
     }
@@ -135,15 +135,12 @@ pub(crate) async fn check_disk_removal(
     };
     let partitions = partitions_of(&*context.partition_table()?, &BTreeSet::from([disk]));
     if partitions > 0 || !leader.chunk_servers.drained_disks().contains(&disk) {
-        return Err(invalid(format!(
+        let reason = format!(
             "the disk has not been drained; run `cairnctl disk drain --wait {disk}` first, on the administrator's machine"
-        )));
+        );
+        return Err(invalid(reason));
     }
     check_copies(context, leader, &format!("disk {disk}")).await.map(drop)
-}
-
-fn invalid(reason: String) -> ServiceError {
-    ServiceError::Invalid { reason }
 }
 
 fn disks_of(servers: &[Server], of: &Weighed) -> Result<BTreeSet<DiskId>, ServiceError> {
@@ -263,8 +260,7 @@ async fn check_copies(context: &Context, leader: &Leader, name: &str) -> Result<
     let lost = copies.blocks_by_copies.first().copied().unwrap_or(0);
     let few: u64 = copies.blocks_by_copies.iter().sum();
     if !count.have_reported || !copies.is_complete && few == 0 {
-        let reason = "the leader is still counting the replicas of blocks; try again later".to_owned();
-        return Err(ServiceError::Unavailable { reason });
+        return Err(unavailable("the leader is still counting the replicas of blocks; try again later"));
     }
     if lost > 0 {
         return Err(invalid(format!(

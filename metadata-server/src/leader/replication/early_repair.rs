@@ -13,6 +13,7 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::repair::{AbsentServer, RepairOutlook};
 
 use super::chunk_server_registry::Server;
+use crate::errors::{invalid, unavailable};
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
@@ -29,12 +30,10 @@ pub(crate) fn start(context: &Context, leader: &Leader, names: &[String]) -> Res
     leader.second_group.check()?;
     let (table, timings, now) = (context.partition_table()?, &context.options.timings, context.clock.monotonic());
     if leader.chunk_servers.is_learning(timings.chunk_timeout, |disk| table.disks.contains_key(&disk), now) {
-        let reason = "not all chunk servers have reported to this leader yet; try again in a few seconds".to_owned();
-        return Err(ServiceError::Unavailable { reason });
+        return Err(unavailable("not all chunk servers have reported to this leader yet; try again in a few seconds"));
     }
     let servers = leader.chunk_servers.servers();
-    let mut chosen =
-        choose(&servers, names, &table, timings, now).map_err(|reason| ServiceError::Invalid { reason })?;
+    let mut chosen = choose(&servers, names, &table, timings, now).map_err(invalid)?;
     chosen.retain(|server| leader.chunk_servers.declare_lost(server.record.node, timings.chunk_timeout, now));
     leader.disks_changed.notify_one();
     chosen.sort_by(|a, b| a.record.name.cmp(&b.record.name));

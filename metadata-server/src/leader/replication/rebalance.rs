@@ -11,6 +11,7 @@ use cairn_proto::partition_table::{PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 
 use super::chunk_server_registry::ChunkServerRegistry;
+use crate::errors::internal;
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
@@ -51,9 +52,9 @@ impl Rebalance {
         };
         let (input, before) = (disks.clone(), table.clone());
         let compute = move || plan_pools(&input, partitions, &before, &pools);
-        let Plan { changes, is_part, .. } = cairn_runtime::blocking::run(compute).await.map_err(|e| {
-            ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") }
-        })?;
+        let Plan { changes, is_part, .. } = cairn_runtime::blocking::run(compute)
+            .await
+            .map_err(|e| internal(format!("cannot compute the placement of partitions: {e}")))?;
         if !changes.is_empty() {
             tracing::info!(
                 disks = disks.len(),
@@ -160,7 +161,7 @@ pub(crate) async fn are_leaving(
     let compute = move || leave(&table, &disks, &gone);
     cairn_runtime::blocking::run(compute)
         .await
-        .map_err(|e| ServiceError::Internal { reason: format!("cannot compute the placement of partitions: {e}") })
+        .map_err(|e| internal(format!("cannot compute the placement of partitions: {e}")))
 }
 
 /// Returns whether a table computed for `disks` would remove partitions from the disks in `gone`.
@@ -210,50 +211,30 @@ pub(crate) async fn renew(context: &Context, base: TableEpoch) -> Result<(), Ser
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use std::collections::BTreeMap;
-
     use cairn_proto::ids::ChunkNodeId;
     use cairn_proto::partition_table::DiskLocation;
 
+    use super::*;
+    use crate::tests::{disk_on, row, table_of};
+
+    fn disk(number: u32) -> PlacementDisk {
+        disk_on(number, number)
+    }
+
+    fn table(owners: &[u32]) -> PartitionTable {
+        table_of(3, vec![row(owners, &[])])
+    }
+
     #[test]
     fn the_first_table_never_has_fewer_owners_than_a_write_quorum() {
-        let disk = |disk: u32, node: u32| PlacementDisk {
-            disk: DiskId(disk),
-            node: ChunkNodeId(node),
-            failure_domain: node.to_string(),
-            weight: 1,
-            gains: true,
-        };
-        let three = [disk(1, 1), disk(2, 2), disk(3, 3)];
+        let three = [1, 2, 3].map(disk);
         let suffice = |disks: &[PlacementDisk], waits_briefly| suffice_for_first_table(disks, 3, waits_briefly);
         assert!(suffice(&three, true));
         assert!(!suffice(&three[..2], true), "the third one comes soon, perhaps");
         assert!(suffice(&three[..2], false));
         assert!(!suffice(&three[..1], false), "one replica is no quorum of three");
-        assert!(suffice(&[disk(1, 1), disk(2, 1)], false), "two disks of one server");
+        assert!(suffice(&[disk_on(1, 1), disk_on(2, 1)], false), "two disks of one server");
         assert!(suffice_for_first_table(&three[..1], 1, true));
-    }
-
-    fn disk(disk: u32) -> PlacementDisk {
-        PlacementDisk {
-            disk: DiskId(disk),
-            node: ChunkNodeId(disk),
-            failure_domain: disk.to_string(),
-            weight: 1,
-            gains: true,
-        }
-    }
-
-    fn table(owners: &[u32]) -> PartitionTable {
-        PartitionTable {
-            epoch: TableEpoch(1),
-            pool: PoolId::DEFAULT,
-            folder_pools: Default::default(),
-            replicas: 3,
-            rows: vec![PartitionRow { current: owners.iter().copied().map(DiskId).collect(), next: vec![] }],
-            disks: BTreeMap::new(),
-        }
     }
 
     #[test]

@@ -204,9 +204,11 @@ fn sources(table: &PartitionTable, block: &BlockId, disk: DiskId, live: &BTreeSe
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use cairn_proto::block::BlockHash;
-    use cairn_proto::ids::{PoolId, TableEpoch};
+    use cairn_proto::ids::PoolId;
+
+    use super::*;
+    use crate::tests::{row, table_of};
 
     fn block(n: u16) -> BlockId {
         let [high, low] = n.to_be_bytes();
@@ -215,15 +217,7 @@ mod tests {
 
     #[test]
     fn tasks_name_live_sources_first_and_come_again_until_finished() {
-        let current = vec![DiskId(1), DiskId(2), DiskId(3)];
-        let table = PartitionTable {
-            epoch: TableEpoch(1),
-            pool: PoolId::DEFAULT,
-            folder_pools: Default::default(),
-            replicas: 3,
-            rows: vec![PartitionRow { current, next: vec![] }],
-            disks: BTreeMap::new(),
-        };
+        let table = table_of(3, vec![row(&[1, 2, 3], &[])]);
         let waiting = RepairTasks::default();
         let (disks, live) = (BTreeSet::from([DiskId(3)]), BTreeSet::from([DiskId(2), DiskId(3)]));
         let (retry, second) = (Duration::from_secs(5), Duration::from_secs(1));
@@ -244,15 +238,7 @@ mod tests {
 
     #[test]
     fn what_no_owner_has_is_looked_for_everywhere_and_holds_nothing_up() {
-        let row = PartitionRow { current: vec![DiskId(1), DiskId(2)], next: vec![] };
-        let table = PartitionTable {
-            epoch: TableEpoch(1),
-            pool: PoolId::DEFAULT,
-            folder_pools: Default::default(),
-            replicas: 2,
-            rows: vec![row],
-            disks: BTreeMap::new(),
-        };
+        let table = table_of(2, vec![row(&[1, 2], &[])]);
         // The queue has 5000 blocks that both owners lack, followed by a block that only the second owner lacks.
         let mut queue: Vec<_> = (0..5000).flat_map(|n| [(block(n), DiskId(1)), (block(n), DiskId(2))]).collect();
         queue.extend([(block(6000), DiskId(2)), (block(6001), DiskId(9))]);

@@ -93,10 +93,7 @@ async fn sync_sessions(context: &Context, leader: &Leader) -> Result<(), Service
     // No session may be resumed between the read and the removals.
     let _transitions = leader.transitions.lock().await;
     let now = context.clock.monotonic();
-    let sessions = {
-        let view = context.group.view();
-        cluster::sessions(&*view).map_err(broken)?
-    };
+    let sessions = cluster::sessions(&*context.group.view()).map_err(broken)?;
     let known: BTreeSet<_> = sessions.iter().map(|record| record.session).collect();
     known.iter().for_each(|session| leader.sessions.learn(*session, now));
     leader.access.retain(|session| known.contains(&session));

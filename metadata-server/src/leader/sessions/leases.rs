@@ -117,6 +117,23 @@ impl Leases {
         self.state.lock().sessions.entry(session).or_default().clone()
     }
 
+    /// Waits until `take` returns events for a session. It is called again whenever the session is notified.
+    pub(crate) async fn next_events(
+        &self,
+        session: SessionId,
+        take: impl Fn() -> Vec<SessionEvent>,
+    ) -> Vec<SessionEvent> {
+        let notify = self.session_notify(session);
+        loop {
+            let notified = notify.notified();
+            let events = take();
+            if !events.is_empty() {
+                return events;
+            }
+            notified.await;
+        }
+    }
+
     /// Returns the recalls to send to a session now.
     pub(crate) fn take_recalls(&self, session: SessionId, now: Duration) -> Vec<SessionEvent> {
         let recalls = self.with(|table| table.take_recalls(session, now));

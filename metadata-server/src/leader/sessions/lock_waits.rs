@@ -11,9 +11,9 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::leader::context::{Context, broken};
+use crate::leader::context::{Context, broken, require_session};
 use crate::lock_queue::{LockQueue, Ticket};
-use crate::namespace::{cluster, locks};
+use crate::namespace::locks;
 
 /// The waiting lock requests during one leader's term.
 #[derive(Default)]
@@ -128,9 +128,7 @@ impl LockPoll<'_> {
         let session = self.ticket.0;
         let mut state = self.waits.state.lock();
         let view = context.group.view();
-        if cluster::session(&*view, session).map_err(broken)?.is_none() {
-            return Err(ServiceError::SessionFenced { session });
-        }
+        require_session(&*view, session)?;
         let now = context.clock.monotonic();
         state.queue.wait(self.ticket, lock, now, &|inode| locks::in_effect(&*view, inode, None)).map_err(broken)
     }

@@ -13,6 +13,7 @@ use cairn_proto::protocol::ServiceError;
 use tokio::time::Instant;
 
 use super::parked::Key;
+use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
@@ -259,5 +260,5 @@ pub(crate) async fn recall_without_waiting(
 
 /// Returns the error for a missed deadline. When the deadline passes, the client has already timed out and will retry.
 pub(crate) fn deadline_missed() -> ServiceError {
-    ServiceError::Unavailable { reason: "another client did not release its leases in time; try again".into() }
+    unavailable("another client did not release its leases in time; try again")
 }

@@ -56,15 +56,7 @@ impl ReleaseChecks {
 
     /// Waits until there are checks to deliver to a session.
     pub(crate) async fn next(&self, leases: &Leases, session: SessionId) -> Vec<SessionEvent> {
-        let notify = leases.session_notify(session);
-        loop {
-            let notified = notify.notified();
-            let events = self.take(session);
-            if !events.is_empty() {
-                return events;
-            }
-            notified.await;
-        }
+        leases.next_events(session, || self.take(session)).await
     }
 
     fn take(&self, session: SessionId) -> Vec<SessionEvent> {

@@ -4,6 +4,7 @@ use cairn_proto::ids::{SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::tunables;
 
+use crate::errors::invalid;
 use crate::leader::context::{Context, unexpected};
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
 
@@ -36,5 +37,5 @@ async fn propose(context: &Context, name: String, action: Action) -> Result<Snap
         Outcome::Snapshot(Err(FsError::Stale)) => "the snapshot has been deleted in the meantime".to_owned(),
         other => return Err(unexpected(&other)),
     };
-    Err(ServiceError::Invalid { reason })
+    Err(invalid(reason))
 }

@@ -1,7 +1,6 @@
 //! Mutation fences, recalls of shared leases, and what the sender of a mutation holds afterwards.
 
 use super::*;
-use crate::lease::Output;
 
 #[test]
 fn a_change_that_nobody_is_affected_by_goes_on_at_once() {

@@ -1,7 +1,6 @@
 //! Recalls of exclusive leases: their time limits, their release, revocation and eviction.
 
 use super::*;
-use crate::lease::Output;
 
 #[test]
 fn a_query_recalls_an_exclusive_lease_without_a_mutation_fence() {

@@ -1,7 +1,6 @@
 //! A new leader: no change until everybody has checked in, or until nobody uses anything old.
 
 use super::*;
-use crate::lease::Output;
 
 fn new_leader() -> LeaseTable {
     LeaseTable::new(LeaseRules::default(), TERM, ms(100), [A, B])

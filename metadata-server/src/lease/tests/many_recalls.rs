@@ -1,7 +1,6 @@
 //! The work of a request does not depend on the number of outstanding recalls.
 
 use super::*;
-use crate::lease::Output;
 use crate::lease::recall::LOOKUPS;
 
 /// Returns how many recalls each kind of request looks up while so many are outstanding.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_proto::protocol::metadata::SessionEvent;
 
-use super::{LeaseRules, LeaseTable, MutationId, Need, Readiness, Renewal};
+use super::{LeaseRules, LeaseTable, MutationId, Need, Output, Readiness, Renewal};
 
 const A: SessionId = SessionId(1);
 const B: SessionId = SessionId(2);

@@ -18,6 +18,7 @@ pub(super) use self::introduction::{Introduction, Past};
 use super::acquaintances::Acquaintances;
 use super::ballot::Ballot;
 use super::wire::{MemberIncarnation, RaftRequest};
+use crate::errors::{internal, unavailable};
 
 /// The checks that a message from another member must pass.
 #[derive(Clone)]
@@ -46,7 +47,7 @@ impl Admission {
         }
         if !matches!(request, RaftRequest::PreVote(_)) {
             let met = self.acquaintances.meet(from).await;
-            met.map_err(|error| ServiceError::Internal { reason: error.to_string() })?;
+            met.map_err(internal)?;
         }
         Ok(())
     }
@@ -82,9 +83,7 @@ impl Gate {
             State::Shut(_) => "it has no Raft state and is still checking whether it has participated before",
             State::Refused => "it has lost votes or log entries and must be replaced with `cairnctl node replace`",
         };
-        Err(ServiceError::Unavailable {
-            reason: format!("this metadata server is not participating in the group: {reason}"),
-        })
+        Err(unavailable(format!("this metadata server is not participating in the group: {reason}")))
     }
 
     /// Returns whether this server is permanently excluded from the group.

@@ -37,12 +37,7 @@ pub(in crate::raft) fn entry_key(index: u64) -> [u8; 9] {
 
 /// Returns the index that an entry key contains.
 pub(super) fn entry_index(key: &[u8]) -> io::Result<u64> {
-    match key.split_first() {
-        Some((&ENTRY_TABLE, index)) if index.len() == 8 => {
-            Ok(index.iter().fold(0, |index, byte| index << 8 | u64::from(*byte)))
-        }
-        _ => Err(corrupt(key, "is not a valid entry key")),
-    }
+    entry_key_index(key).ok_or_else(|| corrupt(key, "is not a valid entry key"))
 }
 
 /// Encodes a value for its key.

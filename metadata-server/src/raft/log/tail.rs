@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 
 use openraft::EntryPayload;
-use openraft::entry::RaftEntry;
 
 use crate::raft::types::Entry;
 
@@ -103,9 +102,4 @@ pub(in crate::raft) fn entry_bytes(entry: &Entry) -> usize {
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     };
     ENTRY_OVERHEAD_BYTES + commands
-}
-
-/// Returns the index of an entry.
-pub(super) fn index_of(entry: &Entry) -> u64 {
-    entry.index()
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use cairn_proto::ids::RequestId;
 use futures::TryStreamExt;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -21,14 +22,16 @@ fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(openraft::impls::leader_id_std::LeaderId { term, voted_for: 1 }.to_committed(), index)
 }
 
+/// An entry that opens a session for `client`.
+fn entry_of(term: u64, index: u64, client: String) -> Entry {
+    let action = crate::namespace::command::Action::OpenSession { client, slots: 1 };
+    let command = crate::namespace::command::Command { time: Default::default(), request: RequestId(index), action };
+    Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(CommandBatch::new(vec![command]).unwrap()) }
+}
+
 /// An entry whose content follows from its index.
 fn entry(term: u64, index: u64) -> Entry {
-    let request = cairn_proto::ids::RequestId(index);
-    let client = "x".repeat((index * 37 % 900) as usize);
-    let action = crate::namespace::command::Action::OpenSession { client, slots: 1 };
-    let command = crate::namespace::command::Command { time: Default::default(), request, action };
-    let batch = CommandBatch::new(vec![command]).unwrap();
-    Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(batch) }
+    entry_of(term, index, "x".repeat((index * 37 % 900) as usize))
 }
 
 async fn append(log: &mut RaftLog, entries: Vec<Entry>) {
@@ -90,12 +93,7 @@ async fn holes_and_early_purges_are_refused() {
 async fn entries_are_readable_at_once_and_memory_is_bounded() {
     let directory = tempfile::tempdir().unwrap();
     let mut log = RaftLog::open(directory.path()).unwrap();
-    let request = cairn_proto::ids::RequestId(1);
-    let big = |index| {
-        let action = crate::namespace::command::Action::OpenSession { client: "y".repeat(1 << 20), slots: 1 };
-        let command = crate::namespace::command::Command { time: Default::default(), request, action };
-        Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(CommandBatch::new(vec![command]).unwrap()) }
-    };
+    let big = |index| entry_of(1, index, "y".repeat(1 << 20));
     let mut synced = Vec::new();
     for index in 0..40 {
         let (done, finished) = TypeConfig::oneshot();
@@ -167,41 +165,38 @@ async fn a_torn_end_is_dropped_and_damage_before_it_is_refused() {
 const CHILD: &str = "CAIRN_TEST_LOG_CHILD";
 
 /// The process that is killed: appends, saves votes, truncates, and says what was acknowledged.
-#[test]
-fn child() {
+#[tokio::test]
+async fn child() {
     let Ok(directory) = std::env::var(CHILD) else { return };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async move {
-        let mut log = RaftLog::open(Path::new(&directory)).unwrap();
-        let mut next = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
-        let say = |text: String| std::io::stdout().lock().write_all(text.as_bytes()).unwrap();
-        for round in 0u64.. {
-            let mut synced = Vec::new();
-            for _ in 0..1 + round % 5 {
-                let (done, finished) = TypeConfig::oneshot();
-                let count = 1 + next % 4;
-                let entries: Vec<Entry> = (next..next + count).map(|index| entry(1, index)).collect();
-                log.append(entries, IOFlushed::signal(done)).await.unwrap();
-                next += count;
-                synced.push((next - 1, finished));
-            }
-            for (last, finished) in synced {
-                finished.await.unwrap().unwrap();
-                say(format!("\nentry {last}\n"));
-            }
-            if round % 7 == 0 {
-                log.save_vote(&Vote::new(next, 1)).await.unwrap();
-                say(format!("\nvote {next}\n"));
-            }
-            if round % 50 == 49 {
-                log.purge(log_id(1, next - 20)).await.unwrap();
-            }
+    let mut log = RaftLog::open(Path::new(&directory)).unwrap();
+    let mut next = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
+    let say = |text: String| std::io::stdout().lock().write_all(text.as_bytes()).unwrap();
+    for round in 0u64.. {
+        let mut synced = Vec::new();
+        for _ in 0..1 + round % 5 {
+            let (done, finished) = TypeConfig::oneshot();
+            let count = 1 + next % 4;
+            let entries: Vec<Entry> = (next..next + count).map(|index| entry(1, index)).collect();
+            log.append(entries, IOFlushed::signal(done)).await.unwrap();
+            next += count;
+            synced.push((next - 1, finished));
         }
-    });
+        for (last, finished) in synced {
+            finished.await.unwrap().unwrap();
+            say(format!("\nentry {last}\n"));
+        }
+        if round % 7 == 0 {
+            log.save_vote(&Vote::new(next, 1)).await.unwrap();
+            say(format!("\nvote {next}\n"));
+        }
+        if round % 50 == 49 {
+            log.purge(log_id(1, next - 20)).await.unwrap();
+        }
+    }
 }
 
-#[test]
-fn nothing_acknowledged_is_lost_by_kill_9() {
+#[tokio::test]
+async fn nothing_acknowledged_is_lost_by_kill_9() {
     let directory = tempfile::tempdir().unwrap();
     for round in 0..8u64 {
         let mut process = Command::new(std::env::current_exe().unwrap())
@@ -233,17 +228,14 @@ fn nothing_acknowledged_is_lost_by_kill_9() {
         reader.join().unwrap();
         lines.into_iter().for_each(&mut note);
 
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(async {
-            let mut log = RaftLog::open(directory.path()).unwrap();
-            let state = log.get_log_state().await.unwrap();
-            assert!(state.last_log_id.map(|id| id.index) >= entry_seen, "{state:?} after {entry_seen:?}");
-            let vote = log.reader().read_vote().await.unwrap();
-            assert!(vote.map(|vote| vote.leader_id.term) >= vote_seen, "{vote:?} after {vote_seen:?}");
-            for found in all(&log).await {
-                assert_eq!(found, entry(1, found.log_id.index));
-            }
-        });
+        let mut log = RaftLog::open(directory.path()).unwrap();
+        let state = log.get_log_state().await.unwrap();
+        assert!(state.last_log_id.map(|id| id.index) >= entry_seen, "{state:?} after {entry_seen:?}");
+        let vote = log.reader().read_vote().await.unwrap();
+        assert!(vote.map(|vote| vote.leader_id.term) >= vote_seen, "{vote:?} after {vote_seen:?}");
+        for found in all(&log).await {
+            assert_eq!(found, entry(1, found.log_id.index));
+        }
     }
 }
 

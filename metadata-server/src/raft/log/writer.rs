@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::record::{self, COMMITTED, ENTRY_END, PURGED, VOTE, entry_key};
 use super::shared::Shared;
-use super::tail::{entry_bytes, index_of};
+use super::tail::entry_bytes;
 use crate::raft::metrics;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::stalls::{self, Activity};
@@ -165,10 +165,10 @@ impl Batch {
             Operation::Append { entries, callback } => {
                 self.waiting.push(Waiting::Callback(callback));
                 for entry in &entries {
-                    let key = entry_key(index_of(entry));
+                    let key = entry_key(entry.log_id.index);
                     self.writes.put(key, record::encode(&key, entry)?);
                     self.bytes += entry_bytes(entry);
-                    self.written = Some(index_of(entry) + 1);
+                    self.written = Some(entry.log_id.index + 1);
                 }
                 self.appended += entries.len() as u64;
             }

@@ -18,6 +18,7 @@ use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, 
 use cairn_proto::protocol::{FsError, ServiceError};
 
 use super::unsent_inodes;
+use crate::errors::forbidden;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::Patience;
@@ -94,7 +95,7 @@ fn decide(
                 taken_for.clear();
                 return Ok(Vec::new());
             }
-            Err(ServiceError::Forbidden { reason })
+            Err(forbidden(reason))
         }
     }
 }
@@ -109,7 +110,7 @@ pub(super) fn admit_in_snapshot(
 ) -> Result<(), ServiceError> {
     let anywhere = Grant { folder: InodeId::ROOT, ..grant };
     Check::new(snapshot, &leader.access.locations, anywhere, session).query(query).map_err(|refusal| match refusal {
-        Refusal::Forbidden(reason) => ServiceError::Forbidden { reason },
+        Refusal::Forbidden(reason) => forbidden(reason),
         Refusal::Storage(error) => broken(error),
     })
 }

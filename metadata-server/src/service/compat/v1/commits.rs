@@ -143,26 +143,17 @@ fn count(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use cairn_proto::block::BlockHash;
     use cairn_proto::extent::{BlockReference, Extent};
-    use cairn_proto::ids::{PoolId, TableEpoch};
-    use cairn_proto::partition_table::PartitionRow;
+    use cairn_proto::ids::TableEpoch;
+
+    use super::*;
+    use crate::tests::{block, row, table_of};
 
     #[test]
     fn a_commit_counts_a_write_quorum_and_names_its_oldest_replica() {
-        let row = PartitionRow { current: vec![DiskId(1), DiskId(2), DiskId(3)], next: vec![] };
-        let (epoch, pool) = (TableEpoch(9), PoolId::DEFAULT);
-        let table = PartitionTable {
-            epoch,
-            pool,
-            folder_pools: Default::default(),
-            replicas: 3,
-            rows: vec![row],
-            disks: BTreeMap::new(),
-        };
-        let block = BlockId { pool, hash: BlockHash([1; 32]) };
-        let content = ExtentContent::Block(BlockReference { block, block_offset: 0, block_length: 5 });
+        let epoch = TableEpoch(9);
+        let table = PartitionTable { epoch, ..table_of(3, vec![row(&[1, 2, 3], &[])]) };
+        let content = ExtentContent::Block(BlockReference { block: block(1), block_offset: 0, block_length: 5 });
         let new = |content: ExtentContent| NewExtent {
             extent: Extent { offset: 0, length: 5, content },
             missed: vec![DiskId(1)],

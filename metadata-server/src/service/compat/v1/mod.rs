@@ -7,6 +7,7 @@ use cairn_proto::protocol::chunk_control::ChunkControlReply;
 use cairn_proto::protocol::metadata::MetadataReply;
 use cairn_proto::protocol::{Role, ServiceError, WireVersion};
 
+use crate::errors::{forbidden, invalid, unavailable};
 use crate::leader::cluster::members;
 use crate::leader::context::Context;
 use crate::leader::leadership::Leader;
@@ -16,9 +17,9 @@ pub(in crate::service) use commits::{commit_reply, translate_commit};
 /// Builds the response to a client's `PartitionTable` request. This response cannot describe directory pools.
 pub(in crate::service) fn client_table_reply(table: Option<PartitionTable>) -> Result<MetadataReply, ServiceError> {
     if table.as_ref().is_some_and(|table| !table.folder_pools.is_empty()) {
-        let reason =
-            "some directories have their own replication factor, which this client does not support; update it";
-        return Err(ServiceError::Forbidden { reason: reason.to_owned() });
+        return Err(forbidden(
+            "some directories have their own replication factor, which this client does not support; update it",
+        ));
     }
     Ok(MetadataReply::Table(table))
 }
@@ -44,18 +45,16 @@ pub(in crate::service) async fn check_absent(context: &Context, leader: &Leader)
         let name = member.name;
         match member.program {
             Some(program) if program.wire == WireVersion::V1.to_string() => {
-                let reason = format!(
+                return Err(invalid(format!(
                     "{name} runs release {}, which does not support per-directory replication factors; update it",
                     program.release
-                );
-                return Err(ServiceError::Invalid { reason });
+                )));
             }
             None if member.role == Role::Mount => {
-                let reason = format!(
+                return Err(unavailable(format!(
                     "the client {name} has not reported that it supports per-directory replication factors; update \
                      it if it runs release 0.1.0, evict its session if it no longer runs, or otherwise try again"
-                );
-                return Err(ServiceError::Unavailable { reason });
+                )));
             }
             _ => {}
         }

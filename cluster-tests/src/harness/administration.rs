@@ -4,17 +4,18 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cairn_runtime::config::{self, JoiningFiles};
+use cairn_runtime::config::JoiningFiles;
 use serde_json::Value;
 
 use super::cluster::DevCluster;
-use super::programs::{program, run, said};
+use super::files::write_config;
+use super::programs::{cairnctl, run, said};
 
 impl DevCluster {
     /// The command, not started.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program("cairnctl"));
-        command.args(arguments).arg("--data").arg(self.data());
+        let mut command = cairnctl(arguments);
+        command.arg("--data").arg(self.data());
         command
     }
 
@@ -37,6 +38,18 @@ impl DevCluster {
         serde_json::from_str(&run(self.command(arguments).arg("--json"))).expect("JSON")
     }
 
+    /// Runs a command with `--json`, and returns its result if it has printed one.
+    pub fn try_json(&self, arguments: &[&str]) -> Option<Value> {
+        serde_json::from_slice(&self.output(&[arguments, &["--json"]].concat()).stdout).ok()
+    }
+
+    /// Runs a command that must succeed and print this text.
+    #[track_caller]
+    pub fn assert_prints(&self, arguments: &[&str], part: &str) {
+        let printed = self.administer(arguments);
+        assert!(printed.contains(part), "{arguments:?} did not print {part:?}: {printed}");
+    }
+
     /// Switches defragmentation off, for a test that counts blocks or measures space. On a busy machine, even a
     /// sequentially written file can consist of several extents, which the leader would merge 10 s later.
     pub fn switch_defragmentation_off(&self) {
@@ -53,10 +66,10 @@ impl DevCluster {
     /// Lets the only metadata server accept tokens.
     pub fn enable_joining(&self) {
         let pki = self.data().join("pki");
-        run(Command::new(program("cairnctl")).args(["cluster", "joining", "--dir"]).arg(&pki));
-        let mut config = config::load(&self.config("meta1")).expect("configuration");
+        run(cairnctl(&["cluster", "joining", "--dir"]).arg(&pki));
+        let mut config = self.settings("meta1");
         config.joining = Some(JoiningFiles { certificate: pki.join("joining.pem"), key: pki.join("joining.key") });
-        fs::write(self.config("meta1"), config.to_toml().expect("TOML")).expect("write");
+        write_config(self.config("meta1"), &config);
         self.kill9("meta1");
         self.prepare_start("meta1").go();
         self.wait_healthy();
@@ -64,15 +77,14 @@ impl DevCluster {
 
     /// Kills all metadata servers and removes their data.
     pub fn lose_metadata(&self) {
-        let lost = Vec::from_iter(self.servers().into_iter().filter(|name| name.starts_with("meta")));
+        let lost = self.metadata_servers();
         self.kill9_all(&lost);
         lost.iter().for_each(|name| fs::remove_dir_all(self.data().join(name)).expect("its disk is lost"));
     }
 
     /// Restores `meta1` from a backup and starts it. Returns the output of `cairnctl meta restore`.
     pub fn restore_metadata(&self, backup: &Path) -> String {
-        let mut restore = Command::new(program("cairnctl"));
-        let text = run(restore.args(["meta", "restore", "--config"]).arg(self.config("meta1")).arg(backup));
+        let text = run(cairnctl(&["meta", "restore", "--config"]).arg(self.config("meta1")).arg(backup));
         self.prepare_start("meta1").go();
         text
     }

@@ -1,16 +1,16 @@
 //! Further clients of a local cluster, which a test starts with its own flags, certificates or machines.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
 use cairn_net::identity::ClusterAuthority;
 use cairn_proto::protocol::Role;
-use cairn_runtime::config::{self, NodeConfig};
+use cairn_runtime::config::NodeConfig;
 
 use super::cluster::DevCluster;
 use super::far_machine::FarMachine;
+use super::files::write_config;
 use super::own_mount::OwnMount;
 use super::programs::{program, spawn};
 
@@ -28,14 +28,13 @@ impl DevCluster {
     pub fn new_client(&self, name: &str) -> NodeConfig {
         let directory = self.outside().join(format!("{name}-pki"));
         let identity = self.authority().issue_into(&directory, Role::Mount, name).expect("a certificate");
-        let first = config::load(&self.config("mount1")).expect("configuration");
-        NodeConfig { name: name.to_owned(), identity, metrics: None, ..first }
+        NodeConfig { name: name.to_owned(), identity, metrics: None, ..self.settings("mount1") }
     }
 
     /// Writes such a configuration to a file, and returns its path.
     pub fn issue(&self, name: &str) -> PathBuf {
         let path = self.outside().join(format!("{name}.toml"));
-        fs::write(&path, self.new_client(name).to_toml().expect("TOML")).expect("write");
+        write_config(&path, &self.new_client(name));
         path
     }
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use cairn_runtime::config::{self, NodeConfig};
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::files::{read_log, show_log};
@@ -122,8 +123,7 @@ impl DevCluster {
             cluster.power_loss = Some(PowerLossHost::start(&cluster.data, &cluster.beside("backing"), &names));
         }
         if let Some(mib) = shape.disk_mib {
-            let chunk: Vec<_> = cluster.servers().into_iter().filter(|name| name.starts_with("chunk")).collect();
-            cluster.small_disks = Some(SmallDisks::mount(&cluster.data, &chunk, mib));
+            cluster.small_disks = Some(SmallDisks::mount(&cluster.data, &cluster.chunk_servers(), mib));
         }
         fill(&cluster.data, &cluster.mount(1));
         cluster.up_and_settle();
@@ -202,8 +202,22 @@ impl DevCluster {
 
     /// Names of all servers: meta1…, chunk1….
     pub fn servers(&self) -> Vec<String> {
-        let meta = (1..=self.shape.meta).map(|number| format!("meta{number}"));
-        meta.chain((1..=self.shape.chunk).map(|number| format!("chunk{number}"))).collect()
+        [self.metadata_servers(), self.chunk_servers()].concat()
+    }
+
+    /// Names of the metadata servers.
+    pub fn metadata_servers(&self) -> Vec<String> {
+        (1..=self.shape.meta).map(|number| format!("meta{number}")).collect()
+    }
+
+    /// Names of the metadata servers other than this one.
+    pub fn metadata_servers_except(&self, excepted: &str) -> Vec<String> {
+        self.metadata_servers().into_iter().filter(|name| name != excepted).collect()
+    }
+
+    /// Names of the chunk servers.
+    pub fn chunk_servers(&self) -> Vec<String> {
+        (1..=self.shape.chunk).map(|number| format!("chunk{number}")).collect()
     }
 
     /// Names of everything that runs: the servers and the mounts.
@@ -301,8 +315,7 @@ impl DevCluster {
 
     /// Name of a metadata server that does not lead.
     pub fn follower(&self) -> String {
-        let leader = self.leader();
-        self.servers().into_iter().find(|name| name.starts_with("meta") && *name != leader).expect("more than one")
+        self.metadata_servers_except(&self.leader()).into_iter().next().expect("more than one")
     }
 
     /// Waits until everything is up and every block has all its replicas.
@@ -367,6 +380,11 @@ impl DevCluster {
     /// The configuration file of a server, of a mount, or of the administrator (`admin`).
     pub fn config(&self, name: &str) -> PathBuf {
         self.data.join("config").join(format!("{name}.toml"))
+    }
+
+    /// The contents of that file.
+    pub fn settings(&self, name: &str) -> NodeConfig {
+        config::load(&self.config(name)).expect("configuration")
     }
 
     /// The log of a server or mount.

@@ -2,8 +2,10 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use cairn_runtime::config::NodeConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The number of lines of each log that a failed test shows.
@@ -19,6 +21,28 @@ pub fn open(path: &Path) -> File {
 #[track_caller]
 pub fn sync(path: impl AsRef<Path>) {
     File::open(path).and_then(|file| file.sync_all()).expect("fsync");
+}
+
+/// Writes a file, closes it, and then syncs it.
+#[track_caller]
+pub fn write_synced(path: impl AsRef<Path>, bytes: impl AsRef<[u8]>) {
+    fs::write(&path, bytes).expect("write");
+    sync(path);
+}
+
+/// Writes the configuration file of a program.
+pub fn write_config(path: impl AsRef<Path>, config: &NodeConfig) {
+    fs::write(path, config.to_toml().expect("TOML")).expect("write");
+}
+
+/// Returns whether any file below a directory contains the text.
+pub fn any_file_contains(directory: &Path, text: &str) -> bool {
+    Command::new("grep").args(["-rqsaF", text]).arg(directory).status().expect("grep starts").success()
+}
+
+/// Returns the full path of a file or a directory in the repository.
+pub fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path)
 }
 
 /// Returns the sorted names in a directory.

@@ -35,13 +35,7 @@ impl Locker {
         let commands = child.stdin.take().expect("piped");
         let out = BufReader::new(child.stdout.take().expect("piped"));
         let (found, answers) = channel();
-        std::thread::spawn(move || {
-            for line in out.lines().map_while(Result::ok) {
-                if found.send(line).is_err() {
-                    return;
-                }
-            }
-        });
+        std::thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| found.send(line)));
         Self { child, commands, answers }
     }
 

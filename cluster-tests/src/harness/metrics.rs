@@ -38,8 +38,7 @@ impl DevCluster {
 
     /// Returns the address of a program's endpoint.
     pub fn metrics_address(&self, program: &str) -> SocketAddr {
-        let config = cairn_runtime::config::load(&self.config(program)).expect("configuration");
-        config.metrics.expect("the program has an endpoint")
+        self.settings(program).metrics.expect("the program has an endpoint")
     }
 
     /// Returns all metrics of a program.

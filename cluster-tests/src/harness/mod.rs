@@ -43,7 +43,10 @@ pub use cases::Cases;
 pub use cluster::{DevCluster, PreparedStart, Shape};
 pub use encrypted_disk::{EncryptedDisk, Policy};
 pub use far_machine::{FarMachine, Link, NEAR, ip, own_network};
-pub use files::{allow_many_open_files, errno, names, open, read_log, show_log, sync};
+pub use files::{
+    allow_many_open_files, any_file_contains, errno, names, open, read_log, repository, show_log, sync, write_config,
+    write_synced,
+};
 pub use flip::Flipper;
 pub use gateway::{OwnGateway, S3Access, TlsFiles};
 pub use locker::Locker;
@@ -55,9 +58,11 @@ pub use own_mount::OwnMount;
 pub use pause::{PauseMeter, Pauses};
 pub use power_loss_host::PowerLossHost;
 pub use process::{Running, Slowed, Stopped, is_alive, mounts_under, signal};
-pub use programs::{program, release_directory, released_programs, require_program, require_sqlite, run, said};
+pub use programs::{
+    cairnctl, program, release_directory, released_programs, require_program, require_sqlite, run, said,
+};
 pub use s3_request::{S3Connection, S3Key, S3Response};
-pub use seed::Seed;
+pub use seed::{Seed, random_bytes};
 pub use size::size;
 pub use small_disks::SmallDisks;
 pub use status::{Disk, Mount, Node, Status};

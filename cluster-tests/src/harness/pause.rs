@@ -1,6 +1,7 @@
 //! Measures how long a program is kept waiting: a thread does small operations without rest, and
 //! the longest one is the pause. An error of any of them is a fault of the cluster.
 
+use std::fmt;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -30,6 +31,12 @@ pub struct Pauses {
     pub longest: Duration,
     /// Which it was.
     pub longest_was: &'static str,
+}
+
+impl fmt::Display for Pauses {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "longest pause {:?} ({}) of {} operations", self.longest, self.longest_was, self.operations)
+    }
 }
 
 impl PauseMeter {

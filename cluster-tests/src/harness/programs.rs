@@ -43,6 +43,13 @@ pub fn program(name: &str) -> PathBuf {
     path
 }
 
+/// Returns a command that runs `cairnctl` with these arguments.
+pub fn cairnctl(arguments: &[&str]) -> Command {
+    let mut command = Command::new(program("cairnctl"));
+    command.args(arguments);
+    command
+}
+
 /// Runs a command that must succeed, and returns its standard output.
 #[track_caller]
 pub fn run(command: &mut Command) -> String {

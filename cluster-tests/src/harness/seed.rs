@@ -1,7 +1,7 @@
 //! The one source of chance in a test: printed, and replayed with `CAIRN_SEED`.
 
-use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
 
 /// A seed, from `CAIRN_SEED` or by chance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,4 +22,11 @@ impl Seed {
     pub fn rng(self, usage: u64) -> StdRng {
         StdRng::seed_from_u64(self.0 ^ usage.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
+}
+
+/// Returns `length` random bytes.
+pub fn random_bytes(rng: &mut StdRng, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    rng.fill_bytes(&mut bytes);
+    bytes
 }

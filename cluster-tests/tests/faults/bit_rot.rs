@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Flipper, OwnMount, Seed, drop_cached_pages, size, sync, wait_for, wait_until,
+    DevCluster, Flipper, OwnMount, Seed, drop_cached_pages, random_bytes, size, wait_for, wait_until, write_synced,
 };
+use rand::Rng;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore};
 
 /// One flipped byte in about so many.
 const STEP: u64 = 20_000;
@@ -26,17 +26,14 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
     let mut files: Vec<(PathBuf, Vec<u8>)> = Vec::new();
     let sizes = [(13 << 20) + 7, 5 << 20, 300 << 10, 40_000, 16_385].into_iter().cycle();
     for (number, size) in sizes.take(size("CAIRN_ROT_FILES", (5, 25, 25))).enumerate() {
-        let mut bytes = vec![0; size];
-        rng.fill_bytes(&mut bytes);
+        let bytes = random_bytes(&mut rng, size);
         let path = mount.join(format!("file{number}"));
-        fs::write(&path, &bytes).expect("write");
-        sync(&path);
+        write_synced(&path, &bytes);
         let reader = if number % 2 == 0 { &mount } else { far.point() };
         files.push((reader.join(format!("file{number}")), bytes));
     }
     cluster.wait_healthy();
-    for number in 1..=3 {
-        let name = format!("chunk{number}");
+    for name in cluster.chunk_servers() {
         let flipper = Flipper::flip(&cluster.data().join(&name), STEP, &mut rng).expect("flip");
         eprintln!("{name}: {} bytes flipped", flipper.count());
         assert!(flipper.count() > 500, "{name}: nothing to flip was found");
@@ -64,7 +61,7 @@ fn flipped_bytes_are_read_around_shown_and_repaired() {
 /// before status shows it. They complete when the other servers continue.
 fn assert_damage_is_shown(cluster: &DevCluster, damaged: &str, files: &[(PathBuf, Vec<u8>)]) {
     files.iter().for_each(|(path, _)| drop_cached_pages(path));
-    let others = cluster.servers().into_iter().filter(|name| name.starts_with("chunk") && name != damaged);
+    let others = cluster.chunk_servers().into_iter().filter(|name| name != damaged);
     std::thread::scope(|scope| {
         let _stopped: Vec<_> = others.map(|name| cluster.freeze(&name)).collect();
         for (path, bytes) in files {

@@ -5,10 +5,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, require_sqlite, run, size, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Running, Seed, Shape, require_sqlite, run, size, wait_until};
 use rand::Rng;
 
 /// Adds rows with the numbers that follow, a transaction each, and prints each once it is committed. With a rollback
@@ -50,6 +50,11 @@ fn python(script: &str, path: &Path, arguments: &[&str]) -> Command {
     command
 }
 
+/// Starts a program whose output goes to the file `printed`.
+fn start_writer(command: &mut Command, printed: &Path) -> Running {
+    Running::start(command.stdout(File::create(printed).expect("a file")))
+}
+
 /// Returns the number of transactions that the writer has reported in the file `printed`.
 fn committed(printed: &Path) -> usize {
     fs::read_to_string(printed).expect("the writer's output").lines().filter(|line| !line.is_empty()).count()
@@ -57,15 +62,8 @@ fn committed(printed: &Path) -> usize {
 
 /// Waits until the writer has reported `count` more transactions in the file `printed`.
 fn wait_for_transactions(printed: &Path, count: usize) {
-    let reported = || committed(printed);
-    let target = reported() + count;
-    wait_until(&format!("{count} transactions"), Duration::from_secs(180), || reported() >= target);
-}
-
-fn end(mut writer: Child) {
-    // It may have ended itself, with an error.
-    let _ = writer.kill();
-    writer.wait().expect("wait");
+    let target = committed(printed) + count;
+    wait_until(&format!("{count} transactions"), Duration::from_secs(180), || committed(printed) >= target);
 }
 
 #[test]
@@ -79,8 +77,7 @@ fn sqlite_keeps_every_transaction_when_anything_is_killed() {
     for round in 0..size("CAIRN_DATABASE_ROUNDS", (1, 20)) {
         for (mode, killed) in ["delete", "wal"].iter().flat_map(|mode| KILLS.map(|killed| (*mode, killed))) {
             let path = cluster.mount(1).join(format!("{mode}.db"));
-            let output = File::create(&printed).expect("a file");
-            let writer = python(WRITER, &path, &[mode]).stdout(output).spawn().expect("python");
+            let writer = start_writer(&mut python(WRITER, &path, &[mode]), &printed);
             wait_for_transactions(&printed, dice.random_range(1..=most_transactions));
             let names = killed.iter().flat_map(|name| match *name {
                 "leader" => vec![cluster.leader()],
@@ -93,7 +90,7 @@ fn sqlite_keeps_every_transaction_when_anything_is_killed() {
                 // The writer must continue without noticing the failover.
                 wait_for_transactions(&printed, dice.random_range(most_transactions / 4..=most_transactions));
             }
-            end(writer);
+            drop(writer);
             let said = fs::read_to_string(&printed).expect("what was printed");
             let committed: u64 = said.lines().last().map_or(0, |line| line.parse().expect("a number"));
             let checked = python(CHECK, &path, &[]).output().expect("python");
@@ -140,10 +137,9 @@ fn sqlite_recovers_from_a_clone_of_every_snapshot() {
     let (directory, printed) = (cluster.mount(1).join("db"), cluster.outside().join("printed"));
     for mode in ["delete", "wal"] {
         fs::create_dir(&directory).expect("mkdir");
-        let output = File::create(&printed).expect("a file");
-        let writer = python(WRITER, &directory.join("t.db"), &[mode]).stdout(output).spawn().expect("python");
+        let writer = start_writer(&mut python(WRITER, &directory.join("t.db"), &[mode]), &printed);
         let committed = snapshots_under_load(&cluster, &printed, &seed);
-        end(writer);
+        drop(writer);
         check_clones(&cluster, &committed, |clone| {
             run(&mut python(CHECK, &clone.join("t.db"), &[])).trim().parse().expect("a number")
         });
@@ -211,10 +207,9 @@ fn postgresql_recovers_from_a_clone_of_every_snapshot() {
     let server = Postgres::start(&data, &sockets);
     run(server.client().args(["-c", SCHEMA]));
     fs::write(&script, LOAD).expect("write");
-    let (input, output) = (File::open(&script).expect("open"), File::create(&printed).expect("a file"));
-    let writer = server.client().stdin(input).stdout(output).spawn().expect("psql");
+    let writer = start_writer(server.client().stdin(File::open(&script).expect("open")), &printed);
     let committed = snapshots_under_load(&cluster, &printed, &seed);
-    end(writer);
+    drop(writer);
     drop(server);
     check_clones(&cluster, &committed, |clone| {
         // The file names the process of the original server, whose number may be in use again.

@@ -8,7 +8,7 @@ use std::sync::Barrier;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, SharedMapping, size, wait_for};
+use cairn_cluster_tests::harness::{Cases, DevCluster, SharedMapping, errno, size, wait_for};
 use rustix::fs::{FlockOperation, flock};
 
 const MIB: usize = 1 << 20;
@@ -80,13 +80,10 @@ fn after<'a>(milliseconds: u64, call: impl FnOnce() + Send + 'a) -> Call<'a> {
 /// Counts the evictions, revocations and forbidden waits so far.
 fn incidents(cluster: &DevCluster) -> f64 {
     let counters = ["lease_evictions", "lease_revocations", "lease_forbidden_waits"];
-    let programs = cluster.everything();
-    let on_servers = programs
-        .iter()
-        .filter(|name| name.starts_with("meta"))
-        .flat_map(|server| counters.map(|counter| cluster.counter(server, &format!("cairn_{counter}_total"), "")));
-    let clients = programs.iter().filter(|name| name.starts_with("mount"));
-    on_servers.chain(clients.map(|client| cluster.log(client).matches("forbidden wait").count() as f64)).sum()
+    let on_server = |server: String| counters.map(|name| cluster.counter(&server, &format!("cairn_{name}_total"), ""));
+    let on_servers = cluster.metadata_servers().into_iter().flat_map(on_server);
+    let clients = cluster.everything().into_iter().filter(|name| name.starts_with("mount"));
+    on_servers.chain(clients.map(|client| cluster.log(&client).matches("forbidden wait").count() as f64)).sum()
 }
 
 /// Each client has more mapped files with modified pages than it initially has notifier threads.
@@ -213,7 +210,6 @@ fn recall_publishes_a_mapping(_: &DevCluster, views: &Views) {
 
 /// Another client forces the writeback of a mapped page that a full quota refuses.
 fn refused_writeback(cluster: &DevCluster, views: &Views) {
-    let errno = |result: std::io::Result<()>| result.err().and_then(|error| error.raw_os_error());
     let path = views[0].join("file");
     fs::write(&path, vec![b'x'; 100_000]).and_then(|()| open(&path).set_len(MIB as u64)).expect("write");
     let directory = format!("/{}", views[0].file_name().expect("a name").display());

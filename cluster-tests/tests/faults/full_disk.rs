@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, sync, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, random_bytes, wait_until, write_synced};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -33,15 +33,10 @@ struct Written {
     refused: usize,
 }
 
-fn is_full(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::StorageFull
-}
-
 impl Model {
     /// Writes at random, once; what was refused must have changed nothing. Answers whether it was.
     fn write(&mut self, rng: &mut StdRng, at: u64, length: usize) -> bool {
-        let mut data = vec![0; length];
-        rng.fill(&mut data[..]);
+        let data = random_bytes(rng, length);
         match self.file.write_at(&data, at) {
             Ok(written) => {
                 let end = at as usize + written;
@@ -50,7 +45,7 @@ impl Model {
                 false
             }
             Err(error) => {
-                assert!(is_full(&error), "{}: {error}", self.path.display());
+                assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{}: {error}", self.path.display());
                 let size = self.file.metadata().expect("stat").len();
                 assert_eq!(size, self.bytes.len() as u64, "size of {} after ENOSPC", self.path.display());
                 self.check(&self.path, "after ENOSPC");
@@ -83,7 +78,7 @@ fn fill(folder: &Path, mut rng: StdRng) -> Written {
         let index = if old { rng.random_range(0..files.len()) } else { files.len() };
         if !old {
             let path = folder.join(format!("f{index}"));
-            let file = File::options().read(true).write(true).create_new(true).open(&path).expect("create");
+            let file = File::create_new(&path).expect("create");
             files.push(Model { path, file, bytes: Vec::new() });
         }
         let model = &mut files[index];
@@ -125,11 +120,8 @@ fn available(mount: &Path) -> u64 {
 /// df(1) tells what programs can write, not what its replicas take.
 fn space_is_told(mount: &Path, mut rng: StdRng) {
     const BYTES: u64 = 20 << 20;
-    let (before, path) = (available(mount), mount.join("measured"));
-    let mut bytes = vec![0; BYTES as usize];
-    rng.fill(&mut bytes[..]);
-    fs::write(&path, &bytes).expect("write");
-    sync(&path);
+    let before = available(mount);
+    write_synced(mount.join("measured"), random_bytes(&mut rng, BYTES as usize));
     wait_until("df to tell what a file takes", BOUND, || {
         let taken = before.saturating_sub(available(mount));
         (BYTES..BYTES + BYTES / 8).contains(&taken)
@@ -175,10 +167,7 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
             model.check(&mounts[1 - mount].join(name), "on the other mount");
         }
     }
-    assert!(
-        !cluster.log("mount1").contains("is lost") && !cluster.log("mount2").contains("is lost"),
-        "nothing is lost"
-    );
+    assert!(["mount1", "mount2"].iter().all(|name| !cluster.log(name).contains("is lost")), "nothing is lost");
     drop(written);
 }
 
@@ -200,10 +189,8 @@ fn one_full_disk_stops_buffering_only_while_it_is_needed_and_has_no_reserve() {
     };
     let mut rng = Seed::new("one full disk").rng(0);
     let mut write = |name: String| {
-        let (path, mut bytes) = (cluster.mount(1).join(name), vec![0; 100_000]);
-        rng.fill(&mut bytes[..]);
-        fs::write(&path, &bytes).expect("write");
-        sync(&path);
+        let (path, bytes) = (cluster.mount(1).join(name), random_bytes(&mut rng, 100_000));
+        write_synced(&path, &bytes);
         (path, bytes)
     };
     let mut files: Vec<_> = (0..40).map(|number| write(format!("before{number}"))).collect();

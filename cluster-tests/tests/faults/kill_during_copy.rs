@@ -29,8 +29,7 @@ fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) ->
     let mut worst = Pauses::default();
     for round in 0..size("CAIRN_KILLS", (1, 2, 20)) {
         let name = victim(&cluster, round);
-        let opened = File::options().read(true).write(true).create_new(true).open(mount.join(format!("open{round}")));
-        let opened = opened.expect("a file opened before the kill");
+        let opened = File::create_new(mount.join(format!("open{round}"))).expect("a file opened before the kill");
         let meter = PauseMeter::start(&mount.join("pauses"));
         let copy = mount.join(format!("copy{round}"));
         let delay = rehearsal.mul_f64(rng.random_range(0.0..1.0));
@@ -58,10 +57,7 @@ fn copies_survive(what: &str, usage: u64, victim: impl Fn(&DevCluster, usize) ->
             assert!(ok, "round {round}: cp -a failed after kill -9 of {name}: {said}");
         });
         let pauses = meter.stop();
-        eprintln!(
-            "{what} {round}: {name} killed after {delay:?}: longest pause {:?} ({}) of {} operations",
-            pauses.longest, pauses.longest_was, pauses.operations
-        );
+        eprintln!("{what} {round}: {name} killed after {delay:?}: {pauses}");
         if pauses.longest > worst.longest {
             worst = pauses;
         }

@@ -126,8 +126,7 @@ fn the_last_server_goes_on_alone_if_somebody_decides_it() {
     wait_for("the follower to have the whole log", Duration::from_secs(60), || {
         cluster.try_status()?.nodes.iter().any(|node| node.name == left && node.lag_entries == Some(0)).then_some(())
     });
-    let lost: Vec<_> =
-        ["meta1", "meta2", "meta3"].map(str::to_owned).into_iter().filter(|name| *name != left).collect();
+    let lost = cluster.metadata_servers_except(&left);
     let recover = |more: &[&str]| {
         let mut command = Command::new(program("cairn-meta"));
         command.args(["recover", "--config"]).arg(cluster.config(&left)).args(more).output().expect("it starts")

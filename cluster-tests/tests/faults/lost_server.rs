@@ -63,8 +63,7 @@ fn wiped_metadata_server_is_replaced() {
         node.lag_entries.is_none_or(|lag| lag < 100).then_some(())
     });
     // It counts: with it and one other there is a quorum.
-    let other = cluster.servers().into_iter().find(|name| name.starts_with("meta") && *name != lost).expect("three");
-    cluster.kill9(&other);
+    cluster.kill9(&cluster.metadata_servers_except(&lost)[0]);
     fs::write(cluster.mount(1).join("after"), b"after").expect("write with the new member");
     tree.assert_same("with a new member");
     cluster.up();

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{PowerLossHost, names, sync};
+use cairn_cluster_tests::harness::{PowerLossHost, names, sync, write_synced};
 use cairn_cluster_tests::power_loss::Loss;
 
 /// A mounted layer in a process of its own.
@@ -29,11 +29,7 @@ impl Mounted {
 
     /// Drops all that is not synced: a seed under which nothing survives by chance.
     fn lose_all(&self) -> Loss {
-        self.lose_power(seed_that_keeps_nothing())
-    }
-
-    fn lose_power(&self, seed: u64) -> Loss {
-        self.host.lose_power(seed)
+        self.host.lose_power(seed_that_keeps_nothing())
     }
 }
 
@@ -131,7 +127,7 @@ fn atomic_replacement_is_old_or_new_and_new_after_the_last_sync() {
             sync(layer.path(""));
             current = round;
         }
-        layer.lose_power(u64::from(round));
+        layer.host.lose_power(u64::from(round));
         match fs::read(&path) {
             Ok(bytes) => {
                 let found = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes"));
@@ -153,7 +149,7 @@ fn a_rename_without_fsync_of_the_file_can_lose_its_bytes() {
         fs::write(layer.path("value.new"), [round; 20_000]).expect("write");
         fs::rename(layer.path("value.new"), layer.path("value")).expect("rename");
         sync(layer.path(""));
-        layer.lose_power(u64::from(round));
+        layer.host.lose_power(u64::from(round));
         damaged += u32::from(fs::read(layer.path("value")).expect("the rename is durable") != [round; 20_000]);
     }
     assert!(damaged > 10, "only {damaged} of 20 were damaged");
@@ -168,7 +164,7 @@ fn what_survives_by_chance_is_torn_and_repeats_with_the_seed() {
         file.write_all_at(&[1; 64 << 10], 0).expect("write");
         file.sync_all().expect("fsync");
         file.write_all_at(&[2; 64 << 10], 0).expect("write");
-        layer.lose_power(seed);
+        layer.host.lose_power(seed);
         fs::read(&path).expect("read")
     };
     let torn: Vec<u64> = (0..12).filter(|seed| [1, 2].iter().all(|byte| run(*seed).contains(byte))).collect();
@@ -180,7 +176,7 @@ fn what_survives_by_chance_is_torn_and_repeats_with_the_seed() {
 fn an_unlinked_file_is_kept_while_it_is_open() {
     let layer = Mounted::new();
     let path = layer.path("file");
-    let mut file = File::options().read(true).write(true).create_new(true).open(&path).expect("create");
+    let mut file = File::create_new(&path).expect("create");
     file.write_all(b"still here").expect("write");
     fs::remove_file(&path).expect("unlink");
     let mut text = String::new();
@@ -198,7 +194,7 @@ fn an_unlinked_file_is_kept_while_it_is_open() {
 fn a_failed_fsync_leaves_clean_pages_that_the_disk_never_got() {
     let layer = Mounted::new();
     let path = layer.path("file");
-    let mut file = File::options().read(true).write(true).create_new(true).open(&path).expect("create");
+    let mut file = File::create_new(&path).expect("create");
     file.write_all(&[1; 10_000]).expect("write");
     file.sync_all().expect("fsync");
     file.write_all(&[2; 10_000]).expect("write");
@@ -236,8 +232,7 @@ fn small_files_are_durable_after_a_failed_sync_and_a_retry() {
     assert_eq!(durable_file::read(&new).expect("read"), b"new");
     // A program ended between the rename and the sync of the folder; the next one acts on what it reads.
     let next = layer.path("folder/next");
-    fs::write(&next, b"next").expect("write");
-    sync(&next);
+    write_synced(&next, b"next");
     fs::rename(&next, &new).expect("rename");
     assert_eq!(durable_file::read_settled(&new).expect("read"), b"next");
     layer.lose_all();
@@ -262,7 +257,7 @@ fn rocksdb_keeps_what_it_synced() {
             panic!("round {round}: {text}{}", String::from_utf8_lossy(&child.stderr));
         };
         synced = line.parse::<u32>().expect("a number");
-        layer.lose_power(round);
+        layer.host.lose_power(round);
     }
     assert!(synced > 500);
 }

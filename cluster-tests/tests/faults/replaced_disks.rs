@@ -4,9 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, size, wait_until, write_config};
 use cairn_cluster_tests::oracle::tree;
-use cairn_runtime::config;
 
 /// Longest time until a replaced disk is filled.
 const REFILL: Duration = Duration::from_secs(120);
@@ -30,12 +29,11 @@ fn disks_that_are_replaced_in_turn_cost_nothing() {
 fn replace_disk(cluster: &DevCluster, name: &str) {
     let start = cluster.prepare_start(name);
     cluster.kill9(name);
-    let file = cluster.config(name);
-    let mut config = config::load(&file).expect("the server's configuration");
+    let mut config = cluster.settings(name);
     for disk in config.disks().expect("it has a disk") {
         fs::remove_dir_all(disk).expect("delete the disk's folder");
     }
     config.disks = vec![config.data().expect("it has a folder").join("replacement")];
-    fs::write(&file, config.to_toml().expect("TOML")).expect("write the configuration");
+    write_config(cluster.config(name), &config);
     start.go();
 }

@@ -6,8 +6,9 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, FarMachine, Link, NEAR, OwnMount, Seed, Shape, own_network, size};
-use rand::RngCore;
+use cairn_cluster_tests::harness::{
+    DevCluster, FarMachine, Link, NEAR, OwnMount, Seed, Shape, own_network, random_bytes, size,
+};
 
 /// A call may be without progress for so long: less than what is written here takes.
 const CALL_TIMEOUT_S: &str = "5";
@@ -24,12 +25,10 @@ fn write(path: &Path, bytes: &[u8], sync: bool) {
 fn both_ways(link: Link, seed: Seed) {
     own_network();
     let machine = FarMachine::behind(link, seed);
-    let shape = Shape { meta: 1, chunk: 3, replicas: 3, address: Some(NEAR), ..Shape::STANDARD };
-    let cluster = DevCluster::with_shape(shape);
+    let cluster = DevCluster::with_shape(Shape { meta: 1, address: Some(NEAR), ..Shape::STANDARD });
     let near = cluster.mount(1);
     let far = OwnMount::of_cluster(&cluster, &machine, "far", &["--call-timeout-s", CALL_TIMEOUT_S]);
-    let mut bytes = vec![0; size("CAIRN_LINK_MIB", (6, 32)) << 20];
-    seed.rng(0).fill_bytes(&mut bytes);
+    let mut bytes = random_bytes(&mut seed.rng(0), size("CAIRN_LINK_MIB", (6, 32)) << 20);
     write(&far.point().join("closed"), &bytes, false);
     assert!(fs::read(near.join("closed")).expect("read") == bytes, "bytes are missing that were on their way");
     write(&far.point().join("synced"), &bytes, true);

@@ -6,9 +6,8 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, ThinDisk, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, ThinDisk, random_bytes, wait_until};
 use cairn_runtime::page_cache;
-use rand::RngCore;
 
 /// Behind the disk at first, and later, in MiB.
 const THIN_MIB: u32 = 110;
@@ -22,7 +21,7 @@ fn the_kernel_shows_bytes_that_the_disk_never_got_until_they_are_settled() {
     fs::create_dir(&on).expect("folder");
     let disk = ThinDisk::mount(&behind, &on, THIN_MIB);
     let path = on.join("file");
-    let mut file = File::options().read(true).write(true).create_new(true).open(&path).expect("create");
+    let mut file = File::create_new(&path).expect("create");
     let piece = vec![7; 1 << 20];
     let mut written = 0;
     while file.write_all(&piece).and_then(|()| file.sync_data()).is_ok() {
@@ -56,8 +55,7 @@ fn a_file_that_fsync_acknowledged_is_there_after_its_disk_ran_out_and_was_extend
     cluster.down();
     let disk = ThinDisk::mount(&cluster.outside().join("behind"), &cluster.data().join("chunk1"), THIN_MIB);
     cluster.up();
-    let mut bytes = vec![0; 130 << 20];
-    seed.rng(0).fill_bytes(&mut bytes);
+    let bytes = random_bytes(&mut seed.rng(0), 130 << 20);
     let path = cluster.mount(1).join("file");
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {

@@ -6,8 +6,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, program, said, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, Seed, Shape, cairnctl, program, said, wait_for, wait_until, write_synced,
+};
 use cairn_cluster_tests::oracle::tree;
+
+use crate::machines::failed;
 
 /// Blocks that no owner has are looked for on all disks, one after another.
 const FOUND_WITHIN: Duration = Duration::from_secs(120);
@@ -16,24 +20,16 @@ const DELETED_WITHIN: Duration = Duration::from_secs(60);
 /// Where nothing keeps them, they are gone after this.
 const DELETED_SOON: Duration = Duration::from_secs(10);
 
-/// Runs `cairnctl`, and gives what it says; an error if it fails.
-fn try_cairnctl(arguments: &[&str], more: &[&Path]) -> Result<String, String> {
-    let output = Command::new(program("cairnctl")).args(arguments).args(more).output().expect("cairnctl starts");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
-
-fn cairnctl(arguments: &[&str], more: &[&Path]) -> String {
-    try_cairnctl(arguments, more).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
+fn utf8(path: &Path) -> &str {
+    path.to_str().expect("UTF-8")
 }
 
 #[test]
 fn a_backup_brings_back_what_was_deleted_and_moved() {
     let cluster = DevCluster::with_shape(Shape { chunk: 4, ..Shape::STANDARD });
     let tree = cluster.store_new_tree(120, &mut Seed::new("backups").rng(0));
-    let (mount, data, backup) = (cluster.mount(1), cluster.data(), cluster.outside().join("metadata"));
-    let said = cairnctl(&["meta", "backup", "--data"], &[data, &backup]);
-    assert!(said.contains("contains the metadata as of"), "{said}");
+    let (mount, backup) = (cluster.mount(1), cluster.outside().join("metadata"));
+    cluster.assert_prints(&["meta", "backup", utf8(&backup)], "contains the metadata as of");
     let listed = cluster.json(&["meta", "backups"]);
     assert_eq!((&listed[0]["backup"], &listed[0]["complete"]), (&1.into(), &true.into()), "{listed}");
 
@@ -41,7 +37,7 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     fs::remove_dir_all(&tree.copy).expect("rm -r");
     fs::write(mount.join("later"), vec![7; 300_000]).expect("write");
     // Its blocks go to the others, and what is kept for the backup goes with them.
-    cairnctl(&["node", "drain", "--wait", "chunk1", "--data"], &[data]);
+    cluster.administer(&["node", "drain", "--wait", "chunk1"]);
     std::thread::sleep(DELETED_SOON);
     // Some were nobody's already.
     assert!(cluster.status().blocks() > stored / 2, "{} blocks of {stored} are left", cluster.status().blocks());
@@ -53,7 +49,7 @@ fn a_backup_brings_back_what_was_deleted_and_moved() {
     assert!(!mount.join("later").exists(), "it was made after the backup");
     fs::write(mount.join("new"), "still works").expect("write");
 
-    cairnctl(&["meta", "forget", "--data"], &[data, Path::new("1")]);
+    cluster.administer(&["meta", "forget", "1"]);
     fs::remove_dir_all(&tree.copy).expect("rm -r");
     fs::remove_file(mount.join("new")).expect("rm");
     // The inventory finds the rest minutes later: what was written after the backup, and the copies that the drain made on
@@ -67,8 +63,7 @@ fn a_backup_passes_through_pipes() {
     const SCRAMBLE: &str = "tr a-z n-za-m";
     let cluster = DevCluster::with_shape(Shape::of(1));
     let file = cluster.mount(1).join("payroll");
-    fs::write(&file, "content").expect("write");
-    sync(&file);
+    write_synced(&file, "content");
     let shell = |script: &str| {
         let mut command = Command::new("bash");
         command.args(["-o", "pipefail", "-c", script]).current_dir(cluster.outside()).env("LC_ALL", "C");
@@ -86,7 +81,7 @@ fn a_backup_passes_through_pipes() {
         let (code, text) = shell(&script);
         assert!(code == 1 && text.contains(cause), "{script}: {text}");
     }
-    let complete = || cairnctl(&["meta", "backups", "--json", "--data"], &[cluster.data()]).matches("true").count();
+    let complete = || cluster.json(&["meta", "backups"]).to_string().matches("true").count();
     assert_eq!(complete(), 0);
     let (code, text) = shell(&format!("{backup} | {SCRAMBLE} >scrambled && ! grep payroll scrambled"));
     assert!(code == 0 && text.contains("to standard output"), "{text}");
@@ -105,26 +100,26 @@ fn a_backup_passes_through_pipes() {
 fn what_cannot_be_restored_is_refused_and_does_no_harm() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (file, data) = (cluster.mount(1).join("file"), cluster.data());
-    fs::write(&file, "content").expect("write");
-    sync(&file);
+    write_synced(&file, "content");
     let [backup, damaged] = ["metadata", "damaged"].map(|name| cluster.outside().join(name));
-    cairnctl(&["meta", "backup", "--data"], &[data, &backup]);
-    let again = try_cairnctl(&["meta", "backup", "--data"], &[data, &backup]).expect_err("it is there");
-    assert!(again.contains("exists"), "{again}");
+    cluster.administer(&["meta", "backup", utf8(&backup)]);
+    cluster.assert_refused(&["meta", "backup", utf8(&backup)], "exists");
 
-    let restore = |from: &Path| try_cairnctl(&["meta", "restore", "--config"], &[&cluster.config("meta1"), from]);
+    let refusal = |from: &Path| {
+        let mut restore = cairnctl(&["meta", "restore", "--config"]);
+        failed(&restore.arg(cluster.config("meta1")).arg(from).output().expect("cairnctl starts"))
+    };
     cluster.kill9("meta1");
-    let formatted = restore(&backup).expect_err("a server's data is there");
+    let formatted = refusal(&backup);
     assert!(formatted.contains("already formatted"), "{formatted}");
     fs::remove_dir_all(data.join("meta1")).expect("its disk is lost");
     let mut bytes = fs::read(&backup).expect("read");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&damaged, bytes).expect("write");
-    let refused = restore(&damaged).expect_err("a byte is another one");
+    let refused = refusal(&damaged);
     assert!(refused.contains("damaged") || refused.contains("checksum does not match its contents"), "{refused}");
     // What the attempt has left is in nobody's way.
-    restore(&backup).expect("a whole backup");
-    cluster.prepare_start("meta1").go();
+    cluster.restore_metadata(&backup);
     wait_for("the file", FOUND_WITHIN, || (fs::read(&file).ok()? == b"content").then_some(()));
 }

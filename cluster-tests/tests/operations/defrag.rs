@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, random_bytes, wait_for, wait_until};
 use rand::Rng;
 use serde_json::Value;
 
@@ -25,9 +25,8 @@ fn cut_and_overwritten_files_take_only_the_space_of_their_data() {
     assert_eq!(defrag(&cluster, &["--off"])["enabled"], false);
     let mut files = Vec::new();
     for number in 0..=CUT_FILES {
-        let (path, mut bytes) = (mount.join(number.to_string()), vec![0; FILE_BYTES]);
-        let file = File::options().read(true).write(true).create_new(true).open(path).expect("create");
-        rng.fill(&mut bytes[..]);
+        let file = File::create_new(mount.join(number.to_string())).expect("create");
+        let mut bytes = random_bytes(&mut rng, FILE_BYTES);
         file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()).expect("write");
         if number < CUT_FILES {
             bytes.truncate(100);

@@ -37,15 +37,11 @@ fn a_chunk_server_is_drained_and_removed_under_programs() {
     cluster.kill9(&cluster.leader());
     waiting.kill().and_then(|()| waiting.wait()).expect("it ends");
     cluster.up();
-    let said = cluster.administer(&["node", "drain", "--wait", "chunk1"]);
-    assert!(said.contains("drained: chunk1"), "{said}");
+    cluster.assert_prints(&["node", "drain", "--wait", "chunk1"], "drained: chunk1");
     assert_eq!(node(&cluster, "chunk1").expect("chunk1")["drain"]["state"], "drained");
-    wait_until("all copies", DRAIN, || {
-        cluster.command(&["node", "remove", "chunk1"]).output().is_ok_and(|output| output.status.success())
-    });
+    wait_until("all copies", DRAIN, || cluster.output(&["node", "remove", "chunk1"]).status.success());
     assert!(node(&cluster, "chunk1").is_none(), "it is gone");
-    let pauses = meter.stop();
-    eprintln!("longest pause: {:?} ({}) of {} operations", pauses.longest, pauses.longest_was, pauses.operations);
+    eprintln!("{}", meter.stop());
 
     // It stays out with what it has.
     cluster.prepare_start("chunk1").go();

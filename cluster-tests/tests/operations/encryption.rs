@@ -13,7 +13,6 @@ use cairn_cluster_tests::harness::{
     DevCluster, EncryptedDisk, OwnFiles, Policy, Running, Shape, program, run, said, signal, wait_for,
 };
 use cairn_proto::ids::Incarnation;
-use cairn_runtime::config;
 use rustix::fs::{SeekFrom, seek};
 use rustix::process::Signal;
 
@@ -32,7 +31,7 @@ fn files() -> [(&'static str, String); 2] {
 fn fill(disk: &EncryptedDisk, is_encrypted: bool) -> DevCluster {
     let cluster = DevCluster::with_shape(Shape::of(1));
     cluster.down();
-    let chunk = config::load(&cluster.config("chunk1")).unwrap();
+    let chunk = cluster.settings("chunk1");
     let sources = [cluster.data().join("meta1"), cluster.data().join("chunk1"), chunk.disks().unwrap().remove(0)];
     // The disk directory is inside the chunk server's data directory, so it moves first.
     for (key, ((name, policy), source)) in DIRECTORIES.into_iter().zip(sources).enumerate().rev() {

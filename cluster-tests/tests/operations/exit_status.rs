@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnFiles, Shape, program, said};
-use cairn_runtime::config::{self, NodeConfig};
+use cairn_cluster_tests::harness::{DevCluster, OwnFiles, Shape, program, said, write_config};
+use cairn_runtime::config::NodeConfig;
 
 #[test]
 fn only_a_broken_configuration_exits_with_78() {
@@ -14,7 +14,7 @@ fn only_a_broken_configuration_exits_with_78() {
     cluster.down();
     let (file, point, volume) = (files.path("broken.toml"), files.mount_point("x"), files.mount_point("volume"));
     fs::write("/etc/fstab", format!("/dev/late {} ext4 nofail 0 0\n", volume.display())).expect("fstab");
-    let admin = config::load(&cluster.config("admin")).expect("configuration");
+    let admin = cluster.settings("admin");
     for (name, executable) in [("meta1", "cairn-meta"), ("chunk1", "cairn-chunk"), ("mount1", "cairn-mount")] {
         let is_client = name == "mount1";
         let expect = |expected: i32, config: &Path, cause: &str| {
@@ -27,10 +27,10 @@ fn only_a_broken_configuration_exits_with_78() {
             assert!(status == expected && text.contains(cause), "{executable}: {status}: {text}");
         };
         let changed = |change: &dyn Fn(&mut NodeConfig)| {
-            let mut config = config::load(&cluster.config(name)).expect("configuration");
+            let mut config = cluster.settings(name);
             config.metrics = None;
             change(&mut config);
-            fs::write(&file, config.to_toml().expect("TOML")).expect("write");
+            write_config(&file, &config);
             &file
         };
         expect(78, &files.path("missing.toml"), "cannot read the configuration");

@@ -7,8 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, wait_for, wait_until};
-use rand::Rng;
+use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Seed, Shape, random_bytes, wait_for, wait_until};
 use rand::rngs::StdRng;
 use serde_json::Value;
 
@@ -21,9 +20,8 @@ const BOUND: Duration = Duration::from_secs(90);
 fn write_files(folder: &Path, rng: &mut StdRng) -> Vec<Vec<u8>> {
     fs::create_dir_all(folder).expect("mkdir");
     let write = |number: u64| {
-        let (mut bytes, mut file) =
-            (vec![0; FILE_BYTES], File::create(folder.join(number.to_string())).expect("create"));
-        rng.fill(&mut bytes[..]);
+        let bytes = random_bytes(rng, FILE_BYTES);
+        let mut file = File::create(folder.join(number.to_string())).expect("create");
         file.write_all(&bytes).and_then(|()| file.sync_all()).expect("write");
         bytes
     };

@@ -22,10 +22,6 @@ fn restore(cluster: &DevCluster, backup: &Path, access_list: Option<&Path>) {
     cluster.prepare_start("meta1").go();
 }
 
-fn until_status_says(cluster: &DevCluster, text: &str) {
-    wait_until(text, LIMIT, || said(&mut cluster.command(&["status"])).1.contains(text));
-}
-
 #[test]
 fn former_servers_serve_nobody_and_stop_when_they_reach_the_restored_one() {
     let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::of(1) });
@@ -33,7 +29,7 @@ fn former_servers_serve_nobody_and_stop_when_they_reach_the_restored_one() {
     write_durably(&mount.join("before")).unwrap();
     cluster.administer(&["meta", "backup", backup.to_str().unwrap()]);
     write_durably(&mount.join("lost")).unwrap();
-    cluster.kill9_all(&["meta1", "meta2", "meta3"].map(str::to_owned));
+    cluster.kill9_all(&cluster.metadata_servers());
     restore(&cluster, &backup, None);
     wait_for("the restored cluster", LIMIT, || write_durably(&mount.join("after")));
     let access_list = cluster.data().join("chunk1/access-list.json");
@@ -48,7 +44,8 @@ fn former_servers_serve_nobody_and_stop_when_they_reach_the_restored_one() {
     for name in ["meta2", "meta3", "chunk1"] {
         cluster.prepare_start(name).go();
     }
-    until_status_says(&cluster, "restored or recovered later");
+    let is_noticed = || said(&mut cluster.command(&["status"])).1.contains("restored or recovered later");
+    wait_until("the status to name the restore", LIMIT, is_noticed);
 
     cluster.prepare_start("meta1").go();
     for name in ["meta2", "meta3"] {

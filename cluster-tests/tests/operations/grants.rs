@@ -6,11 +6,11 @@ use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, Stopped, sync, wait_for, wait_until};
-use cairn_net::identity::Identity;
+use cairn_cluster_tests::harness::{
+    DevCluster, OwnMount, Shape, Stopped, any_file_contains, names, wait_until, write_synced,
+};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::{TransportError, request};
 use cairn_proto::clock::Timestamp;
@@ -24,6 +24,8 @@ use cairn_proto::protocol::metadata::{
 };
 use cairn_proto::protocol::{Service, ServiceError};
 use cairn_runtime::config;
+
+use crate::authentication::transport;
 
 const BOUND: Duration = Duration::from_secs(60);
 /// A stolen key is worthless a second after it was revoked; a busy machine may take longer.
@@ -39,7 +41,7 @@ struct Client {
 impl Client {
     async fn open(config: &Path) -> Self {
         let config = config::load(config).expect("configuration");
-        let transport = QuicTransport::new(&Identity::load(&config.identity).expect("identity")).expect("transport");
+        let transport = transport(&config.identity);
         let mut client = Self { transport, servers: config.metadata, session: SessionId(0) };
         let opened = client.ask(&MetadataRequest::OpenSession { client: "direct\nsession 1".into() }).await;
         let Ok(MetadataReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
@@ -159,14 +161,10 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
 
     let mount = OwnMount::nearby(&cluster, "guest-mount", &guest, &[]);
     let (root, shown) = (mount.point(), all.join("teams/one"));
-    let mut names: Vec<_> =
-        fs::read_dir(root).expect("readdir").map(|entry| entry.expect("entry").file_name()).collect();
-    names.sort();
-    assert_eq!(names, ["deep", "file"]);
+    assert_eq!(names(root), ["deep", "file"]);
     assert_eq!(fs::metadata(root).expect("stat").ino(), 1);
     assert_eq!(fs::read(root.join("file")).expect("read"), b"teams/one/file");
-    fs::write(root.join("deep/new"), b"of the guest").expect("write");
-    sync(root.join("deep/new"));
+    write_synced(root.join("deep/new"), b"of the guest");
     fs::hard_link(root.join("deep/new"), root.join("second")).expect("link");
     fs::rename(root.join("second"), root.join("deep/renamed")).expect("rename");
     assert_eq!(fs::read(shown.join("deep/renamed")).expect("read"), b"of the guest");
@@ -210,14 +208,8 @@ async fn a_mount_opens_the_folder_that_it_was_granted_and_nothing_else() {
     // A session is its certificate's.
     let other = Client::open(&cluster.issue("other")).await;
     other.is_refused(MetadataRequest::CloseSession { session: client.session, epoch: SessionEpoch(1) }).await;
-    other
-        .is_refused(MetadataRequest::ReturnLeases {
-            session: client.session,
-            generation: Default::default(),
-            number: 9,
-            inodes: vec![inside.inode],
-        })
-        .await;
+    let (session, generation, inodes) = (client.session, Default::default(), vec![inside.inode]);
+    other.is_refused(MetadataRequest::ReturnLeases { session, generation, number: 9, inodes }).await;
     let list = cluster.administer(&["session", "list"]);
     let of_guest = list.lines().find(|line| line.contains("direct\\nsession 1") && line.contains("certificate guest"));
     assert!(of_guest.is_some_and(|line| line.contains("folder /teams/one") && line.contains("127.0.0.1")), "{list}");
@@ -280,17 +272,12 @@ fn a_client_that_was_away_replays_nothing_into_a_newly_granted_directory() {
     cluster.administer(&["grant", "add", "guest", "--folder", "/new"]);
     drop((stopped, frozen));
 
-    let is_saved = || {
-        Command::new("grep").args(["-rqF", "bufferedbuffered"]).arg(&recovery).status().ok()?.success().then_some(())
-    };
-    wait_for("the data in the recovery directory", BOUND, is_saved);
+    wait_until("the data in the recovery directory", BOUND, || any_file_contains(&recovery, "bufferedbuffered"));
     fs::write(mount.point().join("later"), "later").expect("the client continues");
     let root = File::open(mount.point()).expect("open");
     assert_eq!(root.sync_all().expect_err("the loss is reported").raw_os_error(), Some(libc::EIO));
     root.sync_all().expect("a loss is reported once");
-    let names: Vec<_> =
-        fs::read_dir(all.join("new")).expect("readdir").flatten().map(|entry| entry.file_name()).collect();
-    assert_eq!(names, ["later"]);
+    assert_eq!(names(&all.join("new")), ["later"]);
     assert_eq!(fs::read(all.join("old/file")).expect("read"), b"stored");
 }
 
@@ -306,18 +293,14 @@ fn a_mount_reads_only_or_speaks_for_some_users_only() {
     }
     fs::set_permissions(&all, Permissions::from_mode(0o777)).expect("chmod");
 
-    let reader = cluster.issue("reader");
-    cluster.administer(&["grant", "add", "--unused", "reader", "--read-only"]);
-    let mount = OwnMount::nearby(&cluster, "reader-mount", &reader, &[]);
+    let mount = OwnMount::with_grant(&cluster, "reader", &["--read-only"]);
     assert_eq!(fs::read(mount.point().join("roots")).expect("read"), b"roots");
     let refused = fs::write(mount.point().join("new"), b"x").expect_err("it only reads");
     assert_eq!(refused.kind(), ErrorKind::ReadOnlyFilesystem);
     drop(mount);
 
     // Root of the machine asks, and its kernel lets it: the servers do not.
-    let users = cluster.issue("users");
-    cluster.administer(&["grant", "add", "--unused", "users", "--users", "1000-1999"]);
-    let mount = OwnMount::nearby(&cluster, "users-mount", &users, &[]);
+    let mount = OwnMount::with_grant(&cluster, "users", &["--users", "1000-1999"]);
     let point = mount.point();
     for (directory, mode) in [("closed", 0o711), ("listed", 0o755)] {
         fs::create_dir(all.join(directory)).expect("mkdir");

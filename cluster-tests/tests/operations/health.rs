@@ -105,8 +105,7 @@ fn every_member_says_which_program_it_runs() {
     let sessions = status["sessions"].as_array().expect("a list");
     assert!(sessions.iter().all(|session| session["program"].is_object()), "{status}");
     wait_for("the versions of all servers and of the mounts", Duration::from_secs(30), || {
-        let output = cluster.output(&["status", "--json"]);
-        let status: Value = serde_json::from_slice(&output.stdout).ok()?;
+        let status = cluster.try_json(&["status"])?;
         let members = [status["nodes"].as_array()?.as_slice(), status["sessions"].as_array()?.as_slice()].concat();
         let is_known = |member: &Value| {
             let program = &member["program"];

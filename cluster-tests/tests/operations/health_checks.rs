@@ -7,19 +7,22 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Running, Shape, free_address, http, own_loopback, program, wait_for};
-use cairn_runtime::config;
 use rustix::mount::{UnmountFlags, unmount};
 
 const BOUND: Duration = Duration::from_secs(60);
 const OK: (u16, &str) = (200, "ok\n");
 
+/// Waits until the response for a path has this status and text.
+fn answers(address: SocketAddr, path: &str, (status, text): (u16, &str)) {
+    wait_for(&format!("{status} {text:?} at {address}{path}"), BOUND, || {
+        http(address, "GET", path).filter(|(seen, body)| *seen == status && body.contains(text))
+    });
+}
+
 /// Waits until `/readyz` has this status and text, and `/healthz` says that the program is alive.
-fn becomes(address: SocketAddr, (status, text): (u16, &str)) {
-    for (path, (status, text)) in [("/readyz", (status, text)), ("/healthz", OK)] {
-        wait_for(&format!("{status} {text:?} at {address}{path}"), BOUND, || {
-            http(address, "GET", path).filter(|(seen, body)| *seen == status && body.contains(text))
-        });
-    }
+fn becomes(address: SocketAddr, expected: (u16, &str)) {
+    answers(address, "/readyz", expected);
+    answers(address, "/healthz", OK);
 }
 
 #[test]
@@ -31,8 +34,7 @@ fn programs_are_ready_only_while_they_can_work() {
     assert_eq!(http(at("mount1"), "HEAD", "/metrics"), Some((200, String::new())));
 
     let leader = cluster.leader();
-    let followers: Vec<String> =
-        ["meta1", "meta2", "meta3"].map(str::to_owned).into_iter().filter(|name| *name != leader).collect();
+    let followers = cluster.metadata_servers_except(&leader);
     cluster.kill9_all(&followers);
     // The reason depends on whether it still leads.
     becomes(at(&leader), (503, "lead"));
@@ -55,7 +57,7 @@ fn programs_are_ready_only_while_they_can_work() {
     all_are_ready();
 
     cluster.kill9("chunk1");
-    let disk = config::load(&cluster.config("chunk1")).and_then(|config| config.disks()).expect("disks").remove(0);
+    let disk = cluster.settings("chunk1").disks().expect("disks").remove(0);
     fs::rename(disk, cluster.outside().join("removed")).expect("rename");
     cluster.prepare_start("chunk1").go();
     becomes(at("chunk1"), (503, "no disk is usable"));
@@ -68,20 +70,17 @@ fn programs_are_ready_only_while_they_can_work() {
 #[test]
 fn metadata_servers_tell_whether_servers_may_stop() {
     let cluster = DevCluster::start();
-    let answers = |server: &str, names: &str, (status, text): (u16, &str)| {
-        wait_for(&format!("{status} {text:?} for {names} from {server}"), BOUND, || {
-            let response = http(cluster.metrics_address(server), "GET", &format!("/may-stop/{names}"));
-            response.filter(|(seen, body)| *seen == status && body.contains(text))
-        });
+    let may_stop = |server: &str, names: &str, expected: (u16, &str)| {
+        answers(cluster.metrics_address(server), &format!("/may-stop/{names}"), expected);
     };
     for server in [cluster.leader(), cluster.follower()] {
-        answers(&server, "meta1,chunk1", OK);
-        answers(&server, "meta1,meta2", (503, "only 1 of 3 metadata servers would remain"));
-        answers(&server, "chunk1,chunk2", (503, "writes would block"));
-        answers(&server, "chunk9", (503, "there is no server \"chunk9\""));
-        answers(&server, "", (503, "there is no server"));
+        may_stop(&server, "meta1,chunk1", OK);
+        may_stop(&server, "meta1,meta2", (503, "only 1 of 3 metadata servers would remain"));
+        may_stop(&server, "chunk1,chunk2", (503, "writes would block"));
+        may_stop(&server, "chunk9", (503, "there is no server \"chunk9\""));
+        may_stop(&server, "", (503, "there is no server"));
     }
-    answers("chunk1", "chunk1", (503, "ask a metadata server"));
+    may_stop("chunk1", "chunk1", (503, "ask a metadata server"));
     cluster.kill9("chunk2");
-    answers("meta1", "chunk1", (503, "writes would block"));
+    may_stop("meta1", "chunk1", (503, "writes would block"));
 }

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{program, released_programs, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{
+    any_file_contains, cairnctl, program, released_programs, run, wait_for, wait_until, write_config, write_synced,
+};
 use cairn_net::identity::{ClusterAuthority, Identity, MemberKey, Validity};
-use cairn_net::transport::quic::QuicTransport;
 use cairn_net::transport::request;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -17,39 +18,31 @@ use cairn_proto::protocol::{Role, Service, Versioned};
 use cairn_runtime::config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
+use crate::authentication::transport;
 use crate::machines::{BOUND, Machines, failed, succeeded};
 
-/// The configuration of a program on a machine, such as the `admin` of machine 2.
-fn config_of(machines: &Machines, machine: u8, program: &str) -> PathBuf {
-    machines.path(&format!("m{machine}/etc/m{machine}-{program}.toml"))
+fn join(machines: &Machines, machine: u8, token: &[&str]) {
+    succeeded(&machines.try_join(machine, &[&machines.token(token)]));
 }
 
-fn cairnctl(config: &Path, arguments: &[&str]) -> Output {
-    Command::new(program("cairnctl")).args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
-}
-
-fn join(machines: &Machines, machine: u8, token: &[&str]) -> Output {
-    machines.command(machine, &["join", &machines.token(token)]).output().expect("cairnctl starts")
+/// Has the administrator admit the certificate of a configuration.
+fn admit(machines: &Machines, config: &Path) -> Output {
+    machines.administrator(&["certificate", "admit", config.with_extension("pem").to_str().expect("UTF-8")])
 }
 
 fn revoke(machines: &Machines, role: &str, name: &str) {
-    succeeded(&machines.administrator(&["certificate", "revoke", "--role", role, "--name", name]));
-}
-
-fn authority(certificate: &Path) -> ClusterAuthority {
-    ClusterAuthority::load(certificate, &certificate.with_extension("key")).expect("an authority")
+    machines.administer(&["certificate", "revoke", "--role", role, "--name", name]);
 }
 
 /// Issues a certificate, and returns a configuration that uses it.
 fn issue(machines: &Machines, by: &ClusterAuthority, role: Role, name: &str, validity: Validity) -> PathBuf {
-    let mut config = config::load(&config_of(machines, 1, "admin")).expect("configuration");
+    let mut config = config::load(&machines.config(1, "admin")).expect("configuration");
     let directory = tempfile::tempdir_in(machines.path("")).expect("a directory").keep();
     (config.identity.certificate, config.identity.key) = (directory.join("own.pem"), directory.join("own.key"));
     let issued = by.issue_for(role, name, validity).expect("a certificate");
     issued.write(&config.identity.certificate, &config.identity.key).expect("write");
-    fs::write(directory.join("own.toml"), config.to_toml().expect("TOML")).expect("write");
+    write_config(directory.join("own.toml"), &config);
     directory.join("own.toml")
 }
 
@@ -61,7 +54,7 @@ fn ask<R: DeserializeOwned>(
 ) -> Result<R, String> {
     let config = config::load(config).expect("configuration");
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(async {
-        let transport = QuicTransport::new(&Identity::load(&config.identity).expect("identity")).expect("transport");
+        let transport = transport(&config.identity);
         let asked = request(&transport, config.metadata[0], service, RequestId::random(), BOUND, message, Vec::new());
         asked.await.map(|(reply, _)| reply).map_err(|error| error.to_string())
     })
@@ -77,15 +70,6 @@ fn renew(config: &Path) -> Result<JoiningReply, String> {
     ask(config, Service::Joining, &JoiningRequest::Renew { public_key: public_key(config) })
 }
 
-fn json(machines: &Machines, arguments: &[&str]) -> Value {
-    serde_json::from_slice(&machines.administrator(&[arguments, &["--json"]].concat()).stdout).unwrap_or_default()
-}
-
-/// Returns whether any file below a directory contains the text.
-fn contains(directory: &Path, text: &str) -> bool {
-    Command::new("grep").args(["-rqaF", text]).arg(directory).status().expect("grep starts").success()
-}
-
 #[test]
 fn the_joining_key_is_handed_out_three_times_and_makes_no_identity() {
     let machines = Machines::with_cluster(1);
@@ -94,15 +78,16 @@ fn the_joining_key_is_handed_out_three_times_and_makes_no_identity() {
     for machine in 2..=4 {
         let mut command = machines.command(machine, &["join", &token]);
         let mut joining = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("cairnctl starts");
-        wait_until("the chunk server's files", BOUND, || config_of(&machines, machine, "chunk").exists());
+        wait_until("the chunk server's files", BOUND, || machines.config(machine, "chunk").exists());
         joining.kill().and_then(|()| joining.wait()).expect("it ends");
     }
     let has_key = [2, 3, 4].map(|machine| machines.path(&format!("m{machine}/etc/joining.key")).exists());
     assert_eq!(has_key, [true, true, false]);
-    let listed = succeeded(&machines.administrator(&["certificate", "list"]));
+    let listed = machines.administer(&["certificate", "list"]);
     assert!(listed.contains("m2-meta") && listed.contains("m4-chunk") && !listed.contains("m4-meta"), "{listed}");
 
-    let stolen = authority(&machines.path("m2/etc/joining.pem"));
+    let [certificate, key] = ["pem", "key"].map(|end| machines.path(&format!("m2/etc/joining.{end}")));
+    let stolen = ClusterAuthority::load(&certificate, &key).expect("an authority");
     let names = [(Role::Admin, "boss"), (Role::Admin, "m1-admin"), (Role::Mount, "a"), (Role::Chunk, "m1-chunk")];
     std::thread::scope(|scope| {
         for (role, name) in names.into_iter().chain([(Role::Metadata, "m1-meta")]) {
@@ -118,8 +103,7 @@ fn the_joining_key_is_handed_out_three_times_and_makes_no_identity() {
 #[test]
 fn a_revoked_key_stays_revoked_whatever_the_clocks_say() {
     let machines = Machines::with_cluster(1);
-    let (root, administrator) =
-        (authority(&machines.path("m1/etc/authority/ca.pem")), config_of(&machines, 1, "admin"));
+    let (root, administrator) = (machines.authority(), machines.config(1, "admin"));
     // The issuer's clock is almost a day ahead, and that of the administrator is far behind.
     let ahead = issue(&machines, &root, Role::Mount, "laptop", Validity { from_s: -600, ..Validity::MEMBER });
     let other_key = JoiningRequest::Renew { public_key: MemberKey::generate().expect("a key").public() };
@@ -128,26 +112,19 @@ fn a_revoked_key_stays_revoked_whatever_the_clocks_say() {
     let revocation = Revocation { role: Role::Mount, name: "laptop".into(), valid_from_s: 0 };
     assert_eq!(ask(&administrator, Service::Admin, &AdminRequest::Revoke(revocation)), Ok(AdminReply::Done));
     assert!(renew(&ahead).expect_err("it is revoked").contains("revoked"));
-    let file = ahead.with_extension("pem");
-    assert!(
-        failed(&cairnctl(&administrator, &["certificate", "admit", file.to_str().expect("UTF-8")]))
-            .contains("permanently revoked")
-    );
+    assert!(failed(&admit(&machines, &ahead)).contains("permanently revoked"));
 
     // A new certificate from an issuer whose clock is behind looks revoked, until the administrator admits it.
     let behind = issue(&machines, &root, Role::Mount, "laptop", Validity { from_s: -200_000, ..Validity::MEMBER });
     assert!(renew(&behind).expect_err("it seems to be older").contains("revoked"));
-    succeeded(&cairnctl(
-        &administrator,
-        &["certificate", "admit", behind.with_extension("pem").to_str().expect("UTF-8")],
-    ));
+    succeeded(&admit(&machines, &behind));
     renew(&behind).expect("it is admitted");
 }
 
 #[test]
 fn a_name_has_one_holder_and_a_restriction_needs_a_known_name() {
     let machines = Machines::with_cluster(1);
-    succeeded(&join(&machines, 2, &["--for", "mount"]));
+    join(&machines, 2, &["--for", "mount"]);
     for command in [
         &["grant", "add", "m2"][..],
         &["grant", "remove", "m2"],
@@ -156,29 +133,18 @@ fn a_name_has_one_holder_and_a_restriction_needs_a_known_name() {
         let refused = failed(&machines.administrator(command));
         assert!(refused.contains("Did you mean m2-mount?"), "{refused}");
     }
-    assert_eq!(json(&machines, &["grant", "list"]).as_array().map(Vec::len), Some(1), "nothing was changed");
-    succeeded(&machines.administrator(&["grant", "add", "not-used-yet", "--read-only", "--unused"]));
-    let mut by_hand = Command::new(program("cairnctl"));
-    by_hand
-        .args(["cluster", "issue", "--role", "mount", "--name", "by-hand", "--dir"])
-        .arg(machines.path("m1/etc/authority"));
-    succeeded(&by_hand.output().expect("cairnctl starts"));
-    succeeded(&machines.administrator(&["grant", "add", "by-hand", "--read-only"]));
+    assert_eq!(machines.json(&["grant", "list"]).as_array().map(Vec::len), Some(1), "nothing was changed");
+    machines.administer(&["grant", "add", "not-used-yet", "--read-only", "--unused"]);
+    let by_hand = ["cluster", "issue", "--role", "mount", "--name", "by-hand", "--dir"];
+    run(cairnctl(&by_hand).arg(machines.path("m1/etc/authority")));
+    machines.administer(&["grant", "add", "by-hand", "--read-only"]);
 
     // A mount that was issued by hand and has no session, an administrator, and a mount that has joined.
-    let root = authority(&machines.path("m1/etc/authority/ca.pem"));
+    let root = machines.authority();
     renew(&issue(&machines, &root, Role::Mount, "m3-mount", Validity::MEMBER)).expect("it is admitted");
     let take = |name: &str, role: &str| {
-        let mut command = Command::new(machines.program("cairnctl"));
-        command.args([
-            "join",
-            &machines.token(&["--for", role]),
-            "--no-start",
-            "--address",
-            "127.0.0.1",
-            "--name",
-            name,
-        ]);
+        let token = machines.token(&["--for", role]);
+        let mut command = cairnctl(&["join", &token, "--no-start", "--address", "127.0.0.1", "--name", name]);
         let directory = tempfile::tempdir_in(machines.path("")).expect("a directory").keep();
         command.arg("--config-dir").arg(directory.join("etc")).arg("--data-dir").arg(directory.join("var"));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -194,42 +160,40 @@ fn a_name_has_one_holder_and_a_restriction_needs_a_known_name() {
 
     revoke(&machines, "mount", "m2-mount");
     succeeded(&take("m2", "mount").output().expect("cairnctl starts"));
-    assert!(renew(&config_of(&machines, 2, "mount")).expect_err("the old key").contains("revoked"));
+    assert!(renew(&machines.config(2, "mount")).expect_err("the old key").contains("revoked"));
 }
 
 #[test]
 fn a_restored_backup_widens_nothing() {
     let mut machines = Machines::with_cluster(1);
-    succeeded(&join(&machines, 2, &["--for", "admin"]));
+    join(&machines, 2, &["--for", "admin"]);
     let (token, backup) = (machines.token(&["--for", "mount", "--read-only"]), machines.path("backup"));
-    succeeded(&machines.administrator(&["meta", "backup", backup.to_str().expect("UTF-8")]));
-    succeeded(&machines.command(3, &["join", &token]).output().expect("cairnctl starts"));
+    machines.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
+    succeeded(&machines.try_join(3, &[&token]));
     revoke(&machines, "admin", "m2-admin");
     let (kept, list) = (machines.path("m1/var/m1-chunk/access-list.json"), machines.path("list"));
     wait_for("the chunk server's list", BOUND, || fs::read_to_string(&kept).ok()?.contains("Revocation").then_some(()));
     fs::copy(&kept, &list).expect("copy");
 
-    let (server, guest) = (config_of(&machines, 1, "meta"), config_of(&machines, 3, "mount"));
+    let (server, guest) = (machines.config(1, "meta"), machines.config(3, "mount"));
     let restore = |machines: &mut Machines, more: &[&Path]| {
         machines.stop(&server);
         fs::remove_dir_all(machines.path("m1/var/m1-meta")).expect("its disk is lost");
         let mut command = Command::new(program("cairn-meta"));
-        let said = succeeded(
-            &command.arg("restore").arg(&backup).arg("--config").arg(&server).args(more).output().expect("it starts"),
-        );
+        let said = run(command.arg("restore").arg(&backup).arg("--config").arg(&server).args(more));
         machines.start_first_metadata_server();
-        assert_eq!(json(machines, &["token", "list"]), serde_json::json!([]));
+        assert_eq!(machines.json(&["token", "list"]), serde_json::json!([]));
         said
     };
     assert!(restore(&mut machines, &[]).contains("--access-list"));
     assert!(renew(&guest).expect_err("it joined after the backup").contains("no record"));
-    succeeded(&machines.administrator(&["certificate", "admit", guest.with_extension("pem").to_str().expect("UTF-8")]));
-    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])).trim(), "m3-mount  no access");
+    succeeded(&admit(&machines, &guest));
+    assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  no access");
 
     restore(&mut machines, &[Path::new("--access-list"), &list]);
     renew(&guest).expect("the list has its key");
-    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])).trim(), "m3-mount  /  read-only");
-    assert!(renew(&config_of(&machines, 2, "admin")).expect_err("it was revoked after the backup").contains("revoked"));
+    assert_eq!(machines.administer(&["grant", "list"]).trim(), "m3-mount  /  read-only");
+    assert!(renew(&machines.config(2, "admin")).expect_err("it was revoked after the backup").contains("revoked"));
 }
 
 #[test]
@@ -241,20 +205,20 @@ fn revoked_servers_get_no_more_data() {
     machines.wait_healthy();
     let write = |mount: &Path, marker: &str| {
         for (name, repeats) in [("small", 1), ("large", 50_000)] {
-            let path = mount.join(name);
-            fs::write(&path, format!("{marker}-{name}").repeat(repeats)).expect("write");
-            sync(&path);
+            write_synced(mount.join(name), format!("{marker}-{name}").repeat(repeats));
         }
     };
     let (data, token) = (machines.path("m3/var"), machines.token(&["--for", "mount", "--uses", "2"]));
     let earlier = machines.mount(4, &token);
     write(&earlier, "BEFORE");
-    wait_until("the copies", BOUND, || contains(&data, "BEFORE-small") && contains(&data, "BEFORE-large"));
+    wait_until("the copies", BOUND, || {
+        any_file_contains(&data, "BEFORE-small") && any_file_contains(&data, "BEFORE-large")
+    });
 
     revoke(&machines, "chunk", "m3-chunk");
     revoke(&machines, "metadata", "m3-meta");
     let findings = wait_for("both servers to be down", BOUND, || {
-        let findings = json(&machines, &["status", "--check"])["findings"].to_string();
+        let findings = machines.json(&["status", "--check"])["findings"].to_string();
         (findings.contains("chunk-server-down") && findings.contains("metadata-server-down")).then_some(findings)
     });
     assert!(findings.contains("server-revoked") && !findings.contains("systemctl start"), "{findings}");
@@ -262,37 +226,33 @@ fn revoked_servers_get_no_more_data() {
     write(&machines.mount(5, &token), "AFTER");
     // A write does not wait for its last copy. A slower machine could only miss a copy that should not exist.
     std::thread::sleep(Duration::from_secs(1));
-    assert!(contains(&machines.path("m2/var"), "AFTER-large") && !contains(&data, "AFTER-"));
+    assert!(any_file_contains(&machines.path("m2/var"), "AFTER-large") && !any_file_contains(&data, "AFTER-"));
 }
 
 #[test]
 fn machines_that_joined_with_release_0_2_0_keep_their_access() {
     let mut machines = Machines::with_programs_in(released_programs("0.2.0"), 1);
     for (machine, role) in [(2, "admin"), (3, "mount"), (4, "admin")] {
-        succeeded(&join(&machines, machine, &["--for", role]));
+        join(&machines, machine, &["--for", role]);
     }
     let unused_token = machines.token(&["--for", "admin"]);
     let [administrator, mount, absent] =
-        [(2, "admin"), (3, "mount"), (4, "admin")].map(|(machine, role)| config_of(&machines, machine, role));
+        [(2, "admin"), (3, "mount"), (4, "admin")].map(|(machine, role)| machines.config(machine, role));
     machines.use_todays_programs();
-    let server = config_of(&machines, 1, "meta");
+    let server = machines.config(1, "meta");
     machines.stop(&server);
     machines.start_first_metadata_server();
     // A cluster without files raises its level unasked.
-    wait_until("feature level 6", BOUND, || json(&machines, &["status"])["access"]["admits_first_use"] == true);
-    succeeded(&cairnctl(&administrator, &["token", "list"]));
+    wait_until("feature level 6", BOUND, || machines.json(&["status"])["access"]["admits_first_use"] == true);
+    run(cairnctl(&["token", "list", "--config"]).arg(&administrator));
     renew(&mount).expect("it joined with the release");
-    succeeded(&machines.command(5, &["join", &unused_token]).output().expect("cairnctl starts"));
+    succeeded(&machines.try_join(5, &[&unused_token]));
 
-    succeeded(&machines.administrator(&["certificate", "require-records"]));
-    for recorded in [&administrator, &mount, &config_of(&machines, 5, "admin")] {
+    machines.administer(&["certificate", "require-records"]);
+    for recorded in [&administrator, &mount, &machines.config(5, "admin")] {
         renew(recorded).expect("its key is recorded");
     }
     assert!(renew(&absent).expect_err("it has not connected since the upgrade").contains("no record"));
-    succeeded(&machines.administrator(&[
-        "certificate",
-        "admit",
-        absent.with_extension("pem").to_str().expect("UTF-8"),
-    ]));
+    succeeded(&admit(&machines, &absent));
     renew(&absent).expect("it is admitted");
 }

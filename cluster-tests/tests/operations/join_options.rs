@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use cairn_cluster_tests::harness::{program, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{cairnctl, wait_for, wait_until, write_synced};
 use rustix::fs::Mode;
 
 use crate::machines::{BOUND, Machines, failed, succeeded};
@@ -71,7 +71,7 @@ fn tokens_are_accepted_from_every_source_and_never_shown() {
     }
     let error = failed(&machines.administrator(&["token", "remove", cut]));
     assert!(error.contains("copy the whole line again") && !error.contains(&token[52..72]), "{error}");
-    succeeded(&machines.administrator(&["token", "remove", &token]));
+    machines.administer(&["token", "remove", &token]);
     assert!(failed(&run(&mut machines.command(7, &["join", &token]))).contains("used up"));
 
     // This command waits for its metadata server, which nobody starts.
@@ -115,7 +115,7 @@ fn what_would_be_ignored_or_cannot_work_is_refused_before_the_token_is_used() {
         assert!(error.contains(cause), "{cause}: {error}");
     }
     assert!(!machines.path("m2/etc").exists() && !Path::new(disk).exists(), "a refusal creates nothing");
-    assert_eq!(succeeded(&machines.administrator(&["token", "list"])).matches("1 left").count(), 3);
+    assert_eq!(machines.administer(&["token", "list"]).matches("1 left").count(), 3);
 
     let directory = machines.path("m2").canonicalize().expect("it exists");
     succeeded(&run(machines.command(2, &["join", &chunk, "--disk", "x/../my disk"]).current_dir(&directory)));
@@ -130,36 +130,33 @@ fn what_would_be_ignored_or_cannot_work_is_refused_before_the_token_is_used() {
 fn a_machine_joins_again_and_joins_a_second_cluster() {
     let mut machines = cluster();
     let point = machines.mount(2, &machines.token(&["--for", "mount"]));
-    fs::write(point.join("file"), vec![7; 300_000]).expect("write");
-    sync(point.join("file"));
+    write_synced(point.join("file"), vec![7; 300_000]);
 
     let config = machines.path("m1/etc/m1-chunk.toml");
     let edited = format!("# A comment\n{}", fs::read_to_string(&config).expect("read"));
     fs::write(&config, &edited).expect("write");
     let token = machines.token(&["--for", "server"]);
-    let join = |machines: &Machines, token: &str| run(&mut machines.command(1, &["join", token]));
-    assert!(failed(&join(&machines, &token)).contains("has already joined the cluster as m1-meta and m1-chunk"));
+    let refused = failed(&machines.try_join(1, &[&token]));
+    assert!(refused.contains("has already joined the cluster as m1-meta and m1-chunk"), "{refused}");
     machines.stop(&config);
     for ending in ["pem", "key"] {
         fs::remove_file(config.with_extension(ending)).expect("remove");
     }
-    assert!(failed(&join(&machines, &token)).contains("certificate revoke --role chunk --name m1-chunk"));
-    succeeded(&machines.administrator(&["certificate", "revoke", "--role", "chunk", "--name", "m1-chunk"]));
-    let said = succeeded(&join(&machines, &token));
+    assert!(failed(&machines.try_join(1, &[&token])).contains("certificate revoke --role chunk --name m1-chunk"));
+    machines.administer(&["certificate", "revoke", "--role", "chunk", "--name", "m1-chunk"]);
+    let said = succeeded(&machines.try_join(1, &[&token]));
     assert!(!said.contains("cairn-meta"), "the machine keeps its metadata server: {said}");
     assert_eq!(fs::read_to_string(&config).expect("read"), edited);
 
     let authority = fs::read(machines.path("m1/etc/ca.pem")).expect("read");
     let second = cluster();
-    let refused = failed(&join(&machines, &second.token(&["--for", "chunk"])));
+    let refused = failed(&machines.try_join(1, &[&second.token(&["--for", "chunk"])]));
     assert!(refused.contains("does not configure m1-chunk for the token's cluster"), "{refused}");
-    let mut command = Command::new(program("cairnctl"));
-    command.args(["join", "--name", "other", "--config-dir"]).arg(machines.path("m1/etc"));
+    let mut command = cairnctl(&["join", "--name", "other", "--config-dir", text(&machines.path("m1/etc"))]);
     succeeded(&run(command.env("CAIRN_TOKEN", second.token(&["--for", "admin"]))));
     assert_eq!(fs::read(machines.path("m1/etc/ca.pem")).expect("read"), authority);
-    let mut command = Command::new(program("cairnctl"));
-    let listed =
-        succeeded(&run(command.args(["token", "list", "--config"]).arg(machines.path("m1/etc/other-admin.toml"))));
+    let config = machines.path("m1/etc/other-admin.toml");
+    let listed = succeeded(&run(cairnctl(&["token", "list", "--config"]).arg(config)));
     assert!(listed.contains("chunk  1 left"), "it administers the second cluster: {listed}");
 
     // The only copy of the file is on the chunk server that has joined again.

@@ -3,25 +3,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use cairn_cluster_tests::harness::{program, run, wait_for, wait_until};
-use cairn_net::identity::{ClusterAuthority, Validity};
+use cairn_cluster_tests::harness::{cairnctl, run, wait_for, wait_until};
 use cairn_proto::protocol::Role;
 
-use crate::machines::{BOUND, Machines, succeeded};
+use crate::machines::{BOUND, Machines, failed};
 
 impl Machines {
-    /// Gives a program a certificate that has lived for more than half of its time.
-    fn shorten(&self, role: Role, name: &str, config: &Path) {
-        let authority = self.path("m1/etc/authority");
-        let authority =
-            ClusterAuthority::load(&authority.join("ca.pem"), &authority.join("ca.key")).expect("authority");
-        let validity = Validity { from_s: -9 * 86_400, until_s: 86_400 };
-        let short = authority.issue_for(role, name, validity).expect("a certificate");
-        short.write(&config.with_extension("pem"), &config.with_extension("key")).expect("written");
-    }
-
     /// An administrator has the next certificate after some commands.
     fn renews_the_administrators(&self) {
         let config = self.path("m1/etc/m1-admin.toml");
@@ -29,11 +17,11 @@ impl Machines {
         let read = || fs::read(config.with_extension("pem")).expect("a certificate");
         let short = read();
         wait_until("the administrator's next certificate", BOUND, || {
-            succeeded(&self.administrator(&["status"]));
+            self.administer(&["status"]);
             read() != short
         });
         // The new certificate fits the key.
-        succeeded(&self.administrator(&["status"]));
+        self.administer(&["status"]);
     }
 
     /// A chunk server renews its certificate automatically, and uses the new one after its next start at the latest.
@@ -43,8 +31,7 @@ impl Machines {
         self.shorten(Role::Chunk, &name, &config);
         let renewed = self.path(&format!("m{machine}/var/{name}/certificate.pem"));
         let ends_soon = |machines: &Self| {
-            let status = succeeded(&machines.administrator(&["status", "--json"]));
-            let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+            let status = machines.json(&["status"]);
             let own = status["certificates"].as_array().expect("a list").iter().find(|one| one["name"] == *name);
             own.is_some_and(|own| !own["warning"].is_null())
         };
@@ -56,14 +43,11 @@ impl Machines {
 
     /// Gives a chunk server another disk, and the cluster has it.
     fn adds_a_disk(&mut self, machine: u8) {
-        let config = self.path(&format!("m{machine}/etc/m{machine}-chunk.toml"));
-        let mut command = Command::new(program("cairnctl"));
-        command.args(["disk", "add", "--same-disk", "--server"]).arg(&config).arg(self.path("new-disk"));
-        assert!(command.status().expect("cairnctl starts").success());
+        let config = self.config(machine, "chunk");
+        run(cairnctl(&["disk", "add", "--same-disk", "--server"]).arg(&config).arg(self.path("new-disk")));
         self.restart(&config);
         let disks = |machines: &Self| {
-            let status = machines.administrator(&["status", "--json"]).stdout;
-            let status: serde_json::Value = serde_json::from_slice(&status).ok()?;
+            let status = machines.json(&["status"]);
             let nodes = status["nodes"].as_array()?.iter();
             let disks = nodes.filter_map(|node| node["disks"].as_array().map(Vec::len));
             Some(disks.sum::<usize>())
@@ -73,11 +57,10 @@ impl Machines {
 
     /// Takes its first disk from a chunk server, by what the refusal says.
     fn removes_a_disk(&mut self, machine: u8) {
-        let config = self.path(&format!("m{machine}/etc/m{machine}-chunk.toml"));
+        let config = self.config(machine, "chunk");
         let remove = |disk: &Path| {
-            let mut command = Command::new(program("cairnctl"));
-            let output =
-                command.args(["disk", "remove", "--server"]).arg(&config).arg(disk).output().expect("cairnctl starts");
+            let output = cairnctl(&["disk", "remove", "--server"]).arg(&config).arg(disk).output();
+            let output = output.expect("cairnctl starts");
             if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
         };
         let disk = self.path(&format!("m{machine}/var/m{machine}-chunk/disk1"));
@@ -119,15 +102,11 @@ fn machines_join_with_a_token_and_nothing_else() {
         let made = machines.administrator(&["token", "create", "--for", "server", "--uses", "2"]);
         made.status.success().then(|| String::from_utf8(made.stdout).expect("text").trim().to_owned())
     });
-    let mut torn = token.clone();
-    torn.pop();
-    let refused = machines.command(2, &["join", &torn]).output().expect("cairnctl starts");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("copy the whole line again"));
+    assert!(failed(&machines.try_join(2, &[&token[..token.len() - 1]])).contains("copy the whole line again"));
     machines.join(2, &token);
     machines.join(3, &token);
-    let refused = machines.command(4, &["join", &token]).output().expect("cairnctl starts");
-    let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(!refused.status.success() && why.contains("used up"), "{why}");
+    let why = failed(&machines.try_join(4, &[&token]));
+    assert!(why.contains("used up"), "{why}");
     assert!(!machines.path("m4/etc/m4-chunk.key").exists(), "nothing is left of a refused machine");
 
     // `join` waits only for its metadata server, so a chunk server may register later.
@@ -148,7 +127,7 @@ fn machines_join_with_a_token_and_nothing_else() {
     fs::write(writer.join("shared/file"), vec![7; 300_000]).expect("write");
     fs::write(writer.join("other"), "not for everybody").expect("write");
     let token = machines.token(&["--for", "mount", "--folder", "/shared", "--read-only"]);
-    let listed = String::from_utf8(machines.administrator(&["token", "list"]).stdout).expect("text");
+    let listed = machines.administer(&["token", "list"]);
     assert!(listed.contains("/shared  read-only"), "{listed}");
     // A name that is in use is rejected, because it would give access to the other client's files.
     let taken = machines.command(6, &["join", &token, "--mount", "/x"]).args(["--name", "m5"]).output();

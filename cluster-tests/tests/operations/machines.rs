@@ -8,7 +8,10 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{Running, mounts_under, program, run, wait_for, wait_until};
+use cairn_net::identity::{ClusterAuthority, Validity};
+use cairn_proto::protocol::Role;
 use rustix::mount::{UnmountFlags, unmount};
+use serde_json::Value;
 
 /// The longest time for a step.
 pub(crate) const BOUND: Duration = Duration::from_secs(60);
@@ -59,10 +62,8 @@ impl Machines {
         let create = ["cluster", "create", "--replicas", &replicas.to_string()];
         let said = run(&mut machines.command(1, &create));
         machines.start(&said);
-        wait_for("the newest feature level", BOUND, || {
-            let status: serde_json::Value =
-                serde_json::from_slice(&machines.administrator(&["status", "--json"]).stdout).ok()?;
-            (status["feature_level"].as_u64()? > 1).then_some(())
+        wait_until("the newest feature level", BOUND, || {
+            machines.json(&["status"])["feature_level"].as_u64() > Some(1)
         });
         machines
     }
@@ -71,17 +72,29 @@ impl Machines {
         self.folder.path().join(name)
     }
 
+    /// The configuration of a program on a machine, such as the `admin` of machine 2.
+    pub(crate) fn config(&self, machine: u8, program: &str) -> PathBuf {
+        self.path(&format!("m{machine}/etc/m{machine}-{program}.toml"))
+    }
+
+    /// Returns the cluster's CA.
+    pub(crate) fn authority(&self) -> ClusterAuthority {
+        let certificate = self.path("m1/etc/authority/ca.pem");
+        ClusterAuthority::load(&certificate, &certificate.with_extension("key")).expect("the CA")
+    }
+
+    /// Gives a program a certificate that has lived for more than half of its time.
+    pub(crate) fn shorten(&self, role: Role, name: &str, config: &Path) {
+        let short = self.authority().issue_for(role, name, Validity { from_s: -9 * 86_400, until_s: 86_400 });
+        let [certificate, key] = ["pem", "key"].map(|extension| config.with_extension(extension));
+        short.expect("a certificate").write(&certificate, &key).expect("write");
+    }
+
     /// `cairnctl` on a machine, with the arguments that make it one of its own.
     pub(crate) fn command(&self, machine: u8, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.program("cairnctl"));
-        let address = Ipv4Addr::new(127, self.network[0], self.network[1], machine);
-        command.args(arguments).args([
-            "--no-start",
-            "--name",
-            &format!("m{machine}"),
-            "--address",
-            &address.to_string(),
-        ]);
+        let address = Ipv4Addr::new(127, self.network[0], self.network[1], machine).to_string();
+        command.args(arguments).args(["--no-start", "--name", &format!("m{machine}"), "--address", &address]);
         command.arg("--config-dir").arg(self.path(&format!("m{machine}/etc")));
         command.arg("--data-dir").arg(self.path(&format!("m{machine}/var")));
         command
@@ -102,6 +115,11 @@ impl Machines {
         }
     }
 
+    /// Runs `cairnctl join` on a machine, and starts nothing.
+    pub(crate) fn try_join(&self, machine: u8, arguments: &[&str]) -> Output {
+        self.command(machine, &[&["join"], arguments].concat()).output().expect("cairnctl starts")
+    }
+
     /// Joins with a token. A metadata server is waited for, so the programs start while the command runs.
     pub(crate) fn join(&mut self, machine: u8, token: &str) {
         let said = self.path(&format!("m{machine}.txt"));
@@ -118,9 +136,19 @@ impl Machines {
     }
 
     pub(crate) fn administrator(&self, arguments: &[&str]) -> Output {
-        let config = self.path("m1/etc/m1-admin.toml");
         let mut command = Command::new(self.program("cairnctl"));
-        command.args(arguments).arg("--config").arg(config).output().expect("cairnctl starts")
+        command.args(arguments).arg("--config").arg(self.config(1, "admin")).output().expect("cairnctl starts")
+    }
+
+    /// Runs an administrator's command that must succeed, and returns its standard output.
+    #[track_caller]
+    pub(crate) fn administer(&self, arguments: &[&str]) -> String {
+        succeeded(&self.administrator(arguments))
+    }
+
+    /// Runs an administrator's command with `--json`. The result is null if it has printed none.
+    pub(crate) fn json(&self, arguments: &[&str]) -> Value {
+        serde_json::from_slice(&self.administrator(&[arguments, &["--json"]].concat()).stdout).unwrap_or_default()
     }
 
     /// Waits until the cluster is healthy. See [`is_healthy`].
@@ -129,7 +157,7 @@ impl Machines {
     }
 
     pub(crate) fn token(&self, arguments: &[&str]) -> String {
-        succeeded(&self.administrator(&[&["token", "create"], arguments].concat())).trim().to_owned()
+        self.administer(&[&["token", "create"], arguments].concat()).trim().to_owned()
     }
 
     /// Stops the chunk server of this configuration, and starts it again.
@@ -151,7 +179,7 @@ impl Machines {
         run(&mut self.command(machine, &["join", token]));
         let point = self.path(&format!("m{machine}/mount"));
         fs::create_dir(&point).expect("mkdir");
-        let config = self.path(&format!("m{machine}/etc/m{machine}-mount.toml"));
+        let config = self.config(machine, "mount");
         let log = File::create(config.with_extension("log")).expect("log");
         let mut command = Command::new(self.program("cairn-mount"));
         self.running.push(Running::start(command.arg("--config").arg(config).arg(&point).stderr(log)));
@@ -173,8 +201,8 @@ impl Drop for Machines {
 /// Returns whether a health check has found no problem. A nearly full disk does not count, because the servers of a test
 /// share the disk of the host.
 pub(crate) fn is_healthy(check: &Output) -> bool {
-    let health: serde_json::Value = serde_json::from_slice(&check.stdout).unwrap_or_default();
-    let is_harmless = |found: &serde_json::Value| found["id"] == "disks-nearly-full" || found["severity"] == "notice";
+    let health: Value = serde_json::from_slice(&check.stdout).unwrap_or_default();
+    let is_harmless = |found: &Value| found["id"] == "disks-nearly-full" || found["severity"] == "notice";
     health["findings"].as_array().is_some_and(|findings| findings.iter().all(is_harmless))
 }
 

@@ -3,21 +3,15 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, PauseMeter, Running, Seed, free_address, program, run, wait_until};
-use cairn_runtime::config;
+use cairn_cluster_tests::harness::{
+    DevCluster, PauseMeter, Running, Seed, cairnctl, free_address, program, run, wait_until, write_config,
+};
 
 /// Longest time until a new server has caught up, on a busy machine.
 const JOIN: Duration = Duration::from_secs(90);
-
-fn cairnctl(cluster: &DevCluster, arguments: &[&str]) -> Command {
-    let mut command = cluster.command(arguments);
-    command.current_dir(cluster.outside());
-    command
-}
 
 /// Starts a metadata server whose configuration is outside of the local cluster.
 fn start(cluster: &DevCluster, name: &str) -> Running {
@@ -30,10 +24,10 @@ fn start(cluster: &DevCluster, name: &str) -> Running {
 
 /// Kills a server and starts it at another address; done when it has led from there.
 fn move_away(cluster: &DevCluster, name: &str) -> Running {
-    let mut own = config::load(&cluster.config(name)).expect("its configuration");
+    let mut own = cluster.settings(name);
     let address = free_address(own.listen.expect("it listens").ip());
     (own.listen, own.metadata) = (Some(address), vec![address]);
-    fs::write(cluster.outside().join(format!("{name}.toml")), own.to_toml().expect("TOML")).expect("write");
+    write_config(cluster.outside().join(format!("{name}.toml")), &own);
     cluster.kill9(name);
     let server = start(cluster, name);
     wait_until("the new address", JOIN, || {
@@ -48,23 +42,20 @@ fn move_away(cluster: &DevCluster, name: &str) -> Running {
 /// Adds a metadata server as an administrator does: what the command says is run for the new one.
 fn add(cluster: &DevCluster, name: &str) -> Running {
     let (folder, pki) = (cluster.outside(), cluster.data().join("pki"));
-    run(Command::new(program("cairnctl"))
-        .args(["cluster", "issue", "--role", "metadata", "--name", name, "--dir"])
-        .arg(&pki));
-    let mut own = config::load(&cluster.config("meta1")).expect("the configuration of meta1");
+    run(cairnctl(&["cluster", "issue", "--role", "metadata", "--name", name, "--dir"]).arg(&pki));
+    let mut own = cluster.settings("meta1");
     let address = free_address(own.listen.expect("it listens").ip());
     (own.name, own.listen, own.metrics, own.data) = (name.to_owned(), Some(address), None, Some(folder.join(name)));
     (own.identity.certificate, own.identity.key) = (pki.join(format!("{name}.pem")), pki.join(format!("{name}.key")));
-    fs::write(folder.join(format!("{name}.toml")), own.to_toml().expect("TOML")).expect("write the configuration");
+    write_config(folder.join(format!("{name}.toml")), &own);
 
     let new = format!("{name}={address}");
-    let mut adding =
-        cairnctl(cluster, &["node", "add", "--metadata", &new]).stdout(Stdio::piped()).spawn().expect("starts");
+    let mut command = cluster.command(&["node", "add", "--metadata", &new]);
+    let mut adding = command.current_dir(&folder).stdout(Stdio::piped()).spawn().expect("starts");
     let mut said = BufReader::new(adding.stdout.take().expect("piped")).lines().map(|line| line.expect("text"));
     let format = said.by_ref().find(|line| line.contains("cairn-meta format")).expect("it says what to run");
     let mut words = format.split_whitespace();
-    let program: PathBuf = program(words.next().expect("the program"));
-    run(Command::new(&program).args(words).current_dir(&folder));
+    run(Command::new(program(words.next().expect("the program"))).args(words).current_dir(&folder));
     let server = start(cluster, name);
     let rest: Vec<String> = said.collect();
     let log = fs::read_to_string(folder.join(format!("{name}.log"))).unwrap_or_default();
@@ -92,19 +83,16 @@ fn the_metadata_group_grows_and_shrinks_under_programs() {
     let joined = ["meta4", "meta5"].map(|name| add(&cluster, name));
     assert_eq!(members(&cluster), ["meta1", "meta2", "meta3", "meta4", "meta5"]);
     for leader in ["meta5", "meta1"] {
-        run(&mut cairnctl(&cluster, &["node", "lead", leader]));
+        cluster.administer(&["node", "lead", leader]);
         wait_until("the new leader", JOIN, || cluster.leader().split(' ').next() == Some(leader));
     }
     // The first one leads.
     for name in ["meta1", "meta2"] {
-        run(&mut cairnctl(&cluster, &["node", "remove", name]));
+        cluster.administer(&["node", "remove", name]);
     }
     assert_eq!(members(&cluster), ["meta3", "meta4", "meta5"]);
-    let refused = cairnctl(&cluster, &["node", "remove", "meta3"]).output().expect("cairnctl starts");
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && said.contains("add another one first"), "{said}");
-    let pauses = meter.stop();
-    eprintln!("longest pause: {:?} ({}) of {} operations", pauses.longest, pauses.longest_was, pauses.operations);
+    cluster.assert_refused(&["node", "remove", "meta3"], "add another one first");
+    eprintln!("{}", meter.stop());
 
     // The group tolerates the loss of any one member.
     cluster.kill9("meta3");
@@ -121,8 +109,7 @@ fn all_metadata_servers_move_to_other_addresses_under_programs() {
     let tree = cluster.copy_new_tree(50, &mut seed.rng(0));
     let meter = PauseMeter::start(&cluster.mount(1).join("pauses"));
     let moved = ["meta1", "meta2", "meta3"].map(|name| move_away(&cluster, name));
-    let pauses = meter.stop();
-    eprintln!("longest pause: {:?} ({}) of {} operations", pauses.longest, pauses.longest_was, pauses.operations);
+    eprintln!("{}", meter.stop());
     tree.assert_same("with no server where the configurations say");
 
     cluster.down();

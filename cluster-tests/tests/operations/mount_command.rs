@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    BootedMachine, DevCluster, OwnFiles, Shape, is_alive, said, show_log, signal, wait_for, wait_until,
+    BootedMachine, DevCluster, OwnFiles, Shape, is_alive, said, show_log, signal, wait_for, wait_until, write_config,
 };
 use cairn_runtime::mount_table;
 use rustix::process::Signal;
@@ -89,6 +89,13 @@ pub(crate) fn refused(status: i32, command: &mut Command) -> String {
     let (found, text) = said(command);
     assert_eq!(found, status, "{command:?}: {text}");
     text
+}
+
+/// Returns the command that changes the options of a mount.
+pub(crate) fn remount(point: &Path, options: &str) -> Command {
+    let mut command = Command::new("mount");
+    command.args(["-o", &format!("remount,{options}")]).arg(point);
+    command
 }
 
 pub(crate) fn umount(point: &Path) {
@@ -245,7 +252,7 @@ fn a_read_only_mount_writes_nothing_and_can_be_made_one_and_back() {
     assert_eq!(error_of(fs::remove_file(point.join("first"))), ErrorKind::ReadOnlyFilesystem);
     assert_eq!(error_of(fs::set_permissions(&point, Permissions::from_mode(0o700))), ErrorKind::ReadOnlyFilesystem);
 
-    let remount = |options: &str| said(Command::new("mount").args(["-o", &format!("remount,{options}")]).arg(&point));
+    let remount = |options: &str| said(&mut remount(&point, options));
     assert_eq!(remount("rw"), (0, String::new()));
     wait_until_noticed("read_only=false");
     assert_eq!(fs::read(point.join("second")).expect("read"), b"second");
@@ -329,11 +336,8 @@ fn suid_devices_and_programs_count_unless_they_are_not_to() {
     };
     with("rw", &|point| {
         assert_eq!(of_user(&point.join("id")), (0, "0\n".to_owned()));
-        File::options()
-            .write(true)
-            .open(point.join("null"))
-            .and_then(|mut null| null.write_all(b"x"))
-            .expect("a device");
+        let mut null = File::options().write(true).open(point.join("null")).expect("a device");
+        null.write_all(b"x").expect("write");
     });
     with("nosuid", &|point| assert_eq!(of_user(&point.join("id")), (0, format!("{USER}\n"))));
     with("nodev", &|point| {
@@ -355,7 +359,7 @@ fn an_ordinary_user_mounts_and_is_told_where_that_is_not_allowed() {
     let point = home.join("x");
     fs::create_dir(&point).expect("mkdir");
     // The user's own copy of the identity.
-    let config = cairn_runtime::config::load(&machine.cluster.config("mount1")).expect("configuration");
+    let config = machine.cluster.settings("mount1");
     let (mut own, identity) = (config.clone(), &config.identity);
     own.metrics = None;
     for (from, to) in [
@@ -366,7 +370,7 @@ fn an_ordinary_user_mounts_and_is_told_where_that_is_not_allowed() {
         *to = home.join(from.file_name().expect("a name"));
         fs::copy(from, &to).expect("copy");
     }
-    fs::write(home.join("own.toml"), own.to_toml().expect("TOML")).expect("write");
+    write_config(home.join("own.toml"), &own);
     for entry in fs::read_dir(&home).expect("readdir") {
         chown(entry.expect("entry").path(), Some(USER), Some(USER)).expect("chown");
     }

@@ -8,23 +8,18 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness::sync;
 
-use crate::mount_command::{Machine, must, refused, shown, umount};
+use crate::mount_command::{Machine, must, refused, remount, shown, umount};
 
 #[test]
 fn options_take_effect_or_are_refused() {
     let machine = Machine::new();
     let client = machine.client("options", "sync,lazytime,nodiratime,nosymfollow,nosuid,call_timeout_s=40");
     let point = &client.point;
-    let remount = |options: &str| {
-        let mut command = Command::new("mount");
-        command.args(["-o", &format!("remount,{options}")]).arg(point);
-        command
-    };
     fs::create_dir(point.join("directory")).expect("mkdir");
     fs::write(point.join("directory/file"), b"x").expect("write");
     std::os::unix::fs::symlink("directory/file", point.join("link")).expect("symlink");
     // A remount keeps the options that it does not name.
-    must(&mut remount("noexec,dirsync,call_timeout_s=40"));
+    must(&mut remount(point, "noexec,dirsync,call_timeout_s=40"));
     assert_eq!(fs::read(point.join("link")).unwrap_err().raw_os_error(), Some(libc::ELOOP));
     let accessed = || fs::metadata(point.join("directory")).and_then(|found| found.accessed()).expect("stat");
     let before = accessed();
@@ -51,7 +46,7 @@ fn options_take_effect_or_are_refused() {
     }
 
     for option in ["async", "delay_names", "call_timeout_s=41", "log=/dev/null"] {
-        let text = refused(32, &mut remount(option));
+        let text = refused(32, &mut remount(point, option));
         assert!(text.contains("cannot change") && text.contains("mount it again"), "{text}");
     }
     let in_use = File::open(point).expect("open");
@@ -65,8 +60,8 @@ fn options_take_effect_or_are_refused() {
     assert!(!client.log().contains("ERROR"), "applications that were killed are no error");
 
     let plain = machine.client("plain", "rw");
-    for (status, option) in [(32, "dirsync"), (32, "sync"), (32, "strictatime")] {
-        let text = refused(status, Command::new("mount").args(["-o", &format!("remount,{option}")]).arg(&plain.point));
+    for option in ["dirsync", "sync", "strictatime"] {
+        let text = refused(32, &mut remount(&plain.point, option));
         assert!(text.contains(option), "{text}");
     }
     umount(&plain.point);
@@ -99,15 +94,10 @@ fn with_strictatime_every_read_updates_the_access_time() {
         assert!(after.0 > before.0 && after.1 == before.1, "{name}: {before:?}, then {after:?}");
     }
 
-    let remount = |options: &str| {
-        let mut command = Command::new("mount");
-        command.args(["-o", &format!("remount,{options}")]).arg(point);
-        command
-    };
-    must(&mut remount("noexec"));
-    must(&mut remount("strictatime"));
+    must(&mut remount(point, "noexec"));
+    must(&mut remount(point, "strictatime"));
     assert!(!shown(point, "OPTIONS").contains("atime"), "the mount table names only the other rules");
-    assert!(refused(32, &mut remount("relatime")).contains("cannot change relatime"));
+    assert!(refused(32, &mut remount(point, "relatime")).contains("cannot change relatime"));
 
     // Another client sees the times once they are stored. It has not cached any earlier ones.
     let names = ["file", "directory", "link"];

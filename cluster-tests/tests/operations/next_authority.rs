@@ -1,9 +1,8 @@
 //! Tokens work at every step of "Replace the CA" in docs/operations/certificates.md.
 
 use std::fs;
-use std::process::{Command, Output};
 
-use cairn_cluster_tests::harness::program;
+use cairn_cluster_tests::harness::{cairnctl, run};
 
 use crate::machines::{Machines, failed, succeeded};
 
@@ -11,9 +10,7 @@ const AUTHORITY: &str = "m1/etc/authority";
 
 /// Runs `cairnctl cluster …` in the authority's directory.
 fn cluster(machines: &Machines, arguments: &[&str]) {
-    let mut command = Command::new(program("cairnctl"));
-    command.arg("cluster").args(arguments).arg("--dir").arg(machines.path(AUTHORITY));
-    succeeded(&command.output().expect("cairnctl starts"));
+    run(cairnctl(&["cluster"]).args(arguments).arg("--dir").arg(machines.path(AUTHORITY)));
 }
 
 /// Has a command create these files in the authority's directory, and moves them to the first machine.
@@ -28,18 +25,12 @@ fn replace(machines: &Machines, stem: &str, command: &[&str]) {
     }
 }
 
-fn join(machines: &Machines, machine: u8, token: &str) -> Output {
-    machines.command(machine, &["join", token]).output().expect("cairnctl starts")
-}
-
 /// Joins, and checks that the machine trusts what the cluster trusts and can use its certificate.
 fn joins(machines: &Machines, machine: u8, token: &str) {
-    succeeded(&join(machines, machine, token));
+    succeeded(&machines.try_join(machine, &[token]));
     let trusted = |machine: u8| fs::read_to_string(machines.path(&format!("m{machine}/etc/ca.pem"))).expect("ca.pem");
     assert_eq!(trusted(machine), trusted(1), "machine {machine}");
-    let mut command = Command::new(program("cairnctl"));
-    command.args(["token", "list", "--config"]).arg(machines.path(&format!("m{machine}/etc/m{machine}-admin.toml")));
-    succeeded(&command.output().expect("cairnctl starts"));
+    run(cairnctl(&["token", "list", "--config"]).arg(machines.config(machine, "admin")));
 }
 
 #[test]
@@ -69,7 +60,7 @@ fn tokens_work_at_every_step_of_a_change_of_authority() {
     fs::copy(directory.join("next.pem"), &trusted).expect("copy");
     joins(&machines, 8, &token(&machines));
     // The old key may have been stolen, so what relies on it must not work any more.
-    let refused = failed(&join(&machines, 9, &earlier));
+    let refused = failed(&machines.try_join(9, &[&earlier]));
     assert!(refused.contains("authority"), "{refused}");
 }
 
@@ -86,6 +77,6 @@ fn a_joining_authority_that_is_no_longer_trusted_issues_nothing() {
     token();
     replace(&machines, "m1-admin", &["issue", "--role", "admin", "--name", "m1-admin"]);
     fs::copy(directory.join("next.pem"), &trusted).expect("copy");
-    let refused = failed(&join(&machines, 2, &token()));
+    let refused = failed(&machines.try_join(2, &[&token()]));
     assert!(refused.contains("cairnctl cluster joining"), "{refused}");
 }

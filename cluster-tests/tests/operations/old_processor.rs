@@ -1,10 +1,9 @@
 //! The servers run on x86-64-v2 without further extensions, which is what some hypervisors offer by default.
 
-use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Running, Shape, program, require_program, sync, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Running, Shape, program, require_program, wait_until, write_synced};
 
 use crate::machines::{CHECK, is_healthy};
 
@@ -26,8 +25,6 @@ fn the_servers_store_a_file_on_a_processor_without_pclmul() {
         assert_running();
         is_healthy(&cluster.output(&CHECK))
     });
-    let file = cluster.mount(1).join("file");
-    fs::write(&file, vec![7; 100_000]).unwrap();
-    sync(&file);
+    write_synced(cluster.mount(1).join("file"), vec![7; 100_000]);
     assert_running();
 }

@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Slowed, sync, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Seed, Slowed, random_bytes, sync, wait_until};
 use cairn_proto::tunables::Tunables;
 use rand::RngCore;
 use rand::rngs::StdRng;
@@ -66,10 +66,8 @@ fn work(directory: &Path, other: &Path, mut rng: StdRng) {
 /// Writes many small files and deletes them at once, while a slower server still lacks some of their blocks.
 fn unpack_and_delete(directory: &Path, mut rng: StdRng) {
     fs::create_dir(directory).expect("mkdir");
-    let mut bytes = vec![0; SMALL_FILE_BYTES];
     for number in 0..SMALL_FILES {
-        rng.fill_bytes(&mut bytes);
-        fs::write(directory.join(number.to_string()), &bytes).expect("write");
+        fs::write(directory.join(number.to_string()), random_bytes(&mut rng, SMALL_FILE_BYTES)).expect("write");
     }
     sync(directory);
     fs::remove_dir_all(directory).expect("remove");
@@ -81,8 +79,7 @@ fn round(cluster: &DevCluster, mounts: &[PathBuf; 2], seed: Seed, number: u64) -
     let names = cluster.everything();
     let starts: Vec<usize> = names.iter().map(|name| cluster.log(name).lines().count()).collect();
     let condemned = || -> f64 {
-        let servers = names.iter().filter(|name| name.starts_with("meta"));
-        servers.map(|name| cluster.counter(name, "cairn_blocks_condemned_total", "")).sum()
+        cluster.metadata_servers().iter().map(|name| cluster.counter(name, "cairn_blocks_condemned_total", "")).sum()
     };
     let before = condemned();
     std::thread::scope(|scope| {
@@ -105,11 +102,8 @@ fn round(cluster: &DevCluster, mounts: &[PathBuf; 2], seed: Seed, number: u64) -
     for (name, start) in names.iter().zip(starts) {
         let log = cluster.log(name);
         assert!(log.contains(" INFO "), "the log of {name} has another format: {log}");
-        let lines = log
-            .lines()
-            .skip(start)
-            .filter(|line| [" WARN ", " ERROR ", ELECTION].iter().any(|part| line.contains(part)));
-        found.extend(lines.map(|line| format!("{name}: {line}")));
+        let is_notable = |line: &&str| [" WARN ", " ERROR ", ELECTION].iter().any(|part| line.contains(part));
+        found.extend(log.lines().skip(start).filter(is_notable).map(|line| format!("{name}: {line}")));
     }
     found
 }

@@ -7,29 +7,23 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, said, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, Shape, run, sync, wait_for, wait_until};
 use serde_json::json;
+
+use crate::block_locations::attribute;
 
 /// Turns a hang into a failure.
 const BOUND: Duration = Duration::from_secs(120);
 const MIB: u64 = 1 << 20;
 
 fn assert_prints(cluster: &DevCluster, command: &str, part: &str) {
-    let printed = cluster.administer(&Vec::from_iter(command.split(' ')));
-    assert!(printed.contains(part), "{command} did not print {part:?}: {printed}");
+    cluster.assert_prints(&Vec::from_iter(command.split(' ')), part);
 }
 
 /// Returns the total bytes, the used bytes, the total inodes and the used inodes that `df` shows.
 pub(crate) fn df(path: &Path) -> Vec<u64> {
-    let (code, text) = said(Command::new("df").args(["-B1", "--output=size,used,itotal,iused"]).arg(path));
-    assert_eq!(code, 0, "{text}");
+    let text = run(Command::new("df").args(["-B1", "--output=size,used,itotal,iused"]).arg(path));
     text.split_whitespace().filter_map(|word| word.parse().ok()).collect()
-}
-
-fn attribute(path: &Path, name: &str) -> String {
-    let mut value = [0; 32];
-    let length = rustix::fs::getxattr(path, name, &mut value).expect("getxattr");
-    String::from_utf8_lossy(&value[..length]).into_owned()
 }
 
 /// Writes to a new file until a write fails, and checks that the file has exactly the acknowledged bytes. Returns the
@@ -91,7 +85,8 @@ fn quotas_are_shown_and_enforced_and_survive_a_restore_of_the_metadata() {
     assert_prints(&cluster, "du /home --subdirectories", "\n/home/bob\\u{1b}: 0 B, 0 inodes\n/home: 1.0 MiB, 3 inodes");
     assert_eq!(df(&ann.join("thesis")), [4 * MIB, MIB, 1000, 1]);
     assert!(df(&bob)[0] > 4 * MIB);
-    assert_eq!([attribute(&home, "cairn.rbytes"), attribute(&home, "cairn.rinodes")], [MIB.to_string(), "3".into()]);
+    let totals = ["cairn.rbytes", "cairn.rinodes"].map(|name| attribute(&home, name).expect("getxattr"));
+    assert_eq!(totals, [MIB.to_string(), "3".into()]);
 
     assert_prints(&cluster, "quota set /home --bytes 1100K", "(93% used)");
     assert_prints(&cluster, "status", "1 quota is at least 90% used: /home.");

@@ -63,28 +63,27 @@ impl Changed {
 
 fn change(mount: &Path) -> Changed {
     let mut all = Vec::new();
-    let mut after = |path: PathBuf, bytes: Vec<u8>| all.push((path, bytes));
 
     let path = mount.join(OVERWRITTEN);
     let mut bytes = fs::read(&path).expect("read");
     let new: Vec<u8> = (0..1_500_000_u32).map(|at| (at / 3) as u8).collect();
     File::options().write(true).open(&path).expect("open").write_all_at(&new, 3_999_999).expect("write");
     bytes[3_999_999..][..new.len()].copy_from_slice(&new);
-    after(path, bytes);
+    all.push((path, bytes));
 
     let path = mount.join(APPENDED);
     let mut bytes = fs::read(&path).expect("read");
     File::options().append(true).open(&path).expect("open").write_all(b"more").expect("append");
     bytes.extend(b"more");
-    after(path, bytes);
+    all.push((path, bytes));
 
     let bytes = fs::read(mount.join(RENAMED)).expect("read");
     fs::rename(mount.join(RENAMED), mount.join("moved")).expect("rename");
-    after(mount.join("moved"), bytes);
+    all.push((mount.join("moved"), bytes));
 
     fs::remove_file(mount.join(REMOVED)).expect("unlink");
     fs::write(mount.join("new"), &new).expect("write");
-    after(mount.join("new"), new);
+    all.push((mount.join("new"), new));
     sync(mount);
     Changed(all)
 }
@@ -239,7 +238,7 @@ fn check_fields(cluster: &DevCluster, examples: &Path) {
     let examples: serde_json::Map<String, Value> = serde_json::from_str(&text).expect("an object");
     for (command, example) in &examples {
         wait_until(&format!("every field of `cairnctl {command}`"), BOUND, || {
-            let output = cluster.command(&command.split(' ').collect::<Vec<_>>()).output().expect("cairnctl starts");
+            let output = cluster.output(&Vec::from_iter(command.split(' ')));
             let answer = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
             let missing = missing_fields(example, &answer, "");
             if !missing.is_empty() {

@@ -18,10 +18,7 @@ fn contents(number: u8) -> Vec<u8> {
 
 /// Waits until the status satisfies a condition, and returns it.
 fn status_when(cluster: &DevCluster, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    wait_for(what, BOUND, || {
-        let output = cluster.output(&["status", "--json"]);
-        serde_json::from_slice(&output.stdout).ok().filter(&condition)
-    })
+    wait_for(what, BOUND, || cluster.try_json(&["status"]).filter(&condition))
 }
 
 /// Repeats a command until its output has all these parts, and returns whether it succeeded. On an overloaded machine,

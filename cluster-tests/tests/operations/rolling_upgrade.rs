@@ -99,7 +99,7 @@ impl Upgraded {
         self.now(&["feature-level", "--raise"]);
         work_together("new-level", [&first, &second]);
         let pauses = meter.stop();
-        eprintln!("{} operations, the longest took {:?} ({})", pauses.operations, pauses.longest, pauses.longest_was);
+        eprintln!("{pauses}");
         assert!(pauses.longest < PAUSE, "{pauses:?}");
     }
 
@@ -163,10 +163,8 @@ fn a_cluster_is_updated_from_0_1_0_while_it_is_used() {
     let cluster = Upgraded::start("0.1.0");
     cluster.update_servers("0.1.0");
     let refused = cluster.call(&TWO_COPIES);
-    assert!(
-        String::from_utf8_lossy(&refused.stderr).contains("update it"),
-        "the old mount could not read it: {refused:?}"
-    );
+    let reason = String::from_utf8_lossy(&refused.stderr);
+    assert!(reason.contains("update it"), "the old mount could not read it: {refused:?}");
     cluster.update_mount();
 }
 

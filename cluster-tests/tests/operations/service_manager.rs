@@ -10,7 +10,8 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    Running, SmallDisks, Stopped, free_address, own_loopback, program, read_log, run, show_log, wait_for,
+    Running, SmallDisks, Stopped, free_address, own_loopback, program, read_log, run, show_log, wait_for, wait_until,
+    write_config,
 };
 use cairn_runtime::config::{self, NodeConfig};
 
@@ -42,7 +43,7 @@ impl Lone {
         };
         let data = Some(this.path("data"));
         let config = NodeConfig { name: "meta1".into(), data, listen: Some(address), identity, ..admin };
-        fs::write(this.path("pki/meta1.toml"), config.to_toml().expect("TOML")).expect("write");
+        write_config(this.path("pki/meta1.toml"), &config);
         fs::create_dir(this.path("data")).expect("data folder");
         // The command that was printed for this server.
         let printed = String::from_utf8(made.stdout).expect("text");
@@ -77,9 +78,18 @@ impl Lone {
         Running::start(&mut command)
     }
 
-    fn said(&self, text: &str) -> Option<()> {
-        fs::read_to_string(&self.log).ok()?.contains(text).then_some(())
+    /// Binds the socket at which the service manager gets the server's messages.
+    fn listen(&self) -> UnixDatagram {
+        let socket = UnixDatagram::bind(self.path("notify")).expect("socket");
+        socket.set_read_timeout(Some(BOUND)).expect("a bound");
+        socket
     }
+}
+
+fn next_message(socket: &UnixDatagram) -> String {
+    let mut text = [0; 200];
+    let length = socket.recv(&mut text).expect("a message in time");
+    String::from_utf8_lossy(&text[..length]).into_owned()
 }
 
 impl Drop for Lone {
@@ -118,19 +128,13 @@ fn a_full_disk_ends_the_server_with_an_error() {
 fn a_server_says_that_it_works_and_a_stopped_one_does_not() {
     let lone = Lone::new();
     lone.format();
-    let socket = UnixDatagram::bind(lone.path("notify")).expect("socket");
-    socket.set_read_timeout(Some(BOUND)).expect("a bound");
+    let socket = lone.listen();
     let mut command = Command::new(program("cairn-meta"));
     command.env("NOTIFY_SOCKET", lone.path("notify")).env("WATCHDOG_USEC", "400000");
     let server = lone.start(command);
-    let next = || {
-        let mut text = [0; 200];
-        let length = socket.recv(&mut text).expect("a message in time");
-        String::from_utf8_lossy(&text[..length]).into_owned()
-    };
-    assert_eq!(next(), "READY=1\n");
+    assert_eq!(next_message(&socket), "READY=1\n");
     for _ in 0..5 {
-        assert_eq!(next(), "WATCHDOG=1\n");
+        assert_eq!(next_message(&socket), "WATCHDOG=1\n");
     }
     let stopped = Stopped::new(server.pid());
     socket.set_read_timeout(Some(Duration::from_millis(600))).expect("a bound");
@@ -138,7 +142,7 @@ fn a_server_says_that_it_works_and_a_stopped_one_does_not() {
     while socket.recv(&mut [0; 200]).is_ok() {}
     drop(stopped);
     socket.set_read_timeout(Some(BOUND)).expect("a bound");
-    assert_eq!(next(), "WATCHDOG=1\n");
+    assert_eq!(next_message(&socket), "WATCHDOG=1\n");
 }
 
 /// The network of a machine that boots: a namespace that has its loopback interface, and not yet the address.
@@ -147,21 +151,18 @@ fn an_address_that_comes_late_is_waited_for() {
     let ip = Ipv4Addr::new(192, 0, 2, 7);
     let lone = Lone::at(ip.into());
     lone.format();
-    let socket = UnixDatagram::bind(lone.path("notify")).expect("socket");
-    socket.set_read_timeout(Some(BOUND)).expect("a bound");
+    let socket = lone.listen();
     let mut command = Command::new("unshare");
     // (Linux lets a program bind to any address as long as there is no interface at all.)
     command.args(["--net", "sh", "-c", "ip link set dev lo up && exec \"$0\" \"$@\""]).arg(program("cairn-meta"));
     command.env("NOTIFY_SOCKET", lone.path("notify"));
     let server = lone.start(command);
-    wait_for("the server to miss its address", BOUND, || lone.said("yet; waiting for it"));
+    wait_until("the server to miss its address", BOUND, || read_log(&lone.log).contains("yet; waiting for it"));
     let pid = server.id().to_string();
     let address = format!("{ip}/32");
     let add = ["--net", "-t", &pid, "ip", "address", "add", &address, "dev", "lo"];
     assert!(Command::new("nsenter").args(add).status().expect("nsenter starts").success());
-    let mut text = [0; 200];
-    let length = socket.recv(&mut text).expect("the server serves in time");
-    assert_eq!(&text[..length], b"READY=1\n");
+    assert_eq!(next_message(&socket), "READY=1\n");
 }
 
 #[test]

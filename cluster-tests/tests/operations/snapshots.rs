@@ -13,11 +13,6 @@ const BOUND: Duration = Duration::from_secs(120);
 /// A file of this size is too large to be stored in the metadata, and is written with one request as one block.
 const FILE_BYTES: usize = 20_000;
 
-fn assert_prints(cluster: &DevCluster, arguments: &[&str], part: &str) {
-    let printed = cluster.administer(arguments);
-    assert!(printed.contains(part), "{arguments:?} did not print {part:?}: {printed}");
-}
-
 /// Returns the names of a directory's scheduled or manual snapshots, oldest first.
 fn names(cluster: &DevCluster, directory: &str, scheduled: bool) -> Vec<String> {
     let listed = cluster.json(&["snapshot", "list", directory]);
@@ -53,22 +48,22 @@ fn check_bad_input(cluster: &DevCluster) {
 fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (home, contents) = (cluster.mount(1).join("home"), vec![7; FILE_BYTES]);
-    assert_prints(&cluster, &["snapshot", "list"], "there are no snapshots");
+    cluster.assert_prints(&["snapshot", "list"], "there are no snapshots");
     assert!(!cluster.administer(&["status"]).lines().any(|line| line.starts_with("snapshots")));
 
     // A manual snapshot includes changes that the client has only buffered.
     fs::create_dir(&home).expect("mkdir");
     sync(&home);
     fs::write(home.join("thesis"), &contents).expect("write");
-    assert_prints(&cluster, &["snapshot", "create", "/home", "first"], "created snapshot first (ID ");
+    cluster.assert_prints(&["snapshot", "create", "/home", "first"], "created snapshot first (ID ");
     check_bad_input(&cluster);
     fs::remove_file(home.join("thesis")).expect("unlink");
     let second = cluster.json(&["snapshot", "create", "/home"]);
     let name = second["name"].as_str().expect("a name");
     assert_eq!(name.replace(|c: char| c.is_ascii_digit(), "0"), "0000-00-00_000000");
     assert_eq!(names(&cluster, "/home", false), ["first", name]);
-    assert_prints(&cluster, &["snapshot", "list"], "/home: 2 snapshots, ");
-    assert_prints(&cluster, &["status"], "\nsnapshots 2 of 1 directory, ");
+    cluster.assert_prints(&["snapshot", "list"], "/home: 2 snapshots, ");
+    cluster.assert_prints(&["status"], "\nsnapshots 2 of 1 directory, ");
 
     let old = home.join(".snapshots/first/thesis");
     assert!(read_when_visible(&old) == contents);
@@ -80,7 +75,7 @@ fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
     let backup = cluster.outside().join("metadata");
     cluster.administer(&["snapshot", "schedule", "/home", "--every", "1w", "--monthly", "3"]);
     cluster.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
-    assert_prints(&cluster, &["snapshot", "delete", "/home", "first"], "deleted snapshot first");
+    cluster.assert_prints(&["snapshot", "delete", "/home", "first"], "deleted snapshot first");
     assert_eq!(cluster.json(&["snapshot", "delete", "/home", name]), second);
     assert!(names(&cluster, "/home", false).is_empty());
 
@@ -88,7 +83,7 @@ fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
     cluster.restore_metadata(&backup);
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
     assert_eq!(names(&cluster, "/home", false), ["first", name]);
-    assert_prints(&cluster, &["snapshot", "list", "/home"], "schedule: every 1w, keeping 3 monthly");
+    cluster.assert_prints(&["snapshot", "list", "/home"], "schedule: every 1w, keeping 3 monthly");
     // A new client has nothing cached.
     let mount = OwnMount::with_flags(&cluster, "restored", &[]);
     assert!(read_when_visible(&mount.point().join("home/.snapshots/first/thesis")) == contents);
@@ -101,11 +96,8 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
     cluster.switch_defragmentation_off();
     let (mount, project) = (cluster.mount(1), cluster.mount(1).join("project"));
     let wait_for_blocks = |blocks: u8| {
-        wait_for(&format!("three replicas of {blocks} blocks"), BOUND, || {
-            let status = cluster.try_status()?;
-            let replicas = status.blocks();
-            (replicas == 3 * u64::from(blocks)).then_some(())
-        })
+        let has_them = || cluster.try_status().is_some_and(|status| status.blocks() == 3 * u64::from(blocks));
+        wait_until(&format!("three replicas of {blocks} blocks"), BOUND, has_them);
     };
     fs::write(mount.join("kept"), [u8::MAX; FILE_BYTES]).expect("write");
     fs::create_dir(&project).expect("mkdir");
@@ -114,7 +106,7 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
     (0..500).for_each(|file| fs::write(project.join(format!("small{file}")), "text").expect("write"));
     sync(&mount);
     let id = cluster.json(&["snapshot", "create", "/project", "last"])["id"].to_string();
-    assert_prints(&cluster, &["replicas", "list"], "snapshots keep");
+    cluster.assert_prints(&["replicas", "list"], "snapshots keep");
     fs::remove_dir_all(&project).expect("rm -r");
     sync(&mount);
 
@@ -124,7 +116,7 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
         (has_all && listed["path"].is_null()).then_some(listed)
     });
     assert_eq!(listed["snapshots"][0]["name"], "last");
-    assert_prints(&cluster, &["snapshot", "list"], &format!("removed directory {}: 1 snapshot, ", listed["inode"]));
+    cluster.assert_prints(&["snapshot", "list"], &format!("removed directory {}: 1 snapshot, ", listed["inode"]));
     wait_for_blocks(FILES + 1);
 
     let leader = cluster.leader();
@@ -134,8 +126,7 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
         "count": 0, "directories": 0, "schedules": 0, "retained_records": 0, "retained_bytes": 0, "releasing": false,
     });
     wait_for("the new leader to release all old versions", BOUND, || {
-        let output = cluster.output(&["status", "--json"]);
-        (serde_json::from_slice::<Value>(&output.stdout).ok()?["snapshots"] == nothing).then_some(())
+        (cluster.try_json(&["status"])?["snapshots"] == nothing).then_some(())
     });
     cluster.prepare_start(&leader).go();
     wait_for_blocks(1);
@@ -152,7 +143,7 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
     cluster.administer(&["snapshot", "create", "/home", "manual"]);
     for directory in ["/home", "/busy"] {
         let arguments = ["snapshot", "schedule", directory, "--every", "1s", "--keep-last", "2"];
-        assert_prints(&cluster, &arguments, "every 1s, keeping 2 newest");
+        cluster.assert_prints(&arguments, "every 1s, keeping 2 newest");
     }
     // Changes a directory with a single operation, and returns the first scheduled snapshot that shows the change.
     let change = |directory: &str, round: u32| {

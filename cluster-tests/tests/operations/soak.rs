@@ -221,12 +221,10 @@ fn nothing_grows_but_the_data() {
 #[test]
 fn what_grows_is_found() {
     let sample = |memory: f64| Usage::from([("meta1 memory".to_owned(), memory), ("meta1 threads".to_owned(), 20.0)]);
-    assert!(grown(&(0..60).map(|at| sample(100.0 + f64::from(at % 20))).collect::<Vec<_>>()).is_empty());
-    assert!(
-        grown(&(0..60).map(|at| sample(20.0 + 5.0 * f64::from(at))).collect::<Vec<_>>()).is_empty(),
-        "it is stated"
-    );
-    let found = grown(&(0..60).map(|at| sample(200.0 + 5.0 * f64::from(at))).collect::<Vec<_>>());
+    let run = |memory: fn(f64) -> f64| grown(&Vec::from_iter((0..60).map(f64::from).map(memory).map(sample)));
+    assert!(run(|at| 100.0 + at % 20.0).is_empty());
+    assert!(run(|at| 20.0 + 5.0 * at).is_empty(), "it is stated");
+    let found = run(|at| 200.0 + 5.0 * at);
     assert!(found.len() == 1 && found[0].starts_with("meta1 memory"), "{found:?}");
 }
 

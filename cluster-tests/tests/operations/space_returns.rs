@@ -7,7 +7,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, drop_cached_pages, size, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{
+    DevCluster, Seed, Shape, drop_cached_pages, random_bytes, size, wait_for, wait_until, write_synced,
+};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -22,8 +24,7 @@ const KEPT: &str = "kept";
 
 /// Bytes that the files of each chunk server take.
 fn taken(cluster: &DevCluster) -> Vec<u64> {
-    let servers = cluster.servers().into_iter().filter(|name| name.starts_with("chunk"));
-    servers.map(|name| allocated(&cluster.data().join(name))).collect()
+    cluster.chunk_servers().iter().map(|name| allocated(&cluster.data().join(name))).collect()
 }
 
 /// Databases remove files all the time: what is gone takes nothing.
@@ -36,17 +37,11 @@ fn allocated(folder: &Path) -> u64 {
     bytes.sum()
 }
 
-fn random(rng: &mut StdRng) -> Vec<u8> {
-    let mut bytes = vec![0; PIECE_BYTES];
-    rng.fill(&mut bytes[..]);
-    bytes
-}
-
 /// Writes the whole file, or only every second piece again.
 fn write(path: &Path, rng: &mut StdRng, every: usize) {
     let file = File::options().write(true).create(true).truncate(false).open(path).expect("open");
     for at in (0..FILE_BYTES).step_by(PIECE_BYTES * every) {
-        file.write_all_at(&random(rng), at as u64).expect("write");
+        file.write_all_at(&random_bytes(rng, PIECE_BYTES), at as u64).expect("write");
     }
     file.sync_all().expect("fsync");
 }
@@ -62,9 +57,8 @@ fn start_for_removals() -> DevCluster {
 /// disks took before must be all that they take in the end, but for a tenth of what was written.
 fn gives_back(cluster: &DevCluster, seed: &Seed, meanwhile: impl Fn()) {
     let (mount, mut rng) = (cluster.mount(1), seed.rng(1));
-    let kept = random(&mut rng);
-    fs::write(mount.join(KEPT), &kept).expect("write");
-    sync(mount.join(KEPT));
+    let kept = random_bytes(&mut rng, PIECE_BYTES);
+    write_synced(mount.join(KEPT), &kept);
     cluster.wait_healthy();
     let before = taken(cluster);
     let count = (size("CAIRN_SPACE_MIB", (420, 600, 600)) << 20) / FILE_BYTES;
@@ -166,7 +160,7 @@ fn a_full_cluster_is_filled_again_and_again() {
     for round in 1..=size("CAIRN_FILL_ROUNDS", (2, 10)) {
         wait_until("the space of the removed files", BOUND, || used() < 0.65);
         while used() < 0.95 {
-            let (path, bytes) = (mount.join(format!("f{made}")), [random(&mut rng), random(&mut rng)].concat());
+            let (path, bytes) = (mount.join(format!("f{made}")), random_bytes(&mut rng, 2 * PIECE_BYTES));
             made += 1;
             let file = File::create(&path).expect("create");
             if let Err(error) = file.write_all_at(&bytes, 0) {

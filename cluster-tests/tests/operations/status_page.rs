@@ -1,6 +1,5 @@
 //! The status page in a real browser: every metadata server shows the cluster, what is wrong with it, and names as text.
 
-use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
@@ -11,8 +10,7 @@ const MARKUP: &str = "<img src=x onerror=document.title=1>";
 
 /// The page of a metadata server after its scripts have run, as the browser has it.
 fn seen(cluster: &DevCluster, server: &str) -> String {
-    let config: toml::Table = fs::read_to_string(cluster.config(server)).expect("read").parse().expect("TOML");
-    let address = config["metrics"].as_str().expect("an endpoint");
+    let address = cluster.metrics_address(server);
     let profile = tempfile::tempdir().expect("a folder");
     let mut browser = Command::new("chromium");
     browser.args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]);
@@ -53,8 +51,7 @@ fn every_metadata_server_shows_the_cluster() {
         seen(&cluster, &follower)
             .contains("chunk2 is down, so the replicas stored there are unavailable; other servers cannot take over")
     });
-    let others = cluster.servers().into_iter().filter(|name| name.starts_with("meta") && *name != follower);
-    cluster.kill9_all(&others.collect::<Vec<_>>());
+    cluster.kill9_all(&cluster.metadata_servers_except(&follower));
     wait_until("the page to say that nobody leads", Duration::from_secs(60), || {
         seen(&cluster, &follower).contains("no metadata server is the leader")
     });

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Shape, open, require_sqlite};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Shape, names, open, require_sqlite};
 
 use super::supervised::Supervised;
 use super::support::{assert_contains, assert_still_locked, lock, sync};
@@ -61,9 +61,7 @@ fn names_are_synced_later(mount: &Supervised, here: &Path, there: &Path) {
     });
     sync(&here).expect("fsync");
     for mount in [&there, &here] {
-        let mut names = Vec::from_iter(fs::read_dir(mount).expect("opendir").flatten().map(|entry| entry.file_name()));
-        names.sort();
-        assert_eq!(names, ["current", "directory"]);
+        assert_eq!(names(mount), ["current", "directory"]);
         assert_contains(&mount.join("current"), b"next");
         assert_contains(&mount.join("directory/new"), b"new");
     }

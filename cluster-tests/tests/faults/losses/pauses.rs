@@ -99,9 +99,7 @@ fn a_writer_survives_an_outage_of_the_chunk_servers() {
 #[test]
 fn a_writer_survives_an_outage_of_the_raft_followers() {
     let cluster = DevCluster::with_shape(Shape { meta: 3, ..Shape::of(1) }.with_timeouts(SHORT_SESSIONS));
-    let leader = cluster.leader();
-    let followers = cluster.servers().into_iter().filter(|name| name.starts_with("meta") && *name != leader);
-    an_outage_costs_a_writer_nothing(&cluster, &Vec::from_iter(followers));
+    an_outage_costs_a_writer_nothing(&cluster, &cluster.metadata_servers_except(&cluster.leader()));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, NEAR, OwnMount, Shape, ip, own_network, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, NEAR, OwnMount, Shape, ip, own_network, wait_for, write_config};
 use cairn_proto::ids::{ClusterId, Incarnation};
 use cairn_runtime::config::NodeConfig;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -44,7 +44,7 @@ pub(crate) fn start() -> (DevCluster, Vec<Machine>) {
         |data: &Path, _: &Path| fs::write(data.join("cluster.toml"), settings(&machines)).expect("write");
     let cluster = DevCluster::on_data(SHAPE, write_settings);
     cluster.switch_defragmentation_off();
-    let names: Vec<String> = (1..=SHAPE.chunk).map(|number| format!("chunk{number}")).collect();
+    let names = cluster.chunk_servers();
     cluster.kill9_all(&names);
     borrow("delete");
     for (name, machine) in names.iter().zip(&machines) {
@@ -100,7 +100,7 @@ impl Machine {
     /// Mounts the cluster on this machine, with a new certificate. [`DevCluster::counter`] knows the mount by `name`.
     pub(crate) fn mount(&self, cluster: &DevCluster, name: &str) -> OwnMount {
         let config = NodeConfig { metrics: Some(SocketAddr::new(self.address, 9000)), ..cluster.new_client(name) };
-        fs::write(cluster.config(name), config.to_toml().expect("TOML")).expect("write");
+        write_config(cluster.config(name), &config);
         self.run(|| OwnMount::nearby(cluster, name, &cluster.config(name), &[]))
     }
 }

@@ -13,7 +13,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{DevCluster, Shape, wait_until};
-use cairn_runtime::config;
 use rustix::fs::{XattrFlags, getxattr, listxattr, removexattr, setxattr};
 use rustix::io::Errno;
 
@@ -30,7 +29,7 @@ pub(crate) struct Location {
     pub(crate) servers: BTreeSet<SocketAddr>,
 }
 
-fn attribute(path: &Path, name: &str) -> Result<String, Errno> {
+pub(crate) fn attribute(path: &Path, name: &str) -> Result<String, Errno> {
     let mut value = vec![0; 64 << 10];
     let length = getxattr(path, name, &mut value[..])?;
     Ok(String::from_utf8_lossy(&value[..length]).into_owned())
@@ -73,8 +72,7 @@ fn lines(range: Range<u64>) -> String {
 /// Returns the chunk servers that have the line at this offset somewhere in their files.
 fn holders(cluster: &DevCluster, offset: u64) -> BTreeSet<SocketAddr> {
     let line = lines(offset..offset + LINE_BYTES);
-    let servers = cluster.servers().into_iter().filter(|name| name.starts_with("chunk"));
-    let configs = servers.map(|name| config::load(&cluster.config(&name)).expect("configuration"));
+    let configs = cluster.chunk_servers().into_iter().map(|name| cluster.settings(&name));
     let has_line = |data: &Path| {
         let mut grep = Command::new("grep");
         let found = grep.args(["-rqF", "--include=*.segment", line.trim_end()]).arg(data).status();

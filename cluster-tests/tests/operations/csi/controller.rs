@@ -7,11 +7,11 @@ use std::os::unix::fs::MetadataExt;
 
 use cairn_cluster_tests::csi_messages::*;
 use cairn_cluster_tests::harness::csi_client::CsiClient;
-use cairn_cluster_tests::harness::{names, signal, wait_for, wait_until};
+use cairn_cluster_tests::harness::{names, wait_for, wait_until};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::driver::{BOUND, Driver, MIB, code, wait_for_exit};
+use super::driver::{BOUND, Driver, MIB, code, end_with};
 
 fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -70,20 +70,13 @@ fn check_bad_creations(driver: &Driver) {
 
 fn check_validation(client: &CsiClient, id: &str) {
     let validate = |id: &str, volume_capabilities: Vec<VolumeCapability>, attributes| {
-        let (volume_id, parameters) = (id.to_owned(), BTreeMap::new());
-        let request = ValidateVolumeCapabilitiesRequest {
-            volume_id,
-            volume_context: map(attributes),
-            volume_capabilities,
-            parameters,
-        };
+        let (volume_id, volume_context, parameters) = (id.to_owned(), map(attributes), BTreeMap::new());
+        let request = ValidateVolumeCapabilitiesRequest { volume_id, volume_context, volume_capabilities, parameters };
         client.call::<_, ValidateVolumeCapabilitiesResponse>("/csi.v1.Controller/ValidateVolumeCapabilities", request)
     };
     let all = Vec::from_iter((1..=7).map(CsiClient::capability));
-    assert_eq!(
-        validate(id, all.clone(), &[]).expect("a response").confirmed.expect("confirmed").volume_capabilities,
-        all
-    );
+    let confirmed = validate(id, all.clone(), &[]).expect("a response").confirmed;
+    assert_eq!(confirmed.expect("confirmed").volume_capabilities, all);
     assert!(validate("static", all.clone(), &[("path", "/data")]).expect("a response").confirmed.is_some());
     let refused = validate(id, vec![all[0].clone(), block_device()], &[]).expect("a response");
     assert!(refused.confirmed.is_none() && refused.message.contains("block device"), "{refused:?}");
@@ -173,8 +166,7 @@ fn the_controller_joins_once_and_needs_only_the_right_to_manage_its_directory() 
     fs::rename(&later, &token_file).expect("rename");
     wait_until("the controller", BOUND, || driver.controller.is_ready());
     let volume = driver.controller.create_volume("data", MIB, None).expect("a volume");
-    signal(first, Signal::TERM);
-    wait_for_exit(first);
+    end_with(first, Signal::TERM);
 
     // The token had one use, so the second process must have kept the certificate.
     driver.start_controller();

@@ -15,19 +15,15 @@ use super::driver::{BOUND, Driver, MIB, code, wait_for_exit};
 /// Returns the handles in a page of snapshots, and the token of the next page.
 fn list(client: &CsiClient, request: ListSnapshotsRequest) -> Result<(Vec<String>, String), Status> {
     let page: ListSnapshotsResponse = client.call("/csi.v1.Controller/ListSnapshots", request)?;
-    Ok((
-        page.entries.into_iter().map(|entry| entry.snapshot.expect("a snapshot").snapshot_id).collect(),
-        page.next_token,
-    ))
+    let handles = page.entries.into_iter().map(|entry| entry.snapshot.expect("a snapshot").snapshot_id);
+    Ok((handles.collect(), page.next_token))
 }
 
 fn check_listings(client: &CsiClient, all: &[String; 3], last_volume: &str) {
     let any = ListSnapshotsRequest::default;
     let handles = |request| list(client, request).expect("a page").0;
-    assert_eq!(
-        list(client, ListSnapshotsRequest { max_entries: 3, ..any() }).ok(),
-        Some((all.to_vec(), String::new()))
-    );
+    let whole = list(client, ListSnapshotsRequest { max_entries: 3, ..any() });
+    assert_eq!(whole.ok(), Some((all.to_vec(), String::new())));
     let (first, starting_token) = list(client, ListSnapshotsRequest { max_entries: 2, ..any() }).expect("a page");
     assert_eq!([first, handles(ListSnapshotsRequest { starting_token, ..any() })], [&all[..2], &all[2..]]);
     assert_eq!(handles(ListSnapshotsRequest { snapshot_id: all[1].clone(), ..any() }), all[1..2]);

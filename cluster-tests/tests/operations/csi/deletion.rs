@@ -4,11 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{names, run, signal};
+use cairn_cluster_tests::harness::{names, run};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::driver::{Driver, MIB, code, wait_for_exit};
+use super::driver::{Driver, MIB, code, end_with};
 
 #[test]
 fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() {
@@ -55,8 +55,7 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     assert!(again != doomed && client.delete_volume(&doomed).is_ok());
 
     // The next controller finishes the removals that a killed one has left.
-    signal(controller, Signal::KILL);
-    wait_for_exit(controller);
+    end_with(controller, Signal::KILL);
     fs::rename(at("kept"), at(&format!(".deleting-{}", fs::metadata(at("kept")).expect("stat").ino())))
         .expect("rename");
     // Other entries with the same prefix push the unfinished volume beyond the first page of a listing.

@@ -28,6 +28,12 @@ pub(super) fn wait_for_exit(pid: i32) {
     wait_until("the end of a process", BOUND, || !is_alive(pid));
 }
 
+/// Sends a signal, and waits until the process has ended.
+pub(super) fn end_with(pid: i32, which: Signal) {
+    signal(pid, which);
+    wait_for_exit(pid);
+}
+
 pub(super) struct Driver {
     pub(super) cluster: DevCluster,
     /// The directory with the tokens, the state, the logs and the kubelet's directories.
@@ -161,8 +167,7 @@ impl Drop for Driver {
         }
         self.processes.get_mut().iter_mut().for_each(|child| drop(child.wait()));
         for (pid, _) in self.mount_processes() {
-            signal(pid, Signal::KILL);
-            wait_for_exit(pid);
+            end_with(pid, Signal::KILL);
         }
         let _ = Command::new("chattr").args(["-R", "-f", "-i"]).arg(self.home.join("pods")).output();
         if std::thread::panicking() {

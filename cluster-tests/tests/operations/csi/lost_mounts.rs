@@ -3,9 +3,8 @@
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
-use std::process::Command;
 
-use cairn_cluster_tests::harness::{names, signal, wait_for};
+use cairn_cluster_tests::harness::{any_file_contains, names, signal, wait_for, wait_until};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use tonic::Code;
@@ -57,9 +56,8 @@ fn buffered_data_is_saved_if_a_mount_process_dies_during_a_long_outage() {
     file.write_all("buffered".repeat(20_000).as_bytes()).expect("a buffered write");
     drop(file);
     driver.mount_processes().into_iter().for_each(|(pid, _)| _ = signal(pid, Signal::KILL));
-    let mut search = Command::new("grep");
-    search.args(["-rqsF", "bufferedbuffered"]).arg(driver.home.join("node/recovery"));
-    wait_for("the data in the recovery directory", BOUND, || search.status().ok()?.success().then_some(()));
+    let recovery = driver.home.join("node/recovery");
+    wait_until("the data in the recovery directory", BOUND, || any_file_contains(&recovery, "bufferedbuffered"));
 }
 
 #[test]
@@ -103,10 +101,8 @@ fn a_pod_never_writes_to_the_disk_of_the_node() {
 
     // All mounts are gone, as after a reboot.
     [&first, &second, &volume.staging].into_iter().for_each(|path| detach(path));
-    assert_eq!(
-        fs::write(first.join("b"), "x").expect_err("the directory is immutable").kind(),
-        ErrorKind::PermissionDenied
-    );
+    let refused = fs::write(first.join("b"), "x").expect_err("the directory is immutable");
+    assert_eq!(refused.kind(), ErrorKind::PermissionDenied);
     assert_eq!(code(volume.statistics("first")), Code::NotFound);
     fs::write(volume.publish("first", false).expect("published").join("b"), "x").expect("write");
     assert_eq!(names(&driver.volumes().join("data")), ["a", "b"]);

@@ -8,11 +8,11 @@ use std::path::Path;
 
 use cairn_cluster_tests::csi_messages::{PluginInfo, RegistrationStatus};
 use cairn_cluster_tests::harness::csi_client::CsiClient;
-use cairn_cluster_tests::harness::{names, signal, wait_for};
+use cairn_cluster_tests::harness::{names, wait_for};
 use prost::Message;
 use rustix::process::Signal;
 
-use super::driver::{BOUND, Driver, wait_for_exit};
+use super::driver::{BOUND, Driver, end_with};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -33,13 +33,11 @@ fn get_info_like_the_kubelet(socket: &Path) -> [PluginInfo; 2] {
     let second = vec![0x83, 0x86, 0xc0, 0xbf, 0xbe];
     let mut connection = UnixStream::connect(socket).expect("connect");
     connection.set_read_timeout(Some(BOUND)).expect("a timeout");
-    connection
-        .write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat())
-        .expect("write");
+    let preface = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])].concat();
+    connection.write_all(&preface).expect("write");
     [(1, first), (3, second)].map(|(stream, fields)| {
-        connection
-            .write_all(&[frame(HEADERS, 4, stream, &fields), frame(DATA, 1, stream, &[0; 5])].concat())
-            .expect("write");
+        let request = [frame(HEADERS, 4, stream, &fields), frame(DATA, 1, stream, &[0; 5])].concat();
+        connection.write_all(&request).expect("write");
         loop {
             let mut header = [0; 9];
             connection.read_exact(&mut header).expect("a frame");
@@ -57,13 +55,8 @@ fn get_info_like_the_kubelet(socket: &Path) -> [PluginInfo; 2] {
 fn the_node_registers_and_offers_itself_again_after_a_refusal() {
     let driver = Driver::without_roles();
     let (directory, name) = (driver.home.join("registry"), "x.example");
-    let flags = [
-        "--registration-dir",
-        directory.to_str().expect("UTF-8"),
-        "--kubelet-endpoint=/k/csi.sock",
-        "--driver-name",
-        name,
-    ];
+    let registration = format!("--registration-dir={}", directory.display());
+    let flags = [&*registration, "--kubelet-endpoint=/k/csi.sock", "--driver-name", name];
     assert!(!driver.is_ready("node"));
     let node = driver.launch(driver.prepare("node", &flags));
     let socket = directory.join("x.example-reg.sock");
@@ -84,7 +77,6 @@ fn the_node_registers_and_offers_itself_again_after_a_refusal() {
     notify(false).expect("acknowledged");
     wait_for("a new socket", BOUND, || fs::metadata(&socket).ok().filter(|found| found.ino() != inode));
     notify(true).expect("acknowledged");
-    signal(node, Signal::TERM);
-    wait_for_exit(node);
+    end_with(node, Signal::TERM);
     assert!(names(&directory).is_empty(), "the kubelet notices the end of the driver by the missing socket");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{is_alive, signal, wait_for, wait_until};
 use rustix::process::Signal;
 
-use super::driver::{BOUND, Driver, wait_for_exit};
+use super::driver::{BOUND, Driver, end_with, wait_for_exit};
 use super::kubelet::NodeVolume;
 use super::writer::Writer;
 
@@ -28,11 +28,6 @@ fn wait_for_children(driver: &Driver, mounts: i32, count: usize) {
     driver.wait_until_ready("mounts");
 }
 
-fn terminate(pid: i32) {
-    signal(pid, Signal::TERM);
-    wait_for_exit(pid);
-}
-
 #[test]
 fn replacing_either_role_causes_no_error_and_keeps_locks() {
     let driver = Driver::start();
@@ -44,7 +39,7 @@ fn replacing_either_role_causes_no_error_and_keeps_locks() {
     let (writer, path) = start_writer(&driver, &volume, true);
 
     // The node's pod is deleted, and its replacement is killed.
-    terminate(node);
+    end_with(node, Signal::TERM);
     writer.wait_for_progress();
     driver.launch(node_2);
     driver.wait_until_ready("node");
@@ -55,11 +50,11 @@ fn replacing_either_role_causes_no_error_and_keeps_locks() {
 
     // In a rolling upgrade, the new pod starts before the old one stops.
     wait_for_children(&driver, driver.launch(mounts_2), 2);
-    terminate(mounts);
+    end_with(mounts, Signal::TERM);
     writer.wait_for_progress();
 
     // A deleted pod ends before its replacement starts.
-    terminate(mounts_2);
+    end_with(mounts_2, Signal::TERM);
     wait_until("the end of the mount processes", BOUND, || driver.mount_processes().is_empty());
     wait_for("an abnormal volume", BOUND, || volume.fault("pod").filter(|fault| fault.contains("not running")));
     wait_for_children(&driver, driver.launch(mounts_3), 2);
@@ -96,8 +91,7 @@ fn a_killed_mount_process_is_replaced_even_if_that_takes_long() {
     let (writer, path) = start_writer(&driver, &volume, false);
     let kill_mount_process = || {
         let [(pid, _)] = driver.mount_processes()[..] else { panic!("a volume has one process") };
-        signal(pid, Signal::KILL);
-        wait_for_exit(pid);
+        end_with(pid, Signal::KILL);
     };
 
     // The kernel kills a process that runs out of memory in the same way.
@@ -139,9 +133,9 @@ fn without_a_successor_a_stopped_role_stores_the_data_and_exits() {
     let [node, mounts] = driver.start_node(&["--successor-timeout=1"]);
     let volume = NodeVolume::create(&driver, "data");
     let target = volume.start_pod("pod");
-    terminate(node);
+    end_with(node, Signal::TERM);
     fs::write(target.join("file"), "last").expect("write");
-    terminate(mounts);
+    end_with(mounts, Signal::TERM);
     assert!(driver.log("mounts").contains("no other process holds the mounts"));
     wait_until("the end of the mount process", BOUND, || driver.mount_processes().is_empty());
     assert_eq!(fs::read_to_string(driver.volumes().join("data/file")).expect("read"), "last");

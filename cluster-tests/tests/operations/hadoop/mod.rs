@@ -7,16 +7,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, own_network, run, said};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, names, own_network, repository, run, said};
 
 use crate::block_locations::{locations, machines};
 
 /// Turns a hang into a failure.
 const BOUND_SECONDS: &str = "600";
-
-fn in_repository(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path)
-}
 
 fn beside_this_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations/hadoop").join(name)
@@ -28,7 +24,7 @@ fn spark_home() -> PathBuf {
 
 fn build_jar(cluster: &DevCluster) -> PathBuf {
     let jar = cluster.outside().join("cairn-hadoop.jar");
-    run(Command::new(in_repository("deploy/hadoop-jar")).arg(&jar));
+    run(Command::new(repository("deploy/hadoop-jar")).arg(&jar));
     jar
 }
 
@@ -58,8 +54,7 @@ fn the_jar_behaves_as_hadoop_expects_and_one_of_many_racers_wins() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let (first, second) = (cluster.mount(1), cluster.add_mount());
     contract(&cluster, "", &["calls".into(), text(&first), text(&second), text(&cluster.outside())]);
-    let names = fs::read_dir(first.join("names")).expect("a directory").map(|entry| entry.expect("read").file_name());
-    assert_eq!(names.collect::<Vec<_>>(), ["gr\u{fc}n e\u{301} 100%41:?#"], "one UTF-8 name, and no checksum file");
+    assert_eq!(names(&first.join("names")), ["gr\u{fc}n e\u{301} 100%41:?#"], "one UTF-8 name, and no checksum file");
 }
 
 #[test]
@@ -85,9 +80,8 @@ fn the_jar_reports_the_locations_that_the_mount_shows() {
 fn what_a_call_has_done_survives_the_client() {
     own_network();
     let cluster = DevCluster::with_shape(Shape::of(1));
-    let (config, flags) = (cluster.config("mount1"), ["--metrics", "127.0.0.1:0"]);
     let calls = ["close", "empty", "hsync", "rename", "delete", "mkdirs"];
-    let mounts = calls.map(|call| OwnMount::nearby(&cluster, call, &config, &flags));
+    let mounts = calls.map(|call| OwnMount::with_flags(&cluster, call, &[]));
     let mut arguments = vec!["durable".to_owned()];
     for (call, mount) in calls.iter().zip(&mounts) {
         fs::create_dir(cluster.mount(1).join(call)).expect("mkdir");
@@ -115,7 +109,7 @@ fn the_example_runs_with_one_command() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     let example = |mount: &Path| {
         let mut command = Command::new("timeout");
-        command.arg(BOUND_SECONDS).arg(in_repository("deploy/spark-example")).arg(mount);
+        command.arg(BOUND_SECONDS).arg(repository("deploy/spark-example")).arg(mount);
         said(command.env("SPARK_HOME", spark_home()).env("JAVA_TOOL_OPTIONS", own_hosts(&cluster, "")))
     };
     let (code, printed) = example(&cluster.outside());

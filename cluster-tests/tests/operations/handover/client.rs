@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cairn_cluster_tests::harness;
 use cairn_cluster_tests::harness::{
-    DevCluster, Running, Shape, is_alive, program, said, show_log, wait_for, wait_until,
+    DevCluster, Running, Shape, is_alive, program, read_log, said, show_log, wait_for, wait_until,
 };
 use cairn_runtime::held_mount::HeldMount;
 use cairn_runtime::mount_control::{self, Watch};
@@ -28,6 +28,13 @@ pub(super) const BOUND: Duration = Duration::from_secs(90);
 
 pub(super) fn small_cluster() -> DevCluster {
     DevCluster::with_shape(Shape::of(1).on_small_disks(1024))
+}
+
+/// Starts a small cluster, and a client with these flags.
+pub(super) fn start(flags: &[&str]) -> (DevCluster, Client) {
+    let cluster = small_cluster();
+    let client = Client::start(&cluster, flags);
+    (cluster, client)
 }
 
 pub(super) fn signal(pid: i32, signal: Signal) {
@@ -220,7 +227,7 @@ impl Client {
     }
 
     pub(super) fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+        read_log(&self.log)
     }
 
     /// Returns the number of sessions that the clients have opened.

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::scope;
 use std::time::{Duration, Instant};
 
-use cairn_cluster_tests::harness::{Locker, Raise, Stopped, errno, open, run, said, size, wait_until};
+use cairn_cluster_tests::harness::{Locker, Raise, Stopped, any_file_contains, errno, open, said, size, wait_until};
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::mount_control::Ending;
 use rustix::fs::statfs;
 use rustix::process::Signal;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
-use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster};
+use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster, start};
 use super::planned::sees_changes;
 
 fn is_dead(path: &Path) -> bool {
@@ -25,8 +25,7 @@ fn is_dead(path: &Path) -> bool {
 
 #[test]
 fn buffered_data_locks_and_deleted_files_survive_a_crash() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (cluster, mut client) = start(&["--supervise"]);
     let (here, there) = (client.point.clone(), cluster.mount(1));
     let mut holder = Locker::with("f", "w", &here.join("locked"));
     holder.expect("posix f wr 0 10 try", "ok");
@@ -98,8 +97,7 @@ fn a_read_in_progress_is_repeated_and_a_change_in_progress_fails() {
 /// client shares one processor with this thread and cannot preempt it, which makes that order likely.
 #[test]
 fn a_call_that_a_dying_client_takes_as_its_first_request_is_repeated() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (_cluster, mut client) = start(&["--supervise"]);
     let (mut one, processor) = (CpuSet::new(), sched_getcpu());
     one.set(processor);
     for _ in 0..3 {
@@ -123,9 +121,7 @@ fn a_call_that_a_dying_client_takes_as_its_first_request_is_repeated() {
 
 #[test]
 fn changes_of_another_mount_while_there_is_no_client_are_seen() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &[]);
-    run(Command::new("chmod").arg("a+x").arg(cluster.outside()).arg(cluster.outside().join("..")));
+    let (cluster, mut client) = start(&[]);
     sees_changes(&cluster, &mut client, |client, fill_caches, change| {
         client.replace_by(|client, old| {
             let (held, watch) = client.hold();
@@ -150,8 +146,7 @@ fn append(path: &Path, name: &str, done: &AtomicUsize, stop: &AtomicBool) -> Vec
 /// Both mounts use the same files, so the client is often killed while it invalidates pages that the kernel has locked.
 #[test]
 fn kills_under_contention_lose_no_synced_append_and_repeat_none() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (cluster, mut client) = start(&["--supervise"]);
     let (here, there) = (client.point.clone(), cluster.mount(1));
     fs::write(here.join("log"), "").expect("write");
     fs::write(here.join("pages"), vec![0; 1 << 18]).expect("write");
@@ -188,8 +183,7 @@ fn kills_under_contention_lose_no_synced_append_and_repeat_none() {
 
 #[test]
 fn calls_continue_within_five_seconds_of_a_kill_in_time() {
-    let cluster = small_cluster();
-    let client = Client::start(&cluster, &["--supervise"]);
+    let (_cluster, client) = start(&["--supervise"]);
     let file = open(&client.point.join("file"));
     for round in 0..5 {
         let pid = client.pid();
@@ -207,8 +201,7 @@ fn calls_continue_within_five_seconds_of_a_kill_in_time() {
 
 #[test]
 fn calls_fail_if_a_successor_can_never_start() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (_cluster, mut client) = start(&["--supervise"]);
     fs::write(&client.config, "no_such_key = 1").expect("write");
     signal(client.pid(), Signal::KILL);
     assert_eq!(client.exit_status(), Some(78));
@@ -246,14 +239,13 @@ fn buffered_data_is_saved_if_no_successor_can_start() {
     fs::write(&client.config, "no_such_key = 1").expect("write");
     signal(pid, Signal::KILL);
     assert_eq!(client.exit_status(), Some(78));
-    run(Command::new("grep").args(["-rqF", "bufferedbuffered"]).arg(&recovery));
+    assert!(any_file_contains(&recovery, "bufferedbuffered"));
     assert!(client.log().contains("written data could not be committed and is lost"), "{}", client.log());
 }
 
 #[test]
 fn calls_wait_a_minute_for_a_successor_and_then_fail_in_time() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &["--supervise"]);
+    let (_cluster, mut client) = start(&["--supervise"]);
     let (point, hidden) = (client.point.clone(), client.program.with_extension("hidden"));
     let kill_without_program = |client: &Client| {
         fs::rename(&client.program, &hidden).expect("rename");

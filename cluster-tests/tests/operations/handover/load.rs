@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use cairn_cluster_tests::harness::{Locker, PauseMeter, Raise, Seed, require_sqlite, said, size, wait_for, wait_until};
 use rand::Rng;
 
-use super::client::{BOUND, Client, small_cluster};
+use super::client::{BOUND, Client, small_cluster, start};
 
 /// Increments a counter in one transaction after another until its standard input ends, and prints how often.
 const COUNTER: &str = "
@@ -74,9 +74,9 @@ fn handovers_under_fsx_and_sqlite_cause_no_error_and_lose_no_lock() {
     // Only locks keep two counters from losing an increment. WAL mode also shares a mapping, so it needs one mount.
     let counters = [("delete", [&here, &there]), ("wal", [&here, &here])].map(|(mode, mounts)| {
         assert_eq!(said(python(CREATE, &here.join(mode)).arg(mode)).0, 0);
-        let start =
+        let counter =
             |mount: &Path| python(COUNTER, &mount.join(mode)).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        (mode, mounts.map(|mount| start(mount).expect("python")))
+        (mode, mounts.map(|mount| counter(mount).expect("python")))
     });
     let stop = AtomicBool::new(false);
     scope(|scope| {
@@ -98,8 +98,7 @@ fn handovers_under_fsx_and_sqlite_cause_no_error_and_lose_no_lock() {
 
 #[test]
 fn a_handover_pauses_applications_for_less_than_a_second_in_time() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &[]);
+    let (_cluster, mut client) = start(&[]);
     let open_files = Vec::from_iter((0..200).map(|number| fs::File::create(client.point.join(number.to_string()))));
     let meter = PauseMeter::start(&client.point.join("meter"));
     for _ in 0..10 {
@@ -116,8 +115,7 @@ fn a_handover_pauses_applications_for_less_than_a_second_in_time() {
 /// The kernel caches the absence of a name shortly before the handover begins, and the new file then gets no TTL.
 #[test]
 fn a_rename_does_not_wait_for_the_cached_absence_of_its_source_in_time() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &[]);
+    let (_cluster, mut client) = start(&[]);
     let (here, stop) = (client.point.clone(), AtomicBool::new(false));
     let at = |number: u32| here.join(number.to_string());
     let longest = scope(|scope| {

@@ -1,22 +1,20 @@
 //! A planned handover keeps everything that applications have open, and the mount stays consistent with other mounts.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, Locker, SharedMapping, errno, free_address, open, own_loopback, program, released_programs, run, said,
-    wait_for,
+    DevCluster, Locker, SharedMapping, errno, free_address, http, open, own_loopback, program, released_programs, run,
+    said, wait_for,
 };
 use cairn_runtime::mount_control::Ending;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 
-use super::client::{BOUND, Client, signal, small_cluster};
+use super::client::{BOUND, Client, signal, small_cluster, start};
 
 /// The number of entries in a directory whose listing takes several requests.
 const ENTRIES: usize = 1500;
@@ -95,8 +93,8 @@ fn keeps_everything(cluster: &DevCluster, client: &mut Client, replace: impl FnO
 #[test]
 fn every_kind_of_handover_keeps_files_listings_mappings_and_locks() {
     let cluster = small_cluster();
-    let metrics = free_address(own_loopback()).to_string();
-    let mut client = Client::start(&cluster, &["--metrics", &metrics]);
+    let metrics = free_address(own_loopback());
+    let mut client = Client::start(&cluster, &["--metrics", &metrics.to_string()]);
     keeps_everything(&cluster, &mut client, |client| {
         let (_, watch) = client.hold();
         client.replace_by(|_, old| signal(old, Signal::HUP));
@@ -113,10 +111,7 @@ fn every_kind_of_handover_keeps_files_listings_mappings_and_locks() {
         });
     });
     wait_for("the last client to report its readiness", BOUND, || {
-        let (mut connection, mut response) = (TcpStream::connect(&metrics).ok()?, String::new());
-        connection.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").ok()?;
-        connection.read_to_string(&mut response).ok()?;
-        response.contains(" 200 ").then_some(())
+        http(metrics, "GET", "/readyz").filter(|(status, _)| *status == 200)
     });
 
     // The last client can end the mount, although it has not made it.
@@ -149,6 +144,8 @@ pub(super) fn sees_changes(
     replace: impl FnOnce(&mut Client, &dyn Fn(), &dyn Fn()),
 ) {
     let (here, there) = (client.point.clone(), cluster.mount(1));
+    // Another user must be able to reach the mount.
+    run(Command::new("chmod").arg("a+x").arg(cluster.outside()).arg(cluster.outside().join("..")));
     let times = ["during", "after"];
     for time in times {
         fs::create_dir(there.join(time)).expect("mkdir");
@@ -202,10 +199,7 @@ pub(super) fn sees_changes(
 
 #[test]
 fn changes_of_another_mount_during_a_suspension_and_afterwards_are_seen() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &[]);
-    // Another user must be able to reach the mount.
-    run(Command::new("chmod").arg("a+x").arg(cluster.outside()).arg(cluster.outside().join("..")));
+    let (cluster, mut client) = start(&[]);
     sees_changes(&cluster, &mut client, |client, fill_caches, change| {
         client.replace_by(|client, _| {
             let (held, _) = client.hold();

@@ -12,7 +12,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::Signal;
 use tokio::net::UnixListener;
 
-use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster};
+use super::client::{BOUND, Client, first_byte, in_progress, signal, small_cluster, start};
 
 /// Passes one message on, and returns it. `meanwhile` runs before the message is sent.
 async fn relay(from: &mut Channel, to: &mut Channel, meanwhile: impl FnOnce()) -> (Outcome, Vec<OwnedFd>) {
@@ -64,8 +64,7 @@ fn pause(client: &Client) -> Channel {
 
 #[test]
 fn a_client_continues_after_every_kind_of_refusal() {
-    let cluster = small_cluster();
-    let mut client = Client::start(&cluster, &[]);
+    let (cluster, mut client) = start(&[]);
     let (pid, here, there) = (client.pid(), client.point.clone(), cluster.mount(1));
     let mut remote = Locker::with("f", "w", &there.join("locked"));
     remote.expect("posix f wr 20 10 try", "ok");

@@ -3,14 +3,14 @@
 use std::fs;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::said;
+use cairn_cluster_tests::harness::{repository, said};
 
-use super::node::{CHART, build_directory, repository};
+use super::node::{CHART, build_directory};
 
 fn template(options: &str) -> (i32, String) {
     let mut helm = Command::new(build_directory().join("tools/kubernetes/conda/bin/helm"));
     helm.args(["template", "cairn", CHART, "--set", "sidecars.registry=localhost"]);
-    said(helm.args(options.split_whitespace()).current_dir(repository()))
+    said(helm.args(options.split_whitespace()).current_dir(repository("")))
 }
 
 fn servers(meta: u32, chunk: u32, replicas: u32) -> String {
@@ -21,7 +21,7 @@ fn servers(meta: u32, chunk: u32, replicas: u32) -> String {
 
 #[test]
 fn the_version_is_that_of_the_programs() {
-    let chart = fs::read_to_string(repository().join(CHART).join("Chart.yaml")).expect("the chart");
+    let chart = fs::read_to_string(repository(CHART).join("Chart.yaml")).expect("the chart");
     assert!(chart.contains(&format!("\nversion: {0}\nappVersion: {0}\n", env!("CARGO_PKG_VERSION"))), "{chart}");
 }
 

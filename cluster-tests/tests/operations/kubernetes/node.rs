@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{program, release_directory, run, said, wait_until};
+use cairn_cluster_tests::harness::{program, release_directory, repository, run, said, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -13,10 +13,6 @@ use tempfile::TempDir;
 pub(super) const BOUND: Duration = Duration::from_secs(240);
 pub(super) const BUSYBOX: &str = "localhost/busybox:test";
 pub(super) const CHART: &str = "deploy/helm/cairn";
-
-pub(super) fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
-}
 
 pub(super) fn build_directory() -> PathBuf {
     release_directory().parent().expect("a profile lies in the build directory").to_owned()
@@ -31,7 +27,7 @@ impl Node {
     pub(super) fn start() -> Self {
         let node = Self { directory: tempfile::tempdir().expect("a temporary directory") };
         let (archive, driver) = (node.path("image.tar"), program("cairn-csi"));
-        let mut image = Command::new(repository().join("deploy/image"));
+        let mut image = Command::new(repository("deploy/image"));
         run(image.arg("--programs").arg(driver.parent().expect("a directory")).arg(&archive));
         run(&mut node.script("up"));
         run(node.script("load").arg(archive).arg("localhost/cairn"));
@@ -44,8 +40,9 @@ impl Node {
     }
 
     fn script(&self, action: &str) -> Command {
-        let mut command = Command::new(repository().join("deploy/kubernetes-node"));
-        command.arg(self.path("node")).arg(action).env("CARGO_TARGET_DIR", build_directory()).current_dir(repository());
+        let mut command = Command::new(repository("deploy/kubernetes-node"));
+        command.arg(self.path("node")).arg(action);
+        command.env("CARGO_TARGET_DIR", build_directory()).current_dir(repository(""));
         command
     }
 
@@ -62,10 +59,7 @@ impl Node {
 
     /// Runs a shell command that must succeed, and returns its standard output.
     pub(super) fn run(&self, line: &str) -> String {
-        let output = self.shell(line).output().expect("the script starts");
-        let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        assert!(output.status.success(), "{line}: {text}\n{}", String::from_utf8_lossy(&output.stderr));
-        text
+        run(&mut self.shell(line)).trim().to_owned()
     }
 
     pub(super) fn json(&self, line: &str) -> Value {

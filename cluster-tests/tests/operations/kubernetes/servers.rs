@@ -35,11 +35,8 @@ fn the_cluster_is_created_once_and_never_again() {
     for role in ["meta", "chunk"] {
         node.eventually(&format!("kubectl get pdb/cairn-{role} -o jsonpath={{.status.expectedPods}} | grep -x 1"));
     }
-    let secrets = || {
-        node.run(
-            "kubectl get secrets cairn-admin cairn-authority cairn-joining cairn-token -o jsonpath={.items[*].data}",
-        )
-    };
+    let names = "cairn-admin cairn-authority cairn-joining cairn-token";
+    let secrets = || node.run(&format!("kubectl get secrets {names} -o jsonpath={{.items[*].data}}"));
     let original = secrets();
 
     let old = node.pod_ids("meta");

@@ -127,6 +127,13 @@ fn promtool(arguments: &[&str], file: &Path) {
     run(Command::new("promtool").args(arguments).arg(file));
 }
 
+/// Runs promtool on a file with this content. JSON is YAML.
+fn promtool_on(arguments: &[&str], content: &Value) {
+    let file = tempfile::NamedTempFile::with_suffix(".yaml").expect("a file");
+    std::fs::write(&file, content.to_string()).expect("written");
+    promtool(arguments, file.path());
+}
+
 /// Returns the series of a cluster that is healthy except for these changes. An empty name leaves out the label.
 fn cluster_series(cluster: &str, changes: &[Series]) -> Vec<Value> {
     for (series, _) in changes {
@@ -158,11 +165,7 @@ fn case(expected: &[&str], cluster: &str, input: Vec<Value>) -> Value {
 /// Runs tests in the format of `promtool test rules`.
 fn run_cases(rules: &[PathBuf], cases: &[Value]) {
     let test = json!({"rule_files": rules, "evaluation_interval": "1m", "tests": cases});
-    let scratch = tempfile::tempdir().expect("folder");
-    // JSON is YAML.
-    let file = scratch.path().join("cases.yaml");
-    std::fs::write(&file, test.to_string()).expect("written");
-    promtool(&["test", "rules"], &file);
+    promtool_on(&["test", "rules"], &test);
 }
 
 #[test]
@@ -198,10 +201,7 @@ fn prometheus_reads_the_example_and_every_panel() {
         .zip(&expressions)
         .map(|(number, expression)| json!({"record": format!("panel:{number}"), "expr": expression}))
         .collect();
-    let scratch = tempfile::tempdir().expect("folder");
-    let file = scratch.path().join("panels.yaml");
-    std::fs::write(&file, json!({"groups": [{"name": "panels", "rules": rules}]}).to_string()).expect("written");
-    promtool(&["check", "rules"], &file);
+    promtool_on(&["check", "rules"], &json!({"groups": [{"name": "panels", "rules": rules}]}));
     let panels = dashboard["panels"].as_array().expect("panels");
     let ids: BTreeSet<u64> = panels.iter().map(|panel| panel["id"].as_u64().expect("an id")).collect();
     assert_eq!(ids.len(), panels.len(), "Grafana tells panels apart by their ids");

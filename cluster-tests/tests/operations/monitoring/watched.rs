@@ -75,8 +75,7 @@ impl Prometheus {
 /// A program counts what it has done once. Chunk servers send bytes only to a mount that does not read their files.
 fn move_data(cluster: &DevCluster, other: &Path) {
     let bytes = vec![7; 1 << 20];
-    let flags = ["--metrics", "127.0.0.1:0", "--local-files=false"];
-    let far = OwnMount::nearby(cluster, "far", &cluster.config("mount1"), &flags);
+    let far = OwnMount::with_flags(cluster, "far", &["--local-files=false"]);
     // The first mount holds the directory until another one looks.
     fs::create_dir(cluster.mount(1).join("data")).expect("mkdir");
     fs::write(cluster.mount(1).join("data/file"), &bytes).expect("write");

@@ -7,10 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, sync, wait_for, wait_until, write_config};
 use cairn_cluster_tests::oracle::listing;
-use cairn_net::identity::{Identity, Validity};
-use cairn_net::transport::quic::QuicTransport;
+use cairn_net::identity::Validity;
 use cairn_net::transport::request;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
@@ -19,6 +18,7 @@ use cairn_runtime::config;
 use serde_json::json;
 
 use super::{BOUND, same};
+use crate::authentication::transport;
 
 /// When the certificates of the mount `stolen` were revoked, in seconds since 1970.
 const REVOKED_S: i64 = 1_798_282_524;
@@ -34,10 +34,10 @@ fn configure_mount(cluster: &DevCluster, name: &str) -> PathBuf {
     let issued = authority.issue_for(Role::Mount, name, Validity { from_s, ..Validity::MEMBER }).expect("certificate");
     let [certificate, key, path] = ["pem", "key", "toml"].map(|end| cluster.outside().join(format!("{name}.{end}")));
     issued.write(&certificate, &key).expect("write");
-    let mut config = config::load(&cluster.config("mount1")).expect("configuration");
+    let mut config = cluster.settings("mount1");
     (config.name, config.metrics) = (name.to_owned(), None);
     (config.identity.certificate, config.identity.key) = (certificate, key);
-    fs::write(&path, config.to_toml().expect("TOML")).expect("write");
+    write_config(&path, &config);
     path
 }
 
@@ -80,11 +80,10 @@ pub(super) fn check_revocation(cluster: &DevCluster) {
     let config = config::load(&configure_mount(cluster, "stolen")).expect("configuration");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let _entered = runtime.enter();
-    let transport = QuicTransport::new(&Identity::load(&config.identity).expect("identity")).expect("transport");
+    let transport = transport(&config.identity);
     let message = MetadataRequest::OpenSession { client: "stolen".into() };
     wait_until("the leader to refuse the revoked certificate", BOUND, || {
-        let leader =
-            config::load(&cluster.config(&cluster.leader())).expect("configuration").listen.expect("an address");
+        let leader = cluster.settings(&cluster.leader()).listen.expect("an address");
         let id = RequestId::random();
         let call = request::<_, MetadataReply>(&transport, leader, Service::Metadata, id, BOUND, &message, Vec::new());
         let error = runtime.block_on(call).expect_err("the certificate is revoked");

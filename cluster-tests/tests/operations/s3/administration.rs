@@ -11,7 +11,6 @@ use cairn_cluster_tests::harness::{
     DevCluster, OwnGateway, S3Key, Shape, TlsFiles, free_address, http, own_loopback, program, said, wait_for,
     wait_until,
 };
-use cairn_net::identity::{ClusterAuthority, Validity};
 use cairn_net::membership::RENEWED;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config;
@@ -205,8 +204,8 @@ fn only_a_gateway_reads_secrets_and_only_within_its_grant() {
 fn a_machine_joins_as_a_gateway_and_renews_its_certificate() {
     let mut machines = Machines::with_cluster(1);
     let token = machines.token(&["--for", "gateway"]);
-    assert!(succeeded(&machines.administrator(&["token", "list"])).contains("  gateway  1 left"));
-    let join = |more: &[&str]| machines.command(2, &[&["join", &token], more].concat()).output().expect("it starts");
+    assert!(machines.administer(&["token", "list"]).contains("  gateway  1 left"));
+    let join = |more: &[&str]| machines.try_join(2, &[&[&*token], more].concat());
     assert!(failed(&join(&["--mount", machines.path("point").to_str().unwrap()])).contains("--for mount"));
     let printed = succeeded(&join(&[]));
     assert!(failed(&join(&[])).contains("m2-s3"));
@@ -214,20 +213,17 @@ fn a_machine_joins_as_a_gateway_and_renews_its_certificate() {
     assert!(address.port() == 9000 && printed.contains(&format!("http://{address}")), "{printed}");
     machines.start(&printed);
     wait_for("the gateway", BOUND, || TcpStream::connect(address).ok());
-    let key = succeeded(&machines.administrator(&["s3", "key", "create", "a", "--user", "0", "--json"]));
+    let key = machines.administer(&["s3", "key", "create", "a", "--user", "0", "--json"]);
     serde_json::from_str::<S3Key>(&key).expect("a key").request(address, "PUT", "/lake", "").success();
 
     let mount = machines.token(&["--for", "mount"]);
-    succeeded(&machines.command(2, &["join", &mount]).output().expect("cairnctl starts"));
-    assert_eq!(succeeded(&machines.administrator(&["grant", "list"])), "m2-mount  /\nm2-s3  /  S3 gateway\n");
+    succeeded(&machines.try_join(2, &[&mount]));
+    assert_eq!(machines.administer(&["grant", "list"]), "m2-mount  /\nm2-s3  /  S3 gateway\n");
 
     // A certificate that has lived for more than half of its time is renewed into the state directory.
     let (config, state) = (machines.path("m2/etc/m2-s3.toml"), machines.path("m2/state"));
     machines.stop(&config);
-    let authority = machines.path("m1/etc/authority");
-    let authority = ClusterAuthority::load(&authority.join("ca.pem"), &authority.join("ca.key")).expect("authority");
-    let short = authority.issue_for(Role::Mount, "m2-s3", Validity { from_s: -9 * 86_400, until_s: 86_400 });
-    short.expect("a certificate").write(&config.with_extension("pem"), &config.with_extension("key")).expect("write");
+    machines.shorten(Role::Mount, "m2-s3", &config);
     let configured = || fs::read(config.with_extension("pem")).expect("read");
     let before = configured();
     fs::create_dir(&state).expect("mkdir");

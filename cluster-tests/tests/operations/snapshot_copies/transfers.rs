@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, program, run, wait_for};
+use cairn_cluster_tests::harness::{DevCluster, Shape, cairnctl, run, wait_for};
 use serde_json::Value;
 
 use super::trees::{archive, populate};
@@ -52,8 +52,8 @@ fn an_interrupted_transfer_is_resumed_and_the_next_one_is_incremental() {
     assert_eq!(snapshots(&offsite, "/home"), snapshots(&main, "/home"));
     assert!(offsite.administer(&pull).contains("the destination already has snapshot tuesday"));
 
-    let mut mixed = Command::new(program("cairnctl"));
-    mixed.args(["snapshot", "rollback", "/home", "monday", "--config"]).arg(main.config("admin"));
+    let mut mixed = cairnctl(&["snapshot", "rollback", "/home", "monday", "--config"]);
+    mixed.arg(main.config("admin"));
     let mixed = mixed.arg("--client-config").arg(offsite.config("mount1")).output().expect("cairnctl starts");
     assert!(String::from_utf8_lossy(&mixed.stderr).contains("belongs to another cluster"), "{mixed:?}");
 }

@@ -52,7 +52,7 @@ pub(super) enum Writer {
     Removed,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Disk {
     pub(super) role: Role,
     pub(super) replica: Option<Replica>,
@@ -74,17 +74,7 @@ pub(super) struct Disk {
 
 impl Disk {
     fn new(is_owner: bool, is_old: bool) -> Self {
-        Self {
-            role: Role { is_current: is_owner, is_next: false },
-            replica: None,
-            durable: None,
-            base: Generation(1),
-            is_old,
-            repair: None,
-            reported: None,
-            counted: [None; WRITERS],
-            is_excused: false,
-        }
+        Self { role: Role { is_current: is_owner, is_next: false }, base: Generation(1), is_old, ..Self::default() }
     }
 
     /// Returns the replica as its server sees it.
@@ -126,7 +116,7 @@ pub(super) enum Move {
 
 /// The state of the whole model. In-flight puts are not tracked. A put may arrive at any disk, at any later time, any
 /// number of times or never, and the receiving server may know any generation so far.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Block {
     pub(super) watermark: Watermark,
     /// The generation in the block's record, while the block is condemned.
@@ -156,18 +146,8 @@ impl Block {
     pub(super) fn new(old: usize) -> Self {
         Self {
             watermark: Watermark { generation: Generation(1), floor: Generation(1) },
-            condemned: None,
-            deletes: Generations::default(),
-            is_nominated: false,
             disks: std::array::from_fn(|disk| Disk::new(disk < OWNERS, disk < old)),
-            writers: [Writer::Idle; WRITERS],
-            is_sent: false,
-            rotted: 0,
-            rebalance: Move::None,
-            moves: 0,
-            table: 0,
-            since: 0,
-            is_revived: false,
+            ..Self::default()
         }
     }
 

@@ -39,11 +39,10 @@ pub(super) fn failover(model: &Leases, cluster: &mut Cluster) {
 /// longer use any.
 pub(super) fn note_evictions(model: &Leases, cluster: &mut Cluster) {
     for output in cluster.table.drain() {
-        if let Output::Evict(evicted) = output {
-            let mount = (0..cluster.mounts.len()).find(|mount| session(*mount) == evicted);
-            if let Some(mount) = mount {
-                evict(model, cluster, mount);
-            }
+        if let Output::Evict(evicted) = output
+            && let Some(mount) = (0..cluster.mounts.len()).find(|mount| session(*mount) == evicted)
+        {
+            evict(model, cluster, mount);
         }
     }
     cluster.table.drain();
@@ -208,10 +207,8 @@ fn work(cluster: &Cluster, mount: usize, lane: Lane) -> Option<Work> {
 
 pub(super) fn pin(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lane) {
     let Some(work) = work(cluster, mount, lane) else { return };
-    if cluster.ended[mount] && model.without != Without::Fence {
-        return set_stage(cluster, mount, lane, Stage::Fenced);
-    }
-    if !cluster.table.is_live(session(mount)) && model.without != Without::Fence {
+    let is_over = cluster.ended[mount] || !cluster.table.is_live(session(mount));
+    if is_over && model.without != Without::Fence {
         return set_stage(cluster, mount, lane, Stage::Fenced);
     }
     let change = cluster.table.begin(session(mount));

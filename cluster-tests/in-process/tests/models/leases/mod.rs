@@ -23,7 +23,7 @@ mod steps;
 use stateright::{Model, Property};
 
 use crate::models::check;
-use state::{Cluster, INODES};
+use state::{Budget, Cluster, INODES};
 use steps::Step;
 
 /// The rule that a run disables.
@@ -120,137 +120,115 @@ impl Model for Leases {
     }
 }
 
-use state::Budget;
-
 const IDLE: Budget = Budget { keep_alives: 0, queries: 0, changes: 0, acquires: 0, writes: 0 };
 const READER: Budget = Budget { queries: 1, ..IDLE };
 const WRITER: Budget = Budget { changes: 1, ..IDLE };
+const HOLDER: Budget = Budget { acquires: 1, writes: 1, ..IDLE };
 
 /// One mount reads, another changes.
-fn shared(without: Without) -> Leases {
-    let budgets = &[Budget { keep_alives: 1, ..READER }, WRITER];
-    Leases {
-        without,
-        mounts: 2,
-        ticks: 3,
-        failovers: 0,
-        budgets,
-        renames: false,
-        held: false,
-        evictions: 0,
-        turns: false,
-    }
-}
+const SHARED: Leases = Leases {
+    without: Without::Nothing,
+    mounts: 2,
+    ticks: 3,
+    failovers: 0,
+    budgets: &[Budget { keep_alives: 1, ..READER }, WRITER],
+    renames: false,
+    held: false,
+    evictions: 0,
+    turns: false,
+};
 
-/// Like `shared`, with a leader change.
-fn failover(without: Without) -> Leases {
-    Leases { failovers: 1, ..shared(without) }
-}
+/// Like `SHARED`, with a leader change.
+const FAILOVER: Leases = Leases { failovers: 1, ..SHARED };
 
 /// A mount changes what it reads.
-fn own(without: Without) -> Leases {
-    Leases { budgets: &[Budget { changes: 1, ..READER }, WRITER], ..shared(without) }
-}
+const OWN: Leases = Leases { budgets: &[Budget { changes: 1, ..READER }, WRITER], ..SHARED };
 
 /// A name moves from one file to another while a change through that name is in progress.
-fn renamed(without: Without) -> Leases {
-    Leases { budgets: &[READER, WRITER], renames: true, ..shared(without) }
-}
+const RENAMED: Leases = Leases { budgets: &[READER, WRITER], renames: true, ..SHARED };
 
 /// One mount holds an exclusive lease and sends keep-alives, but ignores recalls. Another mount changes the file.
-fn stuck(without: Without) -> Leases {
-    let budgets = &[Budget { keep_alives: 1, ..READER }, WRITER];
-    Leases { budgets, held: true, ticks: 4, ..shared(without) }
-}
+const STUCK: Leases = Leases { held: true, ticks: 4, ..SHARED };
 
 /// One mount requests an exclusive lease while it is being evicted. Another mount changes the file.
-fn evicted(without: Without) -> Leases {
-    let budgets = &[Budget { acquires: 1, ..IDLE }, WRITER];
-    Leases { budgets, evictions: 1, ..shared(without) }
-}
+const EVICTED: Leases = Leases { budgets: &[Budget { acquires: 1, ..IDLE }, WRITER], evictions: 1, ..SHARED };
 
 /// A mount writes under an exclusive lease, another reads.
-fn exclusive(without: Without) -> Leases {
-    let budgets = &[Budget { acquires: 1, writes: 1, ..IDLE }, READER];
-    Leases { budgets, ticks: 5, ..shared(without) }
-}
+const EXCLUSIVE: Leases = Leases { budgets: &[HOLDER, READER], ticks: 5, ..SHARED };
 
 /// Two streaming writers ask for the exclusive lease at the same time.
-fn turns(without: Without) -> Leases {
-    let budgets = &[Budget { acquires: 1, writes: 1, ..IDLE }, Budget { acquires: 1, ..READER }];
-    Leases { budgets, ticks: 0, turns: true, ..shared(without) }
-}
+const TURNS: Leases = Leases { budgets: &[HOLDER, Budget { acquires: 1, ..READER }], ticks: 0, turns: true, ..SHARED };
 
 #[test]
 fn leases_are_coherent_when_writers_take_turns() {
-    check::holds("leases: two writers take turns", turns(Without::Nothing));
-    let budgets = &[Budget { acquires: 1, writes: 1, ..IDLE }, Budget { changes: 1, ..READER }];
-    check::holds("leases: a turn and an unbuffered write", Leases { budgets, ..turns(Without::Nothing) });
+    check::holds("leases: two writers take turns", TURNS);
+    let budgets = &[HOLDER, Budget { changes: 1, ..READER }];
+    check::holds("leases: a turn and an unbuffered write", Leases { budgets, ..TURNS });
     // Both requests have a fence at the same time, so only the state machine keeps them apart.
-    is_needed(turns(Without::NotPinned), "one actor");
+    is_needed(TURNS, Without::NotPinned, "one actor");
 }
 
 #[test]
 fn leases_are_coherent_for_a_reader_and_a_writer() {
-    check::holds("leases: a reader and a writer", shared(Without::Nothing));
+    check::holds("leases: a reader and a writer", SHARED);
 }
 
 #[test]
 fn leases_are_coherent_under_another_leader() {
-    check::holds("leases: another leader", failover(Without::Nothing));
+    check::holds("leases: another leader", FAILOVER);
 }
 
 #[test]
 fn leases_are_coherent_for_own_changes() {
-    check::holds("leases: own changes", own(Without::Nothing));
+    check::holds("leases: own changes", OWN);
 }
 
 #[test]
 fn leases_are_coherent_when_a_name_leads_elsewhere() {
-    check::holds("leases: a name that leads elsewhere", renamed(Without::Nothing));
+    check::holds("leases: a name that leads elsewhere", RENAMED);
 }
 
 #[test]
 fn leases_are_coherent_for_an_exclusive_holder_and_a_reader() {
-    check::holds("leases: an exclusive holder and a reader", exclusive(Without::Nothing));
+    check::holds("leases: an exclusive holder and a reader", EXCLUSIVE);
 }
 
 #[test]
 fn leases_are_coherent_when_a_mount_is_evicted() {
-    check::holds("leases: an eviction", evicted(Without::Nothing));
-    check::holds("leases: a holder that does not obey", stuck(Without::Nothing));
+    check::holds("leases: an eviction", EVICTED);
+    check::holds("leases: a holder that does not obey", STUCK);
 }
 
-fn is_needed(model: Leases, property: &'static str) {
-    check::breaks(&format!("{:?}", model.without), model, property);
+fn is_needed(model: Leases, without: Without, property: &'static str) {
+    check::breaks(&format!("{without:?}"), Leases { without, ..model }, property);
 }
 
 const MEMORY: &str = "memory is true";
 
 #[test]
 fn each_rule_of_shared_leases_is_needed() {
-    is_needed(shared(Without::Pins), MEMORY);
-    is_needed(shared(Without::GrantFirst), MEMORY);
-    is_needed(shared(Without::HorizonFromSending), MEMORY);
-    is_needed(shared(Without::RecallStamp), MEMORY);
-    is_needed(own(Without::Busy), MEMORY);
-    is_needed(renamed(Without::NotPinned), MEMORY);
+    is_needed(SHARED, Without::Pins, MEMORY);
+    is_needed(SHARED, Without::GrantFirst, MEMORY);
+    is_needed(SHARED, Without::HorizonFromSending, MEMORY);
+    is_needed(SHARED, Without::RecallStamp, MEMORY);
+    is_needed(OWN, Without::Busy, MEMORY);
+    is_needed(RENAMED, Without::NotPinned, MEMORY);
 }
 
 #[test]
 fn each_rule_of_failover_is_needed() {
-    is_needed(failover(Without::FailoverWait), MEMORY);
-    is_needed(failover(Without::Generation), MEMORY);
+    is_needed(FAILOVER, Without::FailoverWait, MEMORY);
+    is_needed(FAILOVER, Without::Generation, MEMORY);
 }
 
 #[test]
 fn each_rule_of_exclusive_leases_is_needed() {
-    is_needed(evicted(Without::ExclusiveInAnswer), "one actor");
-    is_needed(exclusive(Without::FlushBeforeAnswer), "no late flush");
-    is_needed(exclusive(Without::Fence), "no late flush");
+    is_needed(EVICTED, Without::ExclusiveInAnswer, "one actor");
+    is_needed(EXCLUSIVE, Without::FlushBeforeAnswer, "no late flush");
+    is_needed(EXCLUSIVE, Without::Fence, "no late flush");
 }
 
 #[test]
 fn a_session_is_ended_late() {
-    is_needed(stuck(Without::EvictLate), MEMORY);
+    is_needed(STUCK, Without::EvictLate, MEMORY);
 }

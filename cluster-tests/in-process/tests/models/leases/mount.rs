@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_client::lease::{Fact, LeaseOutcome, MutationScope};
 use cairn_meta::lease::Renewal;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::{CommitSequence, DataVersion, InodeId};
+use cairn_proto::ids::{DataVersion, InodeId};
 use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, XattrPresence};
 
 use super::state::{Cluster, Command, KeepAlive, Lane, Mount, Query, QueryStage, Stage, Work, inode, rules};
@@ -91,18 +91,13 @@ pub(super) fn take_answer(model: &Leases, cluster: &mut Cluster, mount: usize) {
     else {
         return;
     };
-    match model.without {
+    if matches!(model.without, Without::RecallStamp | Without::Generation) {
         // Treat the request as if it had just been sent.
-        Without::RecallStamp => {
-            mount.cache.abandoned(request);
-            request = mount.cache.begin_request();
-        }
-        Without::Generation => {
-            mount.cache.abandoned(request);
-            request = mount.cache.begin_request();
-            generation = mount.adopted;
-        }
-        _ => {}
+        mount.cache.abandoned(request);
+        request = mount.cache.begin_request();
+    }
+    if model.without == Without::Generation {
+        generation = mount.adopted;
     }
     let grant = LeaseGrant { generation, refused: if refused { vec![inode(number)] } else { Vec::new() } };
     let facts = vec![Fact::Attributes(attributes(inode(number), value))];
@@ -154,7 +149,9 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
         return end(mount);
     };
     if let Some(own) = work.own {
-        made(mount, own, sequence, work.outcome.unwrap_or_default(), &held, generation);
+        let held = held.into_iter().map(|(inode, value)| attributes(inode, value)).collect();
+        let changed = work.outcome.unwrap_or_default();
+        mount.cache.mutation_made(own, &ChangeEffects { sequence, changed, held, generation }, Vec::new());
     }
     if let Some(request) = work.request {
         let recalled = mount.cache.exclusive_answered(request, Some(inode(0)));
@@ -175,18 +172,6 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
     }
 }
 
-fn made(
-    mount: &mut Mount,
-    own: cairn_client::lease::LocalMutation,
-    sequence: CommitSequence,
-    changed: Vec<InodeId>,
-    held: &[(InodeId, u8)],
-    generation: cairn_proto::ids::LeaseGeneration,
-) {
-    let held = held.iter().map(|(inode, value)| attributes(*inode, *value)).collect();
-    mount.cache.mutation_made(own, &ChangeEffects { sequence, changed, held, generation }, Vec::new());
-}
-
 // --- Recalls.
 
 /// Delivers a recall, and returns whether the client can acknowledge it immediately.
@@ -205,9 +190,6 @@ pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, t
 pub(super) fn obey(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let mount = &mut cluster.mounts[mount];
     let dirty = mount.dirty.filter(|_| model.without != Without::FlushBeforeAnswer || mount.obeying.is_none());
-    match dirty {
-        Some(value) => send(model, mount, Lane::Recall, Command::Flush(value)),
-        // With `Without::FlushBeforeAnswer`, the flush follows the release.
-        None => send(model, mount, Lane::Recall, Command::GiveUp),
-    }
+    // With `Without::FlushBeforeAnswer`, the flush follows the release.
+    send(model, mount, Lane::Recall, dirty.map_or(Command::GiveUp, Command::Flush));
 }

@@ -47,7 +47,7 @@ impl Disks {
 }
 
 /// A row of the partition table, in terms of the two sets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Row {
     pub(super) current: usize,
     /// The partition is moving to the other set.
@@ -98,7 +98,7 @@ pub(super) struct Drop {
 }
 
 /// The state of the whole model.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Partition {
     /// The row at each epoch. The last one is current.
     pub(super) rows: Vec<Row>,
@@ -127,23 +127,7 @@ pub(super) struct Partition {
 impl Partition {
     /// Creates a state in which no disk has the block.
     pub(super) fn new(writers: usize) -> Self {
-        Self {
-            rows: vec![Row { current: 0, is_moving: false, without: Disks::default() }],
-            since: 0,
-            queue: Disks::default(),
-            filling: Filling::Nothing,
-            holders: Disks::default(),
-            excused: Disks::default(),
-            losses: 0,
-            failed: Disks::default(),
-            sent: Disks::default(),
-            writers: vec![Writer::Idle; writers],
-            heard: [0; DISKS],
-            drops: [None; DISKS],
-            was_refused: false,
-            was_dropped: false,
-            was_thin: false,
-        }
+        Self { rows: vec![Row::default()], writers: vec![Writer::Idle; writers], ..Self::default() }
     }
 
     /// Returns the current epoch.

@@ -56,13 +56,8 @@ pub(super) fn possible(model: &Movement, state: &Partition, steps: &mut Vec<Step
             Writer::Idle => steps.push(Step::Begin { writer }),
             Writer::Putting { epoch, confirmed } => {
                 let owners = Disks::of(&row(model, state.rows[*epoch]).write_set());
-                steps.extend(
-                    owners
-                        .without(*confirmed)
-                        .without(state.failed)
-                        .iter()
-                        .map(|disk| Step::PutArrives { writer, disk }),
-                );
+                let missing = owners.without(*confirmed).without(state.failed);
+                steps.extend(missing.iter().map(|disk| Step::PutArrives { writer, disk }));
                 if is_quorum(model, state.rows[*epoch], *confirmed) {
                     steps.push(Step::Commit { writer });
                 } else if *epoch < state.epoch() {
@@ -94,9 +89,8 @@ pub(super) fn possible(model: &Movement, state: &Partition, steps: &mut Vec<Step
     if state.filling != Filling::Nothing {
         steps.push(Step::Failover);
     }
-    steps.extend(
-        state.sent.without(state.holders).without(state.failed).iter().map(|disk| Step::LatePutArrives { disk }),
-    );
+    let underway = state.sent.without(state.holders).without(state.failed);
+    steps.extend(underway.iter().map(|disk| Step::LatePutArrives { disk }));
     for disk in state.queue.without(state.failed).iter() {
         let owners = Disks::of(&now.write_set());
         match now.owns(DiskId(disk)) {
@@ -173,15 +167,11 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
         Step::Commit { writer } => commit(model, state, writer),
         Step::Remove { writer } => state.writers[writer] = Writer::Removed,
         Step::StartMove => {
-            let row = Row { is_moving: true, ..state.now() };
-            change(state, row);
+            change(state, Row { is_moving: true, ..state.now() });
             // The row has gained owners.
             state.since = state.epoch();
         }
-        Step::CancelMove => {
-            let row = Row { is_moving: false, ..state.now() };
-            change(state, row);
-        }
+        Step::CancelMove => change(state, Row { is_moving: false, ..state.now() }),
         Step::Queue => {
             state.filling = Filling::Queued;
             if state.is_referenced() && model.without != Without::Filling {
@@ -193,10 +183,7 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
                 state.filling = Filling::Complete;
             }
         }
-        Step::FinishMove => {
-            let row = Row { current: 1 - state.now().current, is_moving: false, ..state.now() };
-            change(state, row);
-        }
+        Step::FinishMove => change(state, Row { current: 1 - state.now().current, is_moving: false, ..state.now() }),
         Step::Failover => state.filling = Filling::Nothing,
         Step::Repair { disk } => {
             hold(state, disk);
@@ -210,8 +197,7 @@ pub(super) fn take(model: &Movement, state: &mut Partition, step: Step) {
             state.holders.remove(disk);
         }
         Step::TakeOut => {
-            let row = Row { without: state.failed, ..state.now() };
-            change(state, row);
+            change(state, Row { without: state.failed, ..state.now() });
             if model.without != Without::EpochOfFailure {
                 state.since = state.epoch();
             }

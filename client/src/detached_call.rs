@@ -152,24 +152,24 @@ mod tests {
 
     const MOMENT: Duration = Duration::from_millis(20);
 
-    /// Returns a call that takes `moments` times `MOMENT`, and a counter for undone results.
-    fn call(moments: u32) -> (impl Future<Output = Result<u32, ClientError>>, Arc<AtomicU32>) {
+    /// Runs a call that takes `moments` times `MOMENT`, and adds `moments` to `undone` if its result is undone.
+    async fn call(bound: Duration, moments: u32, undone: &Arc<AtomicU32>) -> Result<u32, ClientError> {
         let call = async move {
             tokio::time::sleep(MOMENT * moments).await;
             Ok(moments)
         };
-        (call, Arc::default())
+        let undone = undone.clone();
+        let undo = move |moments| async move {
+            undone.fetch_add(moments, Ordering::SeqCst);
+        };
+        run_detached(bound, "test", call, undo).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_result_that_nobody_got_is_undone() {
         for (moments, is_late) in [(1, false), (3, true)] {
-            let (call, undone) = call(moments);
-            let count = undone.clone();
-            let undo = move |moments| async move {
-                count.fetch_add(moments, Ordering::SeqCst);
-            };
-            let result = run_detached(MOMENT * 2, "test", call, undo).await;
+            let undone = Arc::<AtomicU32>::default();
+            let result = call(MOMENT * 2, moments, &undone).await;
             assert_eq!(matches!(result, Err(ClientError::TimedOut { .. })), is_late, "{result:?}");
             tokio::time::sleep(MOMENT * 4).await;
             assert_eq!(undone.load(Ordering::SeqCst), if is_late { moments } else { 0 });
@@ -178,12 +178,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_that_has_gone_is_one_that_got_nothing() {
-        let (call, undone) = call(1);
-        let count = undone.clone();
-        let undo = move |moments| async move {
-            count.fetch_add(moments, Ordering::SeqCst);
-        };
-        let gave_up = tokio::time::timeout(MOMENT / 2, run_detached(MOMENT * 9, "test", call, undo)).await;
+        let undone = Arc::<AtomicU32>::default();
+        let gave_up = tokio::time::timeout(MOMENT / 2, call(MOMENT * 9, 1, &undone)).await;
         assert!(gave_up.is_err());
         tokio::time::sleep(MOMENT * 4).await;
         assert_eq!(undone.load(Ordering::SeqCst), 1);

@@ -20,6 +20,8 @@ mod loss_reports;
 pub mod on_behalf_of;
 pub mod open_files;
 pub mod release_task;
+#[cfg(test)]
+mod samples;
 pub mod serving;
 pub mod settings;
 pub mod snapshots;

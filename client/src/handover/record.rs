@@ -169,33 +169,20 @@ mod tests {
     use cairn_proto::clock::Timestamp;
     use cairn_proto::ids::{SessionEpoch, SnapshotId};
     use cairn_proto::protocol::locks::LockKind;
-    use cairn_proto::protocol::metadata::{NodeKind, XattrPresence};
+    use cairn_proto::protocol::metadata::NodeKind;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
     use super::super::saved::{KernelPages, SavedDirectory, SavedHandle, SavedSnapshotFile, SavedTag};
     use super::*;
+    use crate::samples::attributes_at;
 
     /// Returns a record that uses every field and every variant of the format's own types.
     fn sample() -> Record {
         let (inode, time) = (InodeId(7), Timestamp { seconds: 1_800_000_000, nanos: 5 });
-        let attributes = Attributes {
-            inode,
-            kind: NodeKind::Directory,
-            mode: 0o755,
-            links: 2,
-            uid: 3,
-            gid: 4,
-            device: 0,
-            size: 5,
-            allocated: 6,
-            data_version: DataVersion(8),
-            xattrs: XattrPresence::default(),
-            atime: time,
-            mtime: time,
-            ctime: time,
-            btime: time,
-        };
+        let empty = attributes_at(inode, NodeKind::Directory, time);
+        let attributes =
+            Attributes { links: 2, uid: 3, gid: 4, size: 5, allocated: 6, data_version: DataVersion(8), ..empty };
         let file = |failure| SavedFile {
             inode,
             registrations: [(false, true), (true, false)],

@@ -69,30 +69,12 @@ impl LastAttributes {
 #[cfg(test)]
 mod tests {
     use cairn_proto::clock::Timestamp;
-    use cairn_proto::ids::DataVersion;
-    use cairn_proto::protocol::metadata::XattrPresence;
 
     use super::*;
+    use crate::samples::attributes_at;
 
     fn attributes(inode: u64, kind: NodeKind) -> Attributes {
-        let time = Timestamp::default();
-        Attributes {
-            inode: InodeId(inode),
-            kind,
-            mode: 0o755,
-            links: 1,
-            uid: 0,
-            gid: 0,
-            device: 0,
-            size: 0,
-            allocated: 0,
-            data_version: DataVersion(0),
-            xattrs: XattrPresence::default(),
-            atime: time,
-            mtime: time,
-            ctime: time,
-            btime: time,
-        }
+        attributes_at(InodeId(inode), kind, Timestamp::default())
     }
 
     #[test]

@@ -94,10 +94,7 @@ mod tests {
     use cairn_proto::tunables::Tunables;
 
     use super::*;
-
-    fn name(text: impl ToString) -> Name {
-        Name::new(text.to_string().into_bytes()).unwrap()
-    }
+    use crate::samples::name;
 
     #[test]
     fn ranges_include_their_bounds_and_merge_only_if_they_overlap() {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::{CommitSequence, DataVersion, InodeId, LeaseGeneration};
-use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, ChangeEffects, DirectoryEntry, LeaseGrant, Mutation, MutationResult, NewNode,
@@ -16,6 +15,7 @@ use cairn_proto::protocol::metadata::{
 
 use super::*;
 use crate::extent_page::AllExtents;
+use crate::samples::{attributes_at, name};
 
 const EPOCH: LeaseGeneration = LeaseGeneration(3);
 const DIRECTORY: InodeId = InodeId(1);
@@ -27,7 +27,11 @@ fn time() -> LeaseTime {
 }
 
 fn cache() -> LeaseCache {
-    let mut cache = LeaseCache::new(CacheLimits { inodes: 100, names: 100 });
+    cache_for(100)
+}
+
+fn cache_for(inodes: usize) -> LeaseCache {
+    let mut cache = LeaseCache::new(CacheLimits { inodes, names: 100 });
     cache.adopt(EPOCH, Duration::ZERO);
     cache
 }
@@ -36,29 +40,9 @@ fn granted() -> LeaseGrant {
     LeaseGrant { generation: EPOCH, refused: Vec::new() }
 }
 
-fn name(text: &str) -> Name {
-    Name::new(text.as_bytes().to_vec()).unwrap()
-}
-
 fn attributes(inode: InodeId, size: u64) -> Attributes {
-    let time = Timestamp::default();
-    Attributes {
-        inode,
-        kind: if inode == FILE { NodeKind::File } else { NodeKind::Directory },
-        mode: 0o755,
-        links: 1,
-        uid: 0,
-        gid: 0,
-        device: 0,
-        size,
-        allocated: 0,
-        atime: time,
-        mtime: time,
-        ctime: time,
-        btime: time,
-        data_version: DataVersion(size),
-        xattrs: XattrPresence::default(),
-    }
+    let kind = if inode == FILE { NodeKind::File } else { NodeKind::Directory };
+    Attributes { size, data_version: DataVersion(size), ..attributes_at(inode, kind, Timestamp::default()) }
 }
 
 fn facts(size: u64) -> Vec<Fact> {
@@ -203,11 +187,8 @@ fn names_in_a_directory_that_was_made_here_are_all_known() {
     let change = cache.begin_mutation(MutationScope::of(&mutation, &cache));
     let result = MutationResult::Node { attributes: attributes(new, 0), created: true, exclusive: false };
     let held = vec![attributes(DIRECTORY, 1), attributes(new, 0)];
-    cache.mutation_made(
-        change,
-        &effects(1, vec![DIRECTORY, new], held),
-        NameEffect::of(&mutation, &result, (None, None)),
-    );
+    let names = NameEffect::of(&mutation, &result, (None, None));
+    cache.mutation_made(change, &effects(1, vec![DIRECTORY, new], held), names);
     assert_eq!(cache.name(DIRECTORY, &name("new"), &time()), Some(KnownName::Present(new)));
     assert_eq!(cache.name(DIRECTORY, &name("other"), &time()), None);
     assert_eq!(cache.name(new, &name("x"), &time()), Some(KnownName::Absent));
@@ -215,8 +196,8 @@ fn names_in_a_directory_that_was_made_here_are_all_known() {
     assert_eq!(cache.whole_listing(new, 0, &time()), Some(nothing));
     assert_eq!(cache.xattr(new, b"user.x", &time()), Some(None));
     assert_eq!(cache.parent(new, &time()), Some(DIRECTORY));
-    let change =
-        cache.begin_mutation(MutationScope { inodes: vec![new], names: vec![(new, name("x"))], flushes: false });
+    let touch = || MutationScope { inodes: vec![new], names: vec![(new, name("x"))], flushes: false };
+    let change = cache.begin_mutation(touch());
     assert_eq!(cache.name(new, &name("x"), &time()), None);
     assert_eq!(cache.name(new, &name("y"), &time()), Some(KnownName::Absent), "other names are not suspended");
     let names = vec![NameEffect::Name(new, name("x"), Some(FILE))];
@@ -246,8 +227,7 @@ fn names_in_a_directory_that_was_made_here_are_all_known() {
     assert_eq!(listed(&mut cache, &shared), (Some(attributes(FILE, 1)), ttl), "all at once");
     let other = ListingEntries::new(vec![ListingEntry { name: name("y"), ..entry }]);
     assert_eq!(listed(&mut cache, &other).1, Duration::ZERO, "the name is not there");
-    let change =
-        cache.begin_mutation(MutationScope { inodes: vec![new], names: vec![(new, name("x"))], flushes: false });
+    let change = cache.begin_mutation(touch());
     assert_eq!(listed(&mut cache, &shared).1, Duration::ZERO, "the name is being changed");
     let names = vec![NameEffect::Name(new, name("x"), None)];
     cache.mutation_made(change, &effects(4, vec![new], vec![attributes(new, 2)]), names);
@@ -280,8 +260,7 @@ fn pages_and_extents_follow_local_commits_only() {
 
 #[test]
 fn remembered_bytes_are_bounded() {
-    let mut cache = LeaseCache::new(CacheLimits { inodes: 100, names: 100 });
-    cache.adopt(EPOCH, Duration::ZERO);
+    let mut cache = cache();
     for inode in 50..60 {
         let inode = InodeId(inode);
         learn(&mut cache, 1, vec![Fact::Attributes(attributes(inode, 1))]);
@@ -296,7 +275,7 @@ fn remembered_bytes_are_bounded() {
 fn a_listing_is_complete_when_its_pages_follow_each_other() {
     let mut cache = cache();
     let entry = |cookie: u64| DirectoryEntry {
-        name: name(&format!("n{cookie}")),
+        name: name(format!("n{cookie}")),
         inode: InodeId(100 + cookie),
         kind: NodeKind::File,
         cookie,
@@ -342,8 +321,7 @@ fn a_listing_that_leaves_newer_entries_out_is_not_complete() {
 
 #[test]
 fn the_cache_is_bounded_and_keeps_what_is_used_or_open() {
-    let mut cache = LeaseCache::new(CacheLimits { inodes: 4, names: 100 });
-    cache.adopt(EPOCH, Duration::ZERO);
+    let mut cache = cache_for(4);
     cache.pin(InodeId(50));
     for inode in 50..60 {
         learn(&mut cache, 1, vec![Fact::Attributes(attributes(InodeId(inode), 1))]);
@@ -368,8 +346,7 @@ fn the_cache_is_bounded_and_keeps_what_is_used_or_open() {
 
 #[test]
 fn what_the_kernel_forgot_leaves_first() {
-    let mut cache = LeaseCache::new(CacheLimits { inodes: 4, names: 100 });
-    cache.adopt(EPOCH, Duration::ZERO);
+    let mut cache = cache_for(4);
     for inode in 50..54 {
         learn(&mut cache, 1, vec![Fact::Attributes(attributes(InodeId(inode), 1))]);
     }
@@ -380,8 +357,7 @@ fn what_the_kernel_forgot_leaves_first() {
 
 #[test]
 fn a_lease_goes_back_only_when_the_kernel_keeps_no_list_of_it() {
-    let mut cache = LeaseCache::new(CacheLimits { inodes: 1, names: 100 });
-    cache.adopt(EPOCH, Duration::ZERO);
+    let mut cache = cache_for(1);
     learn(&mut cache, 1, vec![Fact::Attributes(attributes(FILE, 1))]);
     let name = AclKind::Access.xattr_name().as_bytes();
     assert!(cache.let_kernel_cache_acl(FILE, name, None, &time()));
@@ -427,8 +403,7 @@ fn lists_are_cached_as_attributes_say() {
 
 #[test]
 fn a_lease_that_a_change_did_not_renew_is_given_back_some_day() {
-    let mut cache = LeaseCache::new(CacheLimits { inodes: 4, names: 100 });
-    cache.adopt(EPOCH, Duration::ZERO);
+    let mut cache = cache_for(4);
     learn(&mut cache, 1, vec![Fact::Attributes(attributes(FILE, 1))]);
     let change = cache.begin_mutation(MutationScope { inodes: vec![FILE], ..MutationScope::default() });
     cache.mutation_made(change, &effects(2, vec![FILE], Vec::new()), Vec::new());

@@ -242,19 +242,8 @@ impl Using {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::protocol::locks::LockOwner;
-
+    use super::super::tests::{FILE, lock, owner};
     use super::*;
-
-    const FILE: InodeId = InodeId(7);
-
-    fn owner(id: u64) -> LockOwner {
-        LockOwner { kind: LockKind::Posix, id }
-    }
-
-    fn lock(id: u64, start: u64, end: u64) -> LockRequest {
-        LockRequest { inode: FILE, owner: owner(id), range: LockRange { start, end }, write: true, pid: 1 }
-    }
 
     /// Returns a lock table that manages the file's locks locally.
     fn kept() -> Arc<LockTable> {

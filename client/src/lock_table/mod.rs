@@ -338,14 +338,14 @@ mod tests {
 
     use super::*;
 
-    const FILE: InodeId = InodeId(7);
+    pub(super) const FILE: InodeId = InodeId(7);
 
-    fn owner(id: u64) -> LockOwner {
+    pub(super) fn owner(id: u64) -> LockOwner {
         LockOwner { kind: LockKind::Posix, id }
     }
 
-    fn lock(owner: LockOwner, start: u64, end: u64) -> LockRequest {
-        LockRequest { inode: FILE, owner, range: LockRange { start, end }, write: true, pid: 1 }
+    pub(super) fn lock(id: u64, start: u64, end: u64) -> LockRequest {
+        LockRequest { inode: FILE, owner: owner(id), range: LockRange { start, end }, write: true, pid: 1 }
     }
 
     #[test]
@@ -353,7 +353,7 @@ mod tests {
         let table = Arc::new(LockTable::default());
         let using = table.enter(FILE, owner(1));
         assert!(table.has(FILE, owner(1)), "it is asking");
-        using.given(&lock(owner(1), 0, 9), 5);
+        using.given(&lock(1, 0, 9), 5);
         drop(using);
         assert!(table.concerns(FILE));
         let using = table.find(FILE, owner(1)).unwrap();
@@ -370,11 +370,11 @@ mod tests {
     fn what_was_taken_through_another_open_file_stays() {
         let table = Arc::new(LockTable::default());
         let using = table.enter(FILE, owner(1));
-        using.given(&lock(owner(1), 0, 9), 5);
+        using.given(&lock(1, 0, 9), 5);
         using.gone(LockRange::WHOLE);
-        using.given(&lock(owner(1), 0, 9), 6);
+        using.given(&lock(1, 0, 9), 6);
         assert_eq!(table.handle_is_gone(FILE, 5), []);
-        using.given(&lock(owner(1), 20, 29), 7);
+        using.given(&lock(1, 20, 29), 7);
         assert_eq!(table.handle_is_gone(FILE, 6), []);
         assert_eq!(table.handle_is_gone(FILE, 7), [owner(1)]);
     }

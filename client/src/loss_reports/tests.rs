@@ -8,7 +8,6 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{InodeId, TableEpoch};
-use cairn_proto::name::Name;
 use cairn_proto::protocol::losses::{LossReceipt, LossReport, MAX_NAMED_LOSSES, MAX_PATHS_PER_RECEIPT};
 use cairn_proto::protocol::metadata::{AttributeChanges, LoggedOperation, Mutation, NewNode, RenameMode};
 use parking_lot::Mutex;
@@ -16,6 +15,7 @@ use rustix::process::geteuid;
 use tracing::instrument::WithSubscriber;
 
 use super::*;
+use crate::samples::name;
 
 const USER: u32 = 1234;
 const PHRASE: &str = "written data could not be committed and is lost";
@@ -65,10 +65,6 @@ fn file(inode: u64, data: &[(u64, &'static str)]) -> Loss {
 
 fn files(count: usize) -> Vec<Loss> {
     (0..count).map(|number| file(number as u64 + 2, &[(0, "abc")])).collect()
-}
-
-fn name(text: &'static str) -> Name {
-    Name::new(text).unwrap()
 }
 
 fn logged(inode: Option<u64>, mutation: Mutation) -> LoggedOperation {

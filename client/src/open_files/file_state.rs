@@ -495,28 +495,21 @@ impl Interruptible for FileInner {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::protocol::metadata::{NodeKind, XattrPresence};
+    use cairn_proto::protocol::metadata::NodeKind;
 
     use super::*;
+    use crate::samples::attributes_at;
 
     fn attributes(version: u64, ctime: i64) -> Attributes {
         let time = |seconds| Timestamp { seconds, nanos: 0 };
+        let file = attributes_at(InodeId(7), NodeKind::File, time(1));
         Attributes {
-            inode: InodeId(7),
-            kind: NodeKind::File,
             mode: 0o644,
-            links: 1,
-            uid: 0,
-            gid: 0,
-            device: 0,
             size: 10,
             allocated: 10,
             data_version: DataVersion(version),
-            xattrs: XattrPresence::default(),
-            atime: time(1),
-            mtime: time(1),
             ctime: time(ctime),
-            btime: time(1),
+            ..file
         }
     }
 

@@ -120,26 +120,11 @@ mod tests {
     use cairn_proto::protocol::metadata::{NodeKind, XattrPresence};
 
     use super::*;
+    use crate::samples::attributes_at;
 
     fn known(mode: u32, uid: u32) -> Attributes {
         let time = Timestamp { seconds: 1, nanos: 0 };
-        Attributes {
-            inode: InodeId(7),
-            kind: NodeKind::File,
-            mode,
-            links: 1,
-            uid,
-            gid: 0,
-            device: 0,
-            size: 0,
-            allocated: 0,
-            data_version: DataVersion(1),
-            xattrs: XattrPresence::default(),
-            atime: time,
-            mtime: time,
-            ctime: time,
-            btime: time,
-        }
+        Attributes { mode, uid, data_version: DataVersion(1), ..attributes_at(InodeId(7), NodeKind::File, time) }
     }
 
     #[test]

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
-use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEmpty, ReplyEntry, ReplyWrite, ReplyXattr};
+use fuser::{
+    Errno, Generation, INodeNo, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyWrite, ReplyXattr,
+};
 
 use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
@@ -107,6 +109,20 @@ pub(super) fn reply_attr(reply: ReplyAttr, ttl: Duration, result: Result<Attribu
 pub(super) fn reply_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
     match result {
         Ok(()) => reply.ok(),
+        Err(errno) => reply.error(errno),
+    }
+}
+
+pub(super) fn reply_data(reply: ReplyData, result: Result<impl AsRef<[u8]>, Errno>) {
+    match result {
+        Ok(data) => reply.data(data.as_ref()),
+        Err(errno) => reply.error(errno),
+    }
+}
+
+pub(super) fn reply_offset(reply: ReplyLseek, result: Result<u64, Errno>) {
+    match result {
+        Ok(offset) => reply.offset(offset as i64),
         Err(errno) => reply.error(errno),
     }
 }

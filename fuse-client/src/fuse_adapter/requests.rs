@@ -28,7 +28,10 @@ use super::caller_task::CallerTask;
 use super::convert::{allocate_mode, bytes, file_type, name, new_node, open_options, time_change, xattr_mode};
 use super::dispatch::finish;
 use super::lock_request::KernelLockRequest;
-use super::replies::{reply_attr, reply_cached, reply_empty, reply_lookup, reply_made, reply_written, reply_xattr};
+use super::replies::{
+    reply_attr, reply_cached, reply_data, reply_empty, reply_lookup, reply_made, reply_offset, reply_written,
+    reply_xattr,
+};
 use super::snapshot_names::check_is_live;
 use super::space::{reply_space, reported_inode};
 use super::unmounting::bounded_for_unmount;
@@ -187,10 +190,7 @@ impl fuser::Filesystem for FuseAdapter {
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
         let caller = caller(req);
         let work = self.query(move |filesystem| async move { filesystem.read_link(caller, inode(ino)).await });
-        self.run("readlink", caller.request, work, |result| match result {
-            Ok(target) => reply.data(&target),
-            Err(errno) => reply.error(errno),
-        });
+        self.run("readlink", caller.request, work, |result| reply_data(reply, result));
     }
 
     fn mknod(
@@ -300,13 +300,8 @@ impl fuser::Filesystem for FuseAdapter {
             Ok((number, flags)) => reply.opened(FileHandle(number), flags),
             Err(errno) => reply.error(errno),
         };
-        self.run_or_undo(
-            "open",
-            caller.request,
-            work,
-            reply,
-            move |(number, _)| async move { closing.release(number) },
-        );
+        let close = move |(number, _)| async move { closing.release(number) };
+        self.run_or_undo("open", caller.request, work, reply, close);
     }
 
     fn create(
@@ -379,10 +374,7 @@ impl fuser::Filesystem for FuseAdapter {
         });
         let pending = self.kernel.releases.begin_read(fh.0);
         self.run("read", request, work, move |result| {
-            match result {
-                Ok(data) => reply.data(&data),
-                Err(errno) => reply.error(errno),
-            }
+            reply_data(reply, result);
             drop(pending);
         });
     }
@@ -637,10 +629,7 @@ impl fuser::Filesystem for FuseAdapter {
             let handle = filesystem.handle(fh.0)?;
             filesystem.seek(request, &handle, offset, data).await
         });
-        self.run("lseek", request, work, |result| match result {
-            Ok(offset) => reply.offset(offset as i64),
-            Err(errno) => reply.error(errno),
-        });
+        self.run("lseek", request, work, |result| reply_offset(reply, result));
     }
 
     fn getlk(
@@ -700,10 +689,7 @@ impl fuser::Filesystem for FuseAdapter {
         reply: ReplyEmpty,
     ) {
         let (serving, caller, task) = (self.serving.clone(), caller(req), CallerTask::of(req.pid()));
-        let (mode, keep_size) = match allocate_mode(mode) {
-            Some(mode) => mode,
-            None => return reply.error(Errno::EOPNOTSUPP),
-        };
+        let Some((mode, keep_size)) = allocate_mode(mode) else { return reply.error(Errno::EOPNOTSUPP) };
         let work = async move {
             let filesystem = serving.ready().await;
             let handle = filesystem.handle(fh.0)?;
@@ -747,13 +733,10 @@ impl fuser::Filesystem for FuseAdapter {
                 filesystem.copy_range(caller, (&source, offset_in), (&to, offset_out), length).await?
             };
             filesystem.clear_setgid_after_change(caller, to.file().inode, groups_of(task)).await?;
-            Ok(copied)
+            Ok(copied as u32)
         };
         let work = self.kernel.begin_change(inode(ino_out)).during(work);
-        self.run("copy_file_range", caller.request, work, |result| match result {
-            Ok(copied) => reply.written(copied as u32),
-            Err(errno) => reply.error(errno),
-        });
+        self.run("copy_file_range", caller.request, work, |result| reply_written(reply, result));
     }
 }
 

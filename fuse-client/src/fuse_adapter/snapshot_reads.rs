@@ -2,7 +2,6 @@
 
 use std::ffi::OsStr;
 
-use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::snapshots::{Access, TTL};
 use cairn_proto::ids::{InodeId, RequestId};
@@ -14,7 +13,7 @@ use fuser::{
 
 use super::attributes::AttributesReply;
 use super::convert::{bytes, open_options};
-use super::replies::reply_xattr;
+use super::replies::{reply_data, reply_offset, reply_xattr};
 use super::{FuseAdapter, caller};
 
 /// The kernel adds this flag (`__FMODE_EXEC`) when it opens a file to execute it.
@@ -27,13 +26,6 @@ pub(super) fn lock_in_snapshot(kind: i32, reply: ReplyEmpty) {
         libc::F_RDLCK | libc::F_UNLCK => reply.ok(),
         libc::F_WRLCK => reply.error(Errno::ENOLCK),
         _ => reply.error(Errno::EINVAL),
-    }
-}
-
-fn reply_data(reply: ReplyData, result: Result<Bytes, Errno>) {
-    match result {
-        Ok(data) => reply.data(&data),
-        Err(errno) => reply.error(errno),
     }
 }
 
@@ -91,7 +83,7 @@ impl FuseAdapter {
         // These reads also count toward the kernel's limit of background requests, which can delay a RELEASE.
         let pending = self.kernel.releases.begin_read(fh.0);
         self.run("read", request, work, move |result| {
-            reply_data(reply, result.map(Bytes::from));
+            reply_data(reply, result);
             drop(pending);
         });
     }
@@ -105,10 +97,7 @@ impl FuseAdapter {
             let offset = u64::try_from(offset).map_err(|_| ClientError::Fs(FsError::NoSuchOffset))?;
             file?.seek(serving.ready().await.snapshots(), request, offset, whence == libc::SEEK_DATA).await
         };
-        self.run("lseek", request, work, |result| match result {
-            Ok(offset) => reply.offset(offset as i64),
-            Err(errno) => reply.error(errno),
-        });
+        self.run("lseek", request, work, |result| reply_offset(reply, result));
     }
 
     pub(super) fn release_in_snapshot(&self, fh: FileHandle, reply: ReplyEmpty) {

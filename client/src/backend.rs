@@ -2,42 +2,29 @@
 //! that tests can drop responses and reject blocks. This module contains no POSIX semantics.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::cluster::{
-    Answer, Changed, ChunkClient, ClientError, LeaseClock, MetadataClient, Placed, PutTerms, Reclaimed, SenderMemory,
+    Answer, Changed, ChunkClient, ClientError, LeaseClock, MetadataClient, Placed, PutTerms, SenderMemory,
     SpaceAllowance, SpaceReservation, TableSource, VerifiedRange,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_net::transport::Transport;
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, PoolId, RequestId, SessionId, SnapshotId};
-use cairn_proto::name::Name;
+use cairn_proto::ids::{Generation, InodeId, PoolId, RequestId, SessionId, SnapshotId};
 use cairn_proto::partition_table::PartitionTable;
-use cairn_proto::protocol::Typed;
-use cairn_proto::protocol::locks::{LockRequest, LockWait};
-use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest, Mutation, Query, QueryResult};
-use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_proto::protocol::metadata::{Mutation, Query, QueryResult};
 use futures::future::BoxFuture;
 
 /// The client's view of a cluster. Every call has a timeout, except for the future that [`Backend::submit`] returns.
-/// Unless a backend overrides them, the calls to the metadata group go to [`Backend::metadata`].
+/// Unless a backend overrides them, the calls to the metadata group go to [`Backend::metadata`], which also offers the
+/// calls that this trait lacks.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
     /// Performs a linearizable read. If `lease` is set, the query also requests shared leases on the inodes in the
     /// response.
     async fn query(&self, request: RequestId, query: Query, lease: bool) -> Result<Answer, ClientError> {
         self.metadata().query(request, query, lease).await
-    }
-    /// Lists snapshots; see [`MetadataClient::snapshots`].
-    async fn snapshots(
-        &self,
-        request: RequestId,
-        directory: InodeId,
-        name: Option<Name>,
-    ) -> Result<Vec<VisibleSnapshot>, ClientError> {
-        self.metadata().snapshots(request, directory, name).await
     }
     /// Performs a read in a snapshot.
     async fn query_at(
@@ -47,15 +34,6 @@ pub trait Backend: Send + Sync + 'static {
         query: Query,
     ) -> Result<QueryResult, ClientError> {
         self.metadata().query_at(request, snapshot, query).await
-    }
-    /// Sends a request that involves no lease; see [`MetadataClient::ask`].
-    async fn ask(
-        &self,
-        request: RequestId,
-        what: &'static str,
-        message: MetadataRequest,
-    ) -> Result<MetadataReply, ClientError> {
-        self.metadata().ask(request, what, message).await
     }
     /// Submits a mutation and waits for a definite outcome, however long that takes. The mutation continues if the
     /// future is dropped. `memory` gives access to this client's cache entries for the inodes that the mutation
@@ -68,20 +46,6 @@ pub trait Backend: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Changed, ClientError>> {
         self.metadata().submit(request, mutation, memory)
     }
-    /// Requests shared leases on open files.
-    async fn reclaim(&self, request: RequestId, inodes: Vec<InodeId>) -> Result<Reclaimed, ClientError> {
-        self.metadata().reclaim(request, inodes).await
-    }
-    /// Tells the leader that the client releases its shared leases on `inodes`. All these leases belong to the lease
-    /// epoch `generation`. The leader may process the request even if this call fails.
-    async fn return_leases(
-        &self,
-        request: RequestId,
-        generation: LeaseGeneration,
-        inodes: Vec<InodeId>,
-    ) -> Result<(), ClientError> {
-        self.metadata().return_leases(request, generation, inodes).await
-    }
     /// Returns the clock that tracks how long the leases remain valid.
     fn leases(&self) -> Arc<LeaseClock> {
         self.metadata().leases().clone()
@@ -90,11 +54,6 @@ pub trait Backend: Send + Sync + 'static {
     /// committed.
     fn space_reservation(&self) -> Arc<SpaceReservation> {
         self.metadata().space_reservation().clone()
-    }
-    /// Notifies the leader that the client has switched to the lease epoch `generation`. The client must already have
-    /// dropped everything that it cached in previous epochs, and reclaimed the leases on its open files.
-    fn check_in(&self, generation: LeaseGeneration) {
-        self.metadata().check_in(generation);
     }
     /// Makes a block durable on a write quorum; see [`ChunkClient::put`].
     async fn put(
@@ -163,25 +122,6 @@ pub trait Backend: Send + Sync + 'static {
     async fn recall_done(&self, ticket: u64, open: bool) -> Result<(), ClientError> {
         self.metadata().recall_done(ticket, open).await
     }
-    /// Ends the session.
-    async fn close(&self, bound: Duration) -> Result<(), ClientError> {
-        self.metadata().close(bound).await
-    }
-    /// Waits until no other lock conflicts with `lock`, but for at most `wait`. `ticket` identifies the caller's place
-    /// in the leader's queue. To continue waiting, the caller repeats the call with the same ticket.
-    async fn await_lock(
-        &self,
-        request: RequestId,
-        ticket: u64,
-        lock: LockRequest,
-        wait: Duration,
-    ) -> Result<LockWait, ClientError> {
-        self.metadata().await_lock(request, ticket, lock, wait).await
-    }
-    /// Cancels a wait that [`Self::await_lock`] started.
-    async fn leave_lock_queue(&self, request: RequestId, ticket: u64) -> Result<(), ClientError> {
-        self.metadata().leave_lock_queue(request, ticket).await
-    }
     /// Returns the transport that carries file data, or `None` if the backend cannot report the progress of transfers.
     fn transport(&self) -> Option<Arc<dyn Transport>> {
         None
@@ -199,18 +139,6 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns whether the cluster has ended the session. Nothing can be written in a session that has ended.
     fn is_fenced(&self) -> bool {
         *self.metadata().fenced().borrow()
-    }
-}
-
-impl dyn Backend {
-    /// Works like [`Backend::ask`], and returns the contents of the response.
-    pub async fn request<T>(
-        &self,
-        request: RequestId,
-        what: &'static str,
-        typed: Typed<MetadataRequest, T>,
-    ) -> Result<T, ClientError> {
-        Ok(typed.expected.of(self.ask(request, what, typed.message).await?)?)
     }
 }
 

@@ -61,7 +61,7 @@ impl Client {
         self.run("list snapshots", move |core, caller| async move {
             let session = core.backend().session();
             let request = typed!(MetadataRequest::Snapshots { session, directory, of_ancestors: false, name: None });
-            core.backend().request(caller.request, "list snapshots", request).await
+            core.backend().metadata().request(caller.request, "list snapshots", request).await
         })
     }
 
@@ -85,7 +85,7 @@ impl Client {
         request: impl FnOnce(SessionId) -> Typed<MetadataRequest, Result<T, FsError>> + Send + 'static,
     ) -> Call<T> {
         self.run(what, move |core, caller| async move {
-            Ok(core.backend().request(caller.request, what, request(core.backend().session())).await??)
+            Ok(core.backend().metadata().request(caller.request, what, request(core.backend().session())).await??)
         })
     }
 }

@@ -39,6 +39,7 @@ use cairn_proto::protocol::metadata::{Attributes, MetadataReply, MetadataRequest
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 
 /// Shared leases on open files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -253,6 +254,7 @@ impl MetadataClient {
 
     /// Lists the snapshots of a directory, or only the one with the given name. The client's root also has the
     /// snapshots of its ancestors. The list is empty if the leader is too old to have snapshots.
+    #[boxed]
     pub async fn snapshots(
         &self,
         request: RequestId,
@@ -379,6 +381,7 @@ impl MetadataClient {
 
     /// Waits until no other lock conflicts with `lock`, but for at most `wait`. `ticket` identifies the caller's place
     /// in the leader's queue. To continue waiting, call this again with the same `ticket`.
+    #[boxed]
     pub async fn await_lock(
         &self,
         request: RequestId,

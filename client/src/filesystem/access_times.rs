@@ -37,29 +37,22 @@ async fn send_periodically(access_times: Weak<AccessTimes>) {
     }
 }
 
-/// Records reads and sends their access times. The unsent access times themselves are in the lease cache.
-pub struct AccessTimes {
-    shared: Arc<Shared>,
-    router: Arc<Router>,
-    waiting_since: Mutex<Option<Instant>>,
-    /// Held while a batch is being sent. An application may set an access time explicitly, and this lock prevents the
-    /// batch from overwriting that time with an older one.
-    sending: tokio::sync::Mutex<()>,
-    /// Whether the client has already logged a warning that the cluster does not support `strictatime`.
-    has_warned: AtomicBool,
+component! {
+    /// Records reads and sends their access times. The unsent access times themselves are in the lease cache.
+    pub struct AccessTimes {
+        shared: Arc<Shared>,
+        router: Arc<Router>,
+    } with {
+        waiting_since: Mutex<Option<Instant>> = Mutex::default(),
+        /// Held while a batch is being sent. An application may set an access time explicitly, and this lock prevents
+        /// the batch from overwriting that time with an older one.
+        sending: tokio::sync::Mutex<()> = tokio::sync::Mutex::default(),
+        /// Whether the client has already logged a warning that the cluster does not support `strictatime`.
+        has_warned: AtomicBool = AtomicBool::new(false),
+    }
 }
 
 impl AccessTimes {
-    pub(super) fn new(shared: &Arc<Shared>, router: &Arc<Router>) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            router: router.clone(),
-            waiting_since: Mutex::default(),
-            sending: tokio::sync::Mutex::default(),
-            has_warned: AtomicBool::new(false),
-        })
-    }
-
     /// Records a read through a handle, and returns whether the read updates the access time. After a READ request, the
     /// kernel itself assumes that the access time has changed.
     pub(super) fn handle_accessed(&self, handle: &FileHandle) -> bool {

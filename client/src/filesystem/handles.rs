@@ -22,40 +22,22 @@ use crate::cluster::ClientError;
 use crate::handover::Key;
 use crate::open_files::{FileHandle, FileState, HandleTable, KernelPages, OpenOptions, OpenReference};
 
-/// The files that applications have open, by handle number.
-pub struct Handles {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    access_times: Arc<AccessTimes>,
-    policy: Arc<DelegationPolicy>,
-    registrations: Arc<Registrations>,
-    updates: Arc<Updates>,
-    locks: Arc<Locks>,
-    table: HandleTable<FileHandle>,
+component! {
+    /// The files that applications have open, by handle number.
+    pub struct Handles {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        access_times: Arc<AccessTimes>,
+        policy: Arc<DelegationPolicy>,
+        registrations: Arc<Registrations>,
+        updates: Arc<Updates>,
+        locks: Arc<Locks>,
+    } with {
+        table: HandleTable<FileHandle> = HandleTable::default(),
+    }
 }
 
 impl Handles {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        access_times: &Arc<AccessTimes>,
-        policy: &Arc<DelegationPolicy>,
-        registrations: &Arc<Registrations>,
-        updates: &Arc<Updates>,
-        locks: &Arc<Locks>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            access_times: access_times.clone(),
-            policy: policy.clone(),
-            registrations: registrations.clone(),
-            updates: updates.clone(),
-            locks: locks.clone(),
-            table: HandleTable::default(),
-        })
-    }
-
     /// Returns the open files.
     pub(super) fn table(&self) -> &HandleTable<FileHandle> {
         &self.table

@@ -14,7 +14,7 @@ use super::writeback::Writeback;
 use super::writes::{Place, Writer};
 use crate::cluster::ClientError;
 use crate::loss_reports::{self, Loss};
-use crate::open_files::FileHandle;
+use crate::open_files::{FileHandle, is_loss};
 
 /// A WRITE, as the kernel describes it.
 #[derive(Clone, Copy, Debug)]
@@ -59,32 +59,18 @@ impl KernelWrite {
     }
 }
 
-/// Performs WRITE requests, and keeps the kernel's pages consistent with their results.
-pub struct KernelWrites {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    writeback: Arc<Writeback>,
-    handles: Arc<Handles>,
-    writer: Arc<Writer>,
+component! {
+    /// Performs WRITE requests, and keeps the kernel's pages consistent with their results.
+    pub struct KernelWrites {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        writeback: Arc<Writeback>,
+        handles: Arc<Handles>,
+        writer: Arc<Writer>,
+    }
 }
 
 impl KernelWrites {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        writeback: &Arc<Writeback>,
-        handles: &Arc<Handles>,
-        writer: &Arc<Writer>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            writeback: writeback.clone(),
-            handles: handles.clone(),
-            writer: writer.clone(),
-        })
-    }
-
     /// Buffers a WRITE without waiting. Returns `None` if the write has to wait.
     pub fn try_write_for_kernel(
         self: &Arc<Self>,
@@ -161,7 +147,7 @@ impl KernelWrites {
         let (file, length) = (handle.file(), data.len());
         tracing::warn!(inode = %file.inode, %error, "cannot store the changes that were made through a memory mapping");
         // A refusal by a quota does not stop writes, so it must not replace a pending failure that does.
-        let earlier = is_over_quota(&error).then(|| self.pending_failure_of(file.inode)).flatten();
+        let earlier = (!is_loss(&error)).then(|| self.pending_failure_of(file.inode)).flatten();
         file.lock().record_failure(earlier.unwrap_or_else(|| error.clone()));
         self.shared.files.note_changes(file);
         if matches!(error, ClientError::Fs(FsError::Conflict) | ClientError::SessionFenced { .. }) {
@@ -199,9 +185,9 @@ impl KernelWrites {
     /// If a quota has refused mapped pages, no acknowledged change is lost, and overwriting must still work.
     fn handle_for(&self, write: &KernelWrite) -> Result<Arc<FileHandle>, ClientError> {
         let handle = self.handles.handle(write.handle)?;
-        let is_loss = |error: &ClientError| !is_over_quota(error) || self.shared.files.losses.has(write.inode);
+        let has_lost = |error: &ClientError| is_loss(error) || self.shared.files.losses.has(write.inode);
         match handle.check_intact() {
-            Err(error) if !write.stores_mapping && is_loss(&error) => Err(error),
+            Err(error) if !write.stores_mapping && has_lost(&error) => Err(error),
             _ => Ok(handle),
         }
     }
@@ -211,8 +197,4 @@ impl KernelWrites {
     fn has_inherited_pages(&self, write: &KernelWrite) -> bool {
         write.stores_mapping && self.cache.pages().has_inherited(write.inode)
     }
-}
-
-fn is_over_quota(error: &ClientError) -> bool {
-    matches!(error, ClientError::Fs(FsError::QuotaExceeded))
 }

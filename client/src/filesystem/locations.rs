@@ -31,18 +31,16 @@ pub struct Location {
     pub servers: Vec<SocketAddr>,
 }
 
-/// Finds the locations of file data.
-pub struct Locations {
-    shared: Arc<Shared>,
-    router: Arc<Router>,
-    writeback: Arc<Writeback>,
+component! {
+    /// Finds the locations of file data.
+    pub struct Locations {
+        shared: Arc<Shared>,
+        router: Arc<Router>,
+        writeback: Arc<Writeback>,
+    }
 }
 
 impl Locations {
-    pub(super) fn new(shared: &Arc<Shared>, router: &Arc<Router>, writeback: &Arc<Writeback>) -> Arc<Self> {
-        Arc::new(Self { shared: shared.clone(), router: router.clone(), writeback: writeback.clone() })
-    }
-
     /// Returns one page of consecutive ranges that begins at the offset `from`. The page is empty only at the end of
     /// the file. Buffered data is stored first, because it has no location until then.
     pub async fn locations(&self, request: RequestId, inode: InodeId, from: u64) -> Result<Vec<Location>, ClientError> {

@@ -5,6 +5,9 @@
 //! [`Filesystem`] forwards each call to a component. A component owns its state, and can call only the components that
 //! are created before it in `Filesystem::assemble`.
 
+#[macro_use]
+mod component;
+
 mod access_pattern;
 pub mod access_times;
 pub mod cache;
@@ -145,7 +148,7 @@ impl Filesystem {
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
-        let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, data);
+        let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);

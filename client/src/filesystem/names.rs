@@ -17,35 +17,19 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 
-/// Changes directory entries.
-pub struct Names {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    router: Arc<Router>,
-    lookups: Arc<Lookups>,
-    policy: Arc<DelegationPolicy>,
-    writeback: Arc<Writeback>,
+component! {
+    /// Changes directory entries.
+    pub struct Names {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        router: Arc<Router>,
+        lookups: Arc<Lookups>,
+        policy: Arc<DelegationPolicy>,
+        writeback: Arc<Writeback>,
+    }
 }
 
 impl Names {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        router: &Arc<Router>,
-        lookups: &Arc<Lookups>,
-        policy: &Arc<DelegationPolicy>,
-        writeback: &Arc<Writeback>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            router: router.clone(),
-            lookups: lookups.clone(),
-            policy: policy.clone(),
-            writeback: writeback.clone(),
-        })
-    }
-
     /// Creates an inode of any type without opening it.
     pub async fn make_node(
         &self,

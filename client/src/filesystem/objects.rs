@@ -21,32 +21,18 @@ use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 
-/// Publishes, removes and lists objects.
-pub struct Objects {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    router: Arc<Router>,
-    lookups: Arc<Lookups>,
-    writeback: Arc<Writeback>,
+component! {
+    /// Publishes, removes and lists objects.
+    pub struct Objects {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        router: Arc<Router>,
+        lookups: Arc<Lookups>,
+        writeback: Arc<Writeback>,
+    }
 }
 
 impl Objects {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        router: &Arc<Router>,
-        lookups: &Arc<Lookups>,
-        writeback: &Arc<Writeback>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            router: router.clone(),
-            lookups: lookups.clone(),
-            writeback: writeback.clone(),
-        })
-    }
-
     /// Makes a name refer to new content. The change is atomic, and is durable when the call returns. The condition
     /// takes account of every other client's buffered writes, but not of this client's own.
     pub async fn publish(&self, caller: Caller, publication: Publication) -> Result<Attributes, ClientError> {

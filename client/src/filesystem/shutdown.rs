@@ -101,7 +101,7 @@ impl Filesystem {
         let is_complete = is_kept && !self.has_unstored();
         let bytes = self.report_losses().await;
         let left = deadline.saturating_duration_since(Instant::now()).max(bound.mul_f64(0.2));
-        if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.backend.close(left)).await {
+        if let Ok(Err(error)) = tokio::time::timeout(left, self.shared.backend.metadata().close(left)).await {
             tracing::warn!(%error, "cannot close the session; it will expire automatically");
         }
         if is_complete { Ok(()) } else { Err(Unstored { bytes }) }

@@ -85,40 +85,22 @@ impl Drop for PacedWait<'_> {
     }
 }
 
-/// Accepts the writes of applications.
-pub struct Writer {
-    shared: Arc<Shared>,
-    delegations: Arc<Delegations>,
-    router: Arc<Router>,
-    lookups: Arc<Lookups>,
-    registrations: Arc<Registrations>,
-    writeback: Arc<Writeback>,
-    updates: Arc<Updates>,
-    reservation: Arc<SpaceReservation>,
+component! {
+    /// Accepts the writes of applications.
+    pub struct Writer {
+        shared: Arc<Shared>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+        lookups: Arc<Lookups>,
+        registrations: Arc<Registrations>,
+        writeback: Arc<Writeback>,
+        updates: Arc<Updates>,
+    } with {
+        reservation: Arc<SpaceReservation> = shared.backend.space_reservation(),
+    }
 }
 
 impl Writer {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        delegations: &Arc<Delegations>,
-        router: &Arc<Router>,
-        lookups: &Arc<Lookups>,
-        registrations: &Arc<Registrations>,
-        writeback: &Arc<Writeback>,
-        updates: &Arc<Updates>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            delegations: delegations.clone(),
-            router: router.clone(),
-            lookups: lookups.clone(),
-            registrations: registrations.clone(),
-            writeback: writeback.clone(),
-            updates: updates.clone(),
-            reservation: shared.backend.space_reservation(),
-        })
-    }
-
     /// Buffers a write without waiting. Returns `None` if the write has to wait. The write request determines whether
     /// the write appends. The handle's flags are not reliable for this, because `fcntl` can change O_APPEND after the
     /// open, and the writeback of a memory mapping never appends.

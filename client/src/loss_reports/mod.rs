@@ -38,7 +38,7 @@ const MAX_LOGGED: usize = 100;
 /// within seconds, even if the disk or the cluster does not respond.
 #[boxed]
 pub(crate) async fn report(backend: &dyn Backend, settings: &MountSettings, reason: &str, losses: Vec<Loss>) {
-    let ask = |message| backend.ask(RequestId::random(), "report losses", message);
+    let ask = |message| backend.metadata().ask(RequestId::random(), "report losses", message);
     report_through(ask, backend.session(), settings, reason, losses).await;
 }
 

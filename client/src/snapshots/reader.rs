@@ -43,7 +43,7 @@ impl SnapshotReader {
         directory: InodeId,
         name: Option<Name>,
     ) -> Result<Vec<VisibleSnapshot>> {
-        self.backend.snapshots(request, directory, name).await
+        self.backend.metadata().snapshots(request, directory, name).await
     }
 
     /// Returns the attributes of the inode that a name refers to.

@@ -44,25 +44,19 @@ pub(crate) struct OpensFromMemory {
     pub(crate) attributes: Option<Attributes>,
 }
 
-/// The client's view of inodes and directory entries, which combines the lease cache with the state of open files. This
-/// component never sends a request.
-pub struct MetadataCache {
-    shared: Arc<Shared>,
-    pages: Arc<PageCache>,
-    unlinked: UnlinkedInodes,
-    recent_recalls: RecentRecalls,
+component! {
+    /// The client's view of inodes and directory entries, which combines the lease cache with the state of open files.
+    /// This component never sends a request.
+    pub struct MetadataCache {
+        shared: Arc<Shared>,
+    } with {
+        pages: Arc<PageCache> = PageCache::new(shared),
+        unlinked: UnlinkedInodes = UnlinkedInodes::default(),
+        recent_recalls: RecentRecalls = RecentRecalls::default(),
+    }
 }
 
 impl MetadataCache {
-    pub(super) fn new(shared: &Arc<Shared>) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            pages: PageCache::new(shared),
-            unlinked: UnlinkedInodes::default(),
-            recent_recalls: RecentRecalls::default(),
-        })
-    }
-
     /// Returns the client's record of the kernel's cached pages.
     pub(super) fn pages(&self) -> &Arc<PageCache> {
         &self.pages

@@ -25,23 +25,26 @@ const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// expire.
 const SHARED_INVALIDATION_TIMEOUT: Duration = Duration::from_millis(750);
 
-/// The client's record of the kernel's cached pages, per file.
-pub(crate) struct PageCache {
-    shared: Arc<Shared>,
-    /// The files for which the kernel may have pages that no lease covers.
-    unleased: Mutex<HashMap<InodeId, Unleased>>,
-    fills: AtomicU64,
-    /// The time of the last READ that filled pages of each file.
-    read_at: Mutex<HashMap<InodeId, Instant>>,
-    /// The number of WRITEs per file that are waiting for the cluster.
-    writes: FileCounts,
-    /// The number of invalidations per file that recalls have started and the kernel has not finished.
-    invalidations: FileCounts,
-    /// The files for which the kernel has pages from an earlier session.
-    inherited: Mutex<HashSet<InodeId>>,
-    /// The open files whose pages were invalidated by a recall. A file is removed when the kernel fills one of its
-    /// pages under a lease again.
-    recalled: Mutex<HashMap<InodeId, PageRecall>>,
+component! {
+    /// The client's record of the kernel's cached pages, per file.
+    pub(crate) struct PageCache {
+        shared: Arc<Shared>,
+    } with {
+        /// The files for which the kernel may have pages that no lease covers.
+        unleased: Mutex<HashMap<InodeId, Unleased>> = Mutex::default(),
+        fills: AtomicU64 = AtomicU64::default(),
+        /// The time of the last READ that filled pages of each file.
+        read_at: Mutex<HashMap<InodeId, Instant>> = Mutex::default(),
+        /// The number of WRITEs per file that are waiting for the cluster.
+        writes: FileCounts = FileCounts::default(),
+        /// The number of invalidations per file that recalls have started and the kernel has not finished.
+        invalidations: FileCounts = FileCounts::default(),
+        /// The files for which the kernel has pages from an earlier session.
+        inherited: Mutex<HashSet<InodeId>> = Mutex::default(),
+        /// The open files whose pages were invalidated by a recall. A file is removed when the kernel fills one of its
+        /// pages under a lease again.
+        recalled: Mutex<HashMap<InodeId, PageRecall>> = Mutex::default(),
+    }
 }
 
 /// The state of the latest recall of a file's pages.
@@ -96,19 +99,6 @@ impl Drop for InProgress {
 }
 
 impl PageCache {
-    pub(super) fn new(shared: &Arc<Shared>) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            unleased: Mutex::default(),
-            fills: AtomicU64::default(),
-            read_at: Mutex::default(),
-            writes: FileCounts::default(),
-            invalidations: FileCounts::default(),
-            inherited: Mutex::default(),
-            recalled: Mutex::default(),
-        })
-    }
-
     /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
     /// the lease ends.
     fn covers_pages(&self, inode: InodeId) -> bool {

@@ -24,37 +24,22 @@ use super::router::Router;
 use super::shared::Shared;
 use crate::lease::InFlightRequest;
 
-/// Observes the applications' namespace operations, and requests the delegations that are likely to be useful.
-pub(crate) struct DelegationPolicy {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    delegations: Arc<Delegations>,
-    router: Arc<Router>,
-    directories: Arc<Directories>,
-    /// The entries that this client has recently created in directories that are not delegated.
-    creates: Mutex<AccessPattern>,
-    changed_names: ChangedNames,
+component! {
+    /// Observes the applications' namespace operations, and requests the delegations that are likely to be useful.
+    pub(crate) struct DelegationPolicy {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+        directories: Arc<Directories>,
+    } with {
+        /// The entries that this client has recently created in directories that are not delegated.
+        creates: Mutex<AccessPattern> = Mutex::default(),
+        changed_names: ChangedNames = ChangedNames::default(),
+    }
 }
 
 impl DelegationPolicy {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        delegations: &Arc<Delegations>,
-        router: &Arc<Router>,
-        directories: &Arc<Directories>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            delegations: delegations.clone(),
-            router: router.clone(),
-            directories: directories.clone(),
-            creates: Mutex::default(),
-            changed_names: ChangedNames::default(),
-        })
-    }
-
     /// Records that an application has created an entry, and requests a delegation of the directory if that is
     /// worthwhile. If the directory is delegated, also fetches the neighboring names and the default ACL, which the
     /// client needs to create the next entries locally.

@@ -24,18 +24,18 @@ use crate::lease_manager::LeaseRelease;
 pub(super) use log_sender::signal_when_logged;
 pub use operation_log::LogPosition;
 
-/// The delegations that this client holds, and the locally performed operations that the cluster has not stored yet.
-pub struct Delegations {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    log: OperationLog,
+component! {
+    /// The delegations that this client holds, and the locally performed operations that the cluster has not stored
+    /// yet.
+    pub struct Delegations {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+    } with {
+        log: OperationLog = OperationLog::new(shared.journal.clone()),
+    }
 }
 
 impl Delegations {
-    pub(super) fn new(shared: &Arc<Shared>, cache: &Arc<MetadataCache>) -> Arc<Self> {
-        Arc::new(Self { shared: shared.clone(), cache: cache.clone(), log: OperationLog::new(shared.journal.clone()) })
-    }
-
     /// Returns whether the client performs namespace operations locally where it can.
     pub fn performs_mutations_locally(&self) -> bool {
         self.log.lock().is_on()

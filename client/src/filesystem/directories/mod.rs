@@ -218,34 +218,20 @@ impl Stream {
     }
 }
 
-/// The open directories and their listings.
-pub struct Directories {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    router: Arc<Router>,
-    access_times: Arc<AccessTimes>,
-    lookups: Arc<Lookups>,
-    handles: HandleTable<DirectoryHandle>,
+component! {
+    /// The open directories and their listings.
+    pub struct Directories {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        router: Arc<Router>,
+        access_times: Arc<AccessTimes>,
+        lookups: Arc<Lookups>,
+    } with {
+        handles: HandleTable<DirectoryHandle> = HandleTable::default(),
+    }
 }
 
 impl Directories {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        router: &Arc<Router>,
-        access_times: &Arc<AccessTimes>,
-        lookups: &Arc<Lookups>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            router: router.clone(),
-            access_times: access_times.clone(),
-            lookups: lookups.clone(),
-            handles: HandleTable::default(),
-        })
-    }
-
     /// Returns the open directories.
     pub(super) fn table(&self) -> &HandleTable<DirectoryHandle> {
         &self.handles

@@ -26,7 +26,7 @@ impl Holdings {
         let (backend, mut all, mut after) = (&core.shared.backend, BTreeMap::new(), None);
         loop {
             let message = typed!(MetadataRequest::Holdings { session: backend.session(), after });
-            match backend.request(RequestId::random(), "list the session's open files", message).await {
+            match backend.metadata().request(RequestId::random(), "list the session's open files", message).await {
                 Ok(page) if page.is_empty() => return Ok(Self(all)),
                 Ok(page) => {
                     after = page.last().map(|last| last.inode);

@@ -63,18 +63,16 @@ impl LockingHandle {
     }
 }
 
-/// Acquires and releases file locks for applications.
-pub struct Locks {
-    shared: Arc<Shared>,
-    delegations: Arc<Delegations>,
-    router: Arc<Router>,
+component! {
+    /// Acquires and releases file locks for applications.
+    pub struct Locks {
+        shared: Arc<Shared>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+    }
 }
 
 impl Locks {
-    pub(super) fn new(shared: &Arc<Shared>, delegations: &Arc<Delegations>, router: &Arc<Router>) -> Arc<Self> {
-        Arc::new(Self { shared: shared.clone(), delegations: delegations.clone(), router: router.clone() })
-    }
-
     /// Locks a range through an open file. Fails with `Locked` if a lock of another owner conflicts.
     pub(super) async fn lock(
         self: &Arc<Self>,
@@ -102,7 +100,7 @@ impl Locks {
         if !matches!(result, Ok(Locked::Granted)) {
             let backend = self.shared.backend.clone();
             self.shared.runtime.spawn(async move {
-                if let Err(error) = backend.leave_lock_queue(request, ticket).await {
+                if let Err(error) = backend.metadata().leave_lock_queue(request, ticket).await {
                     tracing::debug!(
                         %request, %error,
                         "cannot cancel a wait for a lock; the wait will expire automatically"
@@ -124,7 +122,7 @@ impl Locks {
         tokio::pin!(interrupted);
         loop {
             let turn = tokio::select! {
-                turn = self.shared.backend.await_lock(request, ticket, lock, POLL_DURATION) => turn?,
+                turn = self.shared.backend.metadata().await_lock(request, ticket, lock, POLL_DURATION) => turn?,
                 () = &mut interrupted => return Ok(Locked::Interrupted),
             };
             match turn {

@@ -24,31 +24,19 @@ use super::usage::{Space, UsageAttribute};
 use crate::cluster::ClientError;
 use crate::xattr_names::{check_name, join_names};
 
-/// Reads metadata from the cache or from the cluster.
-pub struct Lookups {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    router: Arc<Router>,
-    access_times: Arc<AccessTimes>,
-    prefetch: AttributePrefetch,
+component! {
+    /// Reads metadata from the cache or from the cluster.
+    pub struct Lookups {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        router: Arc<Router>,
+        access_times: Arc<AccessTimes>,
+    } with {
+        prefetch: AttributePrefetch = AttributePrefetch::default(),
+    }
 }
 
 impl Lookups {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        router: &Arc<Router>,
-        access_times: &Arc<AccessTimes>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            router: router.clone(),
-            access_times: access_times.clone(),
-            prefetch: AttributePrefetch::default(),
-        })
-    }
-
     /// Returns the attributes of the inode that a name refers to.
     pub async fn lookup(&self, caller: Caller, parent: InodeId, name: Name) -> Result<Attributes, ClientError> {
         if let Some(answer) = self.cache.try_lookup(parent, &name) {

@@ -32,38 +32,20 @@ struct View {
     dirty: Vec<(u64, Bytes)>,
 }
 
-/// Reads the data of files.
-pub struct Reader {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    router: Arc<Router>,
-    access_times: Arc<AccessTimes>,
-    lookups: Arc<Lookups>,
-    writeback: Arc<Writeback>,
-    data: DataReader,
+component! {
+    /// Reads the data of files.
+    pub struct Reader {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        router: Arc<Router>,
+        access_times: Arc<AccessTimes>,
+        lookups: Arc<Lookups>,
+        writeback: Arc<Writeback>,
+        data: DataReader,
+    }
 }
 
 impl Reader {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        router: &Arc<Router>,
-        access_times: &Arc<AccessTimes>,
-        lookups: &Arc<Lookups>,
-        writeback: &Arc<Writeback>,
-        data: DataReader,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            router: router.clone(),
-            access_times: access_times.clone(),
-            lookups: lookups.clone(),
-            writeback: writeback.clone(),
-            data,
-        })
-    }
-
     /// Returns the attributes of an inode. If a file has buffered changes and its lease has run out, another client may
     /// have changed the file. The flush then decides whether the changes are kept, so that an application never sees
     /// lost changes on top of the other client's.

@@ -67,47 +67,27 @@ impl Drop for HandlingRecall<'_> {
     }
 }
 
-/// Handles the leader's recall of a single lease, and the start of a new lease epoch, which invalidates all shared
-/// leases.
-pub(crate) struct Recalls {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    delegations: Arc<Delegations>,
-    router: Arc<Router>,
-    registrations: Arc<Registrations>,
-    writeback: Arc<Writeback>,
-    locks: Arc<Locks>,
-    /// The IDs (tickets) of the recalls that are being handled.
-    tickets: Mutex<BTreeSet<u64>>,
-    /// Held while the client switches to a new lease epoch.
-    switching_epoch: tokio::sync::Mutex<()>,
-    newest_epoch: watch::Sender<LeaseGeneration>,
+component! {
+    /// Handles the leader's recall of a single lease, and the start of a new lease epoch, which invalidates all shared
+    /// leases.
+    pub(crate) struct Recalls {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+        registrations: Arc<Registrations>,
+        writeback: Arc<Writeback>,
+        locks: Arc<Locks>,
+    } with {
+        /// The IDs (tickets) of the recalls that are being handled.
+        tickets: Mutex<BTreeSet<u64>> = Mutex::default(),
+        /// Held while the client switches to a new lease epoch.
+        switching_epoch: tokio::sync::Mutex<()> = tokio::sync::Mutex::default(),
+        newest_epoch: watch::Sender<LeaseGeneration> = watch::Sender::new(LeaseGeneration(0)),
+    }
 }
 
 impl Recalls {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        delegations: &Arc<Delegations>,
-        router: &Arc<Router>,
-        registrations: &Arc<Registrations>,
-        writeback: &Arc<Writeback>,
-        locks: &Arc<Locks>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            delegations: delegations.clone(),
-            router: router.clone(),
-            registrations: registrations.clone(),
-            writeback: writeback.clone(),
-            locks: locks.clone(),
-            tickets: Mutex::default(),
-            switching_epoch: tokio::sync::Mutex::default(),
-            newest_epoch: watch::Sender::new(LeaseGeneration(0)),
-        })
-    }
-
     /// Handles a recall and ignores duplicates. The leader resends a recall until it is acknowledged.
     async fn handle_recall(self: Arc<Self>, event: SessionEvent) {
         let SessionEvent::Recall { inode, ticket, exclusive, last_name } = event;

@@ -131,7 +131,7 @@ impl Recalls {
             }
         }
         self.cache.pages().recall_pages_of(&changed).await;
-        self.shared.backend.check_in(generation);
+        self.shared.backend.metadata().check_in(generation);
         if !is_first || self.shared.backend.metadata().is_resumed() {
             tokio::spawn(self.clone().take_over_orphaned_registrations(generation));
         }
@@ -147,7 +147,7 @@ impl Recalls {
     /// Requests shared leases on open files, and caches their attributes.
     pub(crate) async fn reclaim(&self, inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let in_flight_query = self.shared.leases.begin_query();
-        let reclaimed = self.shared.backend.reclaim(RequestId::random(), inodes).await?;
+        let reclaimed = self.shared.backend.metadata().reclaim(RequestId::random(), inodes).await?;
         // The attributes are merged into the state of the open files. This is needed even for an exclusively leased
         // file, because the old leader may have changed the file's allocated size without a recall.
         for fresh in &reclaimed.held {

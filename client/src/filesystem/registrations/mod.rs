@@ -22,13 +22,15 @@ use crate::lease::{InFlightRequest, LeaseOutcome};
 use crate::open_files::{FileState, OpenReference};
 use crate::release_task::forbid_in_release;
 
-/// Maintains the cluster's record of the files that this client has open.
-pub(crate) struct Registrations {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    delegations: Arc<Delegations>,
-    router: Arc<Router>,
-    lookups: Arc<Lookups>,
+component! {
+    /// Maintains the cluster's record of the files that this client has open.
+    pub(crate) struct Registrations {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+        lookups: Arc<Lookups>,
+    }
 }
 
 /// The cluster's response to the registration of a file.
@@ -39,22 +41,6 @@ struct Opened {
 }
 
 impl Registrations {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        delegations: &Arc<Delegations>,
-        router: &Arc<Router>,
-        lookups: &Arc<Lookups>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            delegations: delegations.clone(),
-            router: router.clone(),
-            lookups: lookups.clone(),
-        })
-    }
-
     /// Ensures that a file is not deleted while the reference exists. Either a lease or a registration protects the
     /// file. Returns the file's attributes if this function had to read them.
     pub(super) async fn keep_open(

@@ -193,7 +193,13 @@ fn return_surplus(registrations: &Arc<Registrations>) {
     }
     let registrations = registrations.clone();
     tokio::spawn(async move {
-        match registrations.shared.backend.return_leases(RequestId::random(), generation, inodes.clone()).await {
+        match registrations
+            .shared
+            .backend
+            .metadata()
+            .return_leases(RequestId::random(), generation, inodes.clone())
+            .await
+        {
             Ok(()) => registrations.shared.leases.lock().returned(generation, &inodes),
             Err(error) => tracing::debug!(%error, count = inodes.len(), "cannot release leases"),
         }

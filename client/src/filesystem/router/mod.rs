@@ -32,18 +32,16 @@ use crate::lease::{DelegatedInodes, LocalMutation, NameEffect};
 use crate::lease_manager::{LeaseManager, LeaseRelease};
 use crate::release_task::{forbid_in_release, is_release};
 
-/// Decides how each query and mutation is carried out.
-pub(super) struct Router {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    delegations: Arc<Delegations>,
+component! {
+    /// Decides how each query and mutation is carried out.
+    pub(super) struct Router {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        delegations: Arc<Delegations>,
+    }
 }
 
 impl Router {
-    pub(super) fn new(shared: &Arc<Shared>, cache: &Arc<MetadataCache>, delegations: &Arc<Delegations>) -> Arc<Self> {
-        Arc::new(Self { shared: shared.clone(), cache: cache.clone(), delegations: delegations.clone() })
-    }
-
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
     #[boxed]
     pub(super) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
@@ -84,7 +82,7 @@ impl Router {
     pub(super) async fn usage(&self, request: RequestId, inode: InodeId) -> Result<InodeUsage, ClientError> {
         let ask = || async {
             let message = typed!(MetadataRequest::Usage { session: self.shared.backend.session(), inode });
-            Ok(self.shared.backend.request(request, "read the usage", message).await??)
+            Ok(self.shared.backend.metadata().request(request, "read the usage", message).await??)
         };
         match ask().await {
             Err(ClientError::Fs(FsError::Stale)) => self.delegations.store_log_of(inode).await?,

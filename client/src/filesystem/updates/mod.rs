@@ -28,38 +28,20 @@ use crate::cluster::ClientError;
 use crate::open_files::{FileState, PendingChanges};
 use crate::xattr_names::check_name;
 
-/// Changes existing inodes in all ways other than writes and namespace operations.
-pub struct Updates {
-    shared: Arc<Shared>,
-    cache: Arc<MetadataCache>,
-    delegations: Arc<Delegations>,
-    router: Arc<Router>,
-    access_times: Arc<AccessTimes>,
-    lookups: Arc<Lookups>,
-    writeback: Arc<Writeback>,
+component! {
+    /// Changes existing inodes in all ways other than writes and namespace operations.
+    pub struct Updates {
+        shared: Arc<Shared>,
+        cache: Arc<MetadataCache>,
+        delegations: Arc<Delegations>,
+        router: Arc<Router>,
+        access_times: Arc<AccessTimes>,
+        lookups: Arc<Lookups>,
+        writeback: Arc<Writeback>,
+    }
 }
 
 impl Updates {
-    pub(super) fn new(
-        shared: &Arc<Shared>,
-        cache: &Arc<MetadataCache>,
-        delegations: &Arc<Delegations>,
-        router: &Arc<Router>,
-        access_times: &Arc<AccessTimes>,
-        lookups: &Arc<Lookups>,
-        writeback: &Arc<Writeback>,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            shared: shared.clone(),
-            cache: cache.clone(),
-            delegations: delegations.clone(),
-            router: router.clone(),
-            access_times: access_times.clone(),
-            lookups: lookups.clone(),
-            writeback: writeback.clone(),
-        })
-    }
-
     /// Changes attributes. The file's dirty bytes are committed first, because a later commit would change the mtime,
     /// mode and size again. Even the dirty bytes that a truncation will cut off are committed, because another client
     /// may read those bytes before the cluster has applied the truncation.

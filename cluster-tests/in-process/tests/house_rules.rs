@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairn_cluster_tests::house_rules::{
-    SourceFile, circles, refused_words, retired_in_document, retired_in_source, scattered_types,
+    SourceFile, circles, circles_of_siblings, refused_words, retired_in_document, retired_in_source, scattered_types,
 };
 
 /// Folders of the workspace that hold Rust code.
@@ -189,12 +189,7 @@ const BANS: &[Ban] = &[
     Ban {
         word: "crate::filesystem",
         within: &["client/src/"],
-        except: &[
-            "client/src/api",
-            "client/src/filesystem",
-            "client/src/serving.rs",
-            "client/src/startup.rs",
-        ],
+        except: &["client/src/api", "client/src/filesystem", "client/src/serving.rs", "client/src/startup.rs"],
         instead: MOUNT_LAYERS,
     },
     Ban { word: "crate::backend", within: &["client/src/cluster/"], except: &[], instead: MOUNT_LAYERS },
@@ -417,6 +412,7 @@ fn libraries_and_calls_stay_in_their_rooms() {
 #[test]
 fn no_files_import_each_other() {
     fail_if_any(&circles(&sources()));
+    fail_if_any(&circles_of_siblings(&SourceFile::read_all(&root(), &["control"]).expect("sources are readable")));
 }
 
 #[test]

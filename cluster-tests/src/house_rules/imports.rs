@@ -15,6 +15,25 @@ pub fn circles(files: &[SourceFile]) -> Vec<String> {
         let known = imported(file).into_iter().filter_map(|path| longest(&modules, &path));
         imports.insert(from, known.filter(|to| *to != from && own.contains(to)).collect());
     }
+    within_circles(imports)
+}
+
+/// Works like [`circles`], but also finds circles through directories. An import between two directories counts as an
+/// import between the two siblings that contain the files.
+pub fn circles_of_siblings(files: &[SourceFile]) -> Vec<String> {
+    let modules: BTreeSet<&str> = files.iter().map(|file| module(&file.path)).collect();
+    let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for file in files {
+        for to in imported(file).into_iter().filter_map(|path| longest(&modules, &path)) {
+            if let Some((from, to)) = prefixes(module(&file.path)).zip(prefixes(to)).find(|(from, to)| from != to) {
+                imports.entry(from).or_default().insert(to);
+            }
+        }
+    }
+    within_circles(imports)
+}
+
+fn within_circles(mut imports: BTreeMap<&str, BTreeSet<&str>>) -> Vec<String> {
     // What imports nothing that is left is in no circle, and neither is what nothing imports.
     loop {
         let used: BTreeSet<&str> = imports.values().flatten().copied().collect();
@@ -44,8 +63,12 @@ fn module(path: &str) -> &str {
 
 /// The module that has what a path names.
 fn longest<'a>(modules: &BTreeSet<&'a str>, path: &str) -> Option<&'a str> {
-    let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
-    ends.rev().find_map(|end| modules.get(&path[..end]).copied())
+    prefixes(path).rev().find_map(|prefix| modules.get(prefix).copied())
+}
+
+/// Returns the directories that lead to a path, and then the path itself.
+fn prefixes(path: &str) -> impl DoubleEndedIterator<Item = &str> {
+    path.match_indices('/').map(|(at, _)| &path[..at]).chain([path])
 }
 
 /// What a file imports from its own crate, as paths from the root of the workspace.
@@ -121,5 +144,7 @@ mod tests {
         assert_eq!(circles(&files), [""; 0]);
         files[4] = parse("c.rs", "use crate::b::d::D as E;\n");
         assert_eq!(circles(&files), ["x/src/b/d → x/src/c", "x/src/c → x/src/b/d"]);
+        files[4] = parse("c.rs", "use crate::b::D;\n");
+        assert_eq!(circles_of_siblings(&files), ["x/src/b → x/src/c", "x/src/c → x/src/b"]);
     }
 }

@@ -1,5 +1,5 @@
-//! Tests that start no cluster of processes: the client on an in-memory cluster, models, fuzzing and checks
-//! of the sources.
+//! The tests that link the product's libraries: the client on an in-memory cluster, models, fuzzing and checks of the
+//! sources. A few of them also start processes.
 
 mod build_rules;
 mod command_lines;

@@ -77,6 +77,7 @@ impl Planted {
             Self::EmptyDiskBelieved | Self::RepairRevives => Story::ReplacedDisks,
             Self::TurnWithoutRecalls => Story::StreamingWriters,
             Self::DefragWithoutComparison => Story::Defragmentation,
+            Self::FencedFlushAccepted => Story::SilentClient,
             Self::PastForgotten => Story::WipedMetadata,
             Self::ClocksNotCompared => Story::WrongClocks,
             Self::LeaseEndsSilently | Self::RemovedUnderHolder => Story::WatchedNames,

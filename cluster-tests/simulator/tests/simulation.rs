@@ -126,7 +126,7 @@ fn a_raft_log_that_acknowledges_before_the_sync_is_found() {
 
 #[test]
 fn a_fenced_flush_that_is_accepted_is_found() {
-    is_found("fenced-flush-accepted", "60");
+    is_found("fenced-flush-accepted", "10");
 }
 
 #[test]

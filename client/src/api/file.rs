@@ -1,62 +1,23 @@
-//! Opens, reads and writes files.
+//! Reads and writes open files.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::ids::{InodeId, SnapshotId};
-use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{AllocateMode, Attributes};
+use cairn_proto::protocol::metadata::AllocateMode;
 
 use super::{Call, Client, caller};
 use crate::cluster::ClientError;
 use crate::filesystem::{Caller, Filesystem};
-use crate::open_files::{FileHandle, OpenOptions};
-use crate::snapshots::SnapshotFile;
+use crate::open_files::FileHandle;
 
 /// An open file, which stays readable after it has been replaced or removed. Dropping this value closes the file, and
 /// buffered writes are then stored in the background.
 pub struct OpenFile {
-    client: Client,
-    handle: u64,
+    pub(super) client: Client,
+    pub(super) handle: u64,
     /// The inode of the file.
     pub inode: InodeId,
-}
-
-impl Client {
-    /// Opens a regular file for reading, and also for writing if `write` is set.
-    pub fn open(&self, inode: InodeId, write: bool) -> Call<OpenFile> {
-        let (client, options) = (self.clone(), OpenOptions { write, ..OpenOptions::default() });
-        self.run("open", move |core, caller| async move {
-            Ok(OpenFile { handle: core.open(caller, inode, options).await?, client, inode })
-        })
-    }
-
-    /// Creates a file and opens it for writing. Fails with `Exists` if the name is in use.
-    pub fn create(&self, parent: InodeId, name: Name, mode: u32) -> Call<(Attributes, OpenFile)> {
-        let (client, options) = (self.clone(), OpenOptions { write: true, exclusive: true, ..OpenOptions::default() });
-        self.run("create", move |core, caller| async move {
-            let (made, handle) = core.create(caller, parent, name, mode, options).await?;
-            Ok((made, OpenFile { client, handle, inode: made.inode }))
-        })
-    }
-
-    /// Creates a file without a name, which inherits its group, its ACL and its replica count from the directory.
-    pub fn create_unnamed(&self, directory: InodeId, mode: u32, umask: u32) -> Call<OpenFile> {
-        let (client, options) = (self.clone(), OpenOptions { write: true, ..OpenOptions::default() });
-        self.run("create", move |core, caller| async move {
-            let (made, handle) = core.create_unnamed(Caller { umask, ..caller }, directory, mode, options).await?;
-            Ok(OpenFile { client, handle, inode: made.inode })
-        })
-    }
-
-    /// Reads `length` bytes of a file in a snapshot, or fewer at the end of the file. No other data is transferred.
-    pub fn read_in_snapshot(&self, snapshot: SnapshotId, inode: InodeId, offset: u64, length: u32) -> Call<Vec<u8>> {
-        self.run("read", move |core, caller| async move {
-            // A file that has just been opened does not read ahead.
-            let file = SnapshotFile::open(core.snapshots(), caller.request, snapshot, inode).await?;
-            file.read(core.snapshots(), caller.request, offset, length).await
-        })
-    }
 }
 
 impl OpenFile {

@@ -1,19 +1,24 @@
-//! Reads and changes inodes and directory entries. The reads take leases, and are served from the cache if possible.
+//! Opens files, and reads and changes inodes and directory entries. The reads take leases, and are served from the
+//! cache if possible.
 
 use std::future::ready;
+use std::path::Path;
 
 use bytes::Bytes;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, RenameMode, XattrMode};
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, NodeKind, Query, RenameMode, XattrMode};
 use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
+use cairn_proto::typed;
 
-use super::{Call, Client};
+use super::{Call, Client, OpenFile, Resolved, View, parts_of};
 use crate::cluster::ClientError;
-use crate::filesystem::CallerGroups;
 use crate::filesystem::usage::Space;
+use crate::filesystem::{Caller, CallerGroups};
+use crate::open_files::OpenOptions;
+use crate::snapshots::SnapshotFile;
 
 /// Defines methods that run the method of the same name of the current `Filesystem`. The text names them in a timeout.
 macro_rules! forward {
@@ -123,6 +128,68 @@ impl Client {
             core.sync_directory(caller).await?;
             let session = core.backend().session();
             if core.has_lost_its_session() { Err(ClientError::SessionFenced { session }) } else { Ok(()) }
+        })
+    }
+
+    /// Follows a path, which starts at `directory` even if it is absolute.
+    pub fn resolve(&self, view: View, mut directory: InodeId, path: &Path) -> Call<Resolved> {
+        let (client, mut parts) = (self.clone(), parts_of(path).into_iter());
+        Box::pin(async move {
+            while let Some(part) = parts.next() {
+                let Ok(name) = Name::new(part.clone()) else {
+                    return Ok(Resolved::InvalidName(String::from_utf8_lossy(&part).into_owned()));
+                };
+                let query = typed!(Query::Lookup { parent: directory, name: name.clone() });
+                let lookup = match view {
+                    View::Cached => client.lookup(directory, name.clone()),
+                    View::Uncached => client.query(None, query),
+                    View::Snapshot(snapshot) => client.query(Some(snapshot), query),
+                };
+                directory = match lookup.await {
+                    Ok(found) if found.kind == NodeKind::Directory => found.inode,
+                    Err(ClientError::Fs(FsError::NotFound)) if parts.len() == 0 => {
+                        return Ok(Resolved::LastMissing(directory, name));
+                    }
+                    Ok(_) | Err(ClientError::Fs(FsError::NotFound)) => return Ok(Resolved::NoDirectory),
+                    Err(error) => return Err(error),
+                };
+            }
+            Ok(Resolved::Directory(directory))
+        })
+    }
+
+    /// Opens a regular file for reading, and also for writing if `write` is set.
+    pub fn open(&self, inode: InodeId, write: bool) -> Call<OpenFile> {
+        let (client, options) = (self.clone(), OpenOptions { write, ..OpenOptions::default() });
+        self.run("open", move |core, caller| async move {
+            Ok(OpenFile { handle: core.open(caller, inode, options).await?, client, inode })
+        })
+    }
+
+    /// Creates a file and opens it for writing. Fails with `Exists` if the name is in use.
+    pub fn create(&self, parent: InodeId, name: Name, mode: u32) -> Call<(Attributes, OpenFile)> {
+        let (client, options) = (self.clone(), OpenOptions { write: true, exclusive: true, ..OpenOptions::default() });
+        self.run("create", move |core, caller| async move {
+            let (made, handle) = core.create(caller, parent, name, mode, options).await?;
+            Ok((made, OpenFile { client, handle, inode: made.inode }))
+        })
+    }
+
+    /// Creates a file without a name, which inherits its group, its ACL and its replica count from the directory.
+    pub fn create_unnamed(&self, directory: InodeId, mode: u32, umask: u32) -> Call<OpenFile> {
+        let (client, options) = (self.clone(), OpenOptions { write: true, ..OpenOptions::default() });
+        self.run("create", move |core, caller| async move {
+            let (made, handle) = core.create_unnamed(Caller { umask, ..caller }, directory, mode, options).await?;
+            Ok(OpenFile { client, handle, inode: made.inode })
+        })
+    }
+
+    /// Reads `length` bytes of a file in a snapshot, or fewer at the end of the file. No other data is transferred.
+    pub fn read_in_snapshot(&self, snapshot: SnapshotId, inode: InodeId, offset: u64, length: u32) -> Call<Vec<u8>> {
+        self.run("read", move |core, caller| async move {
+            // A file that has just been opened does not read ahead.
+            let file = SnapshotFile::open(core.snapshots(), caller.request, snapshot, inode).await?;
+            file.read(core.snapshots(), caller.request, offset, length).await
         })
     }
 }

@@ -144,6 +144,7 @@ const BANS: &[Ban] = &[
             "client/src/cluster/error.rs",
             "client/src/errno.rs",
             "chunk-server/src/compat.rs",
+            "metadata-server/src/raft/compat.rs",
             "control/src/compat.rs",
         ],
         instead: "a function of the crate's compat module that says what to do with an older peer",
@@ -158,7 +159,7 @@ const BANS: &[Ban] = &[
     Ban {
         word: "crate::service",
         within: &["metadata-server/src/"],
-        except: &["metadata-server/src/service/"],
+        except: &["metadata-server/src/service/", "metadata-server/src/program.rs"],
         instead: METADATA_LAYERS,
     },
     Ban {

@@ -104,15 +104,28 @@ impl Updates {
         mutation: Mutation,
     ) -> Result<MutationResult, ClientError> {
         let _ordering = self.delegations.hurry(&file.ordering).await;
-        {
-            let _changing = file.changing.lock().await;
-            // Most errors of the flush are ignored here. If data was permanently lost, fsync or close reports the loss.
-            // If the flush lacked disk space, the requested change (such as a truncation) may free that space.
-            let flushed = self.writeback.flush_locked(request, file).await;
-            if let Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) = flushed {
-                return Err(error);
-            }
+        self.flush_before_change(request, file).await?;
+        self.change_in_order(request, file, mutation).await
+    }
+
+    /// Commits the earlier writes of a file. The caller holds the file's `ordering` lock.
+    async fn flush_before_change(&self, request: RequestId, file: &Arc<FileState>) -> Result<(), ClientError> {
+        let _changing = file.changing.lock().await;
+        // Most errors of the flush are ignored here. If data was permanently lost, fsync or close reports the loss. If
+        // the flush lacked disk space, the requested change (such as a truncation) may free that space.
+        match self.writeback.flush_locked(request, file).await {
+            Err(error @ (ClientError::TimedOut { .. } | ClientError::SessionFenced { .. })) => Err(error),
+            _ => Ok(()),
         }
+    }
+
+    /// Submits a change to a file's data or length. The caller holds the file's `ordering` lock, and has flushed it.
+    async fn change_in_order(
+        &self,
+        request: RequestId,
+        file: &Arc<FileState>,
+        mutation: Mutation,
+    ) -> Result<MutationResult, ClientError> {
         let sets_mtime = sets_mtime(&mutation);
         let result = self.router.submit(request, mutation).await?;
         // The new attributes are merged while the `ordering` lock is still held, so that the next change of the file

@@ -29,18 +29,32 @@ impl Updates {
         &self,
         caller: Caller,
         handle: &FileHandle,
-        (mut offset, mut length): (u64, u64),
+        range: (u64, u64),
+        mode: AllocateMode,
+        keep_size: bool,
+    ) -> Result<(), ClientError> {
+        self.allocate_ranges(caller, handle, vec![range], mode, keep_size).await
+    }
+
+    /// Works like [`Self::allocate`] for several ranges, each given by its offset and length. Their requests are in
+    /// flight together, so after an error any of the ranges may have changed.
+    pub async fn allocate_ranges(
+        &self,
+        caller: Caller,
+        handle: &FileHandle,
+        mut ranges: Vec<(u64, u64)>,
         mode: AllocateMode,
         keep_size: bool,
     ) -> Result<(), ClientError> {
         handle.check_intact()?;
-        if length == 0 {
+        if ranges.iter().any(|(_, length)| *length == 0) {
             return Err(FsError::Invalid.into());
         }
-        if offset.checked_add(length).is_none_or(|end| end > FILE_MAX_BYTES) {
+        if ranges.iter().any(|(offset, length)| offset.saturating_add(*length) > FILE_MAX_BYTES) {
             return Err(FsError::FileTooBig.into());
         }
         if mode != AllocateMode::Punch {
+            let length = ranges.iter().fold(0, |sum: u64, (_, length)| sum.saturating_add(*length));
             let free = self.lookups.statfs(caller).await?.free_bytes;
             if length > free && !self.lookups.is_limited_to(caller, handle.file().inode, free).await? {
                 let reason = format!("cannot allocate {length} bytes because only {free} bytes are free");
@@ -48,15 +62,23 @@ impl Updates {
             }
         }
         let (file, clear_suid_sgid) = (handle.file(), !caller.keeps_suid_sgid);
-        while length > 0 {
+        let allocate = |(offset, length): (u64, u64)| async move {
             let inode = file.inode;
             let mutation = typed!(Mutation::Allocate { inode, offset, length, mode, keep_size, clear_suid_sgid });
-            let done = self.change_range(caller.request, file, mutation).await?;
+            let done: u64 =
+                mutation.expected.of(self.change_in_order(caller.request, file, mutation.message).await?)?;
             if done == 0 || done > length {
                 return Err(unexpected("an allocation"));
             }
-            offset += done;
-            length -= done;
+            Ok((offset + done, length - done))
+        };
+        while !ranges.is_empty() {
+            let _ordering = self.delegations.hurry(&file.ordering).await;
+            self.flush_before_change(caller.request, file).await?;
+            // Every mutation must be polled to completion, even if another one has failed.
+            let rests = futures::future::join_all(ranges.into_iter().map(allocate)).await;
+            ranges = rests.into_iter().collect::<Result<_, ClientError>>()?;
+            ranges.retain(|(_, length)| *length > 0);
         }
         Ok(())
     }

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use crate::cluster::LeaseTime;
 use bytes::Bytes;
+use cairn_proto::charge;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
-use cairn_proto::limits::LINK_MAX;
+use cairn_proto::limits::{LINK_MAX, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::mode::{SETGID, SETUID};
 use cairn_proto::name::Name;
 use cairn_proto::name_rules;
@@ -24,9 +25,12 @@ use super::delegations::DelegatedInodes;
 use super::lease_cache::LeaseCache;
 use super::local_mutation::{MutationScope, NameEffect};
 
-/// The largest allocated size of a file that the client moves to another directory locally. No quota can refuse a
-/// logged rename, so the leader has to decide about larger files.
-pub const MAX_LOCALLY_MOVED_BYTES: u64 = 1 << 20;
+/// Returns the most bytes that moving a file can add to a quota, or `None` if the client does not know that.
+pub fn moved_bytes(file: &Attributes) -> Option<u64> {
+    let acl = charge::of_xattr(AclKind::Access.xattr_name().as_bytes(), XATTR_VALUE_MAX_BYTES);
+    let bytes = charge::of_data(file.allocated).saturating_add(charge::of_target(file.kind, file.size));
+    (!file.xattrs.others).then(|| bytes.saturating_add(if file.xattrs.access_acl { acl } else { 0 }))
+}
 
 /// A file that applications are using. The state of such a file is more recent than the lease cache.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +54,9 @@ pub struct Circumstances<'c> {
     pub in_use: &'c [InUse],
     /// The directories that the mutation's file names refer to in the kernel's cache.
     pub expected: &'c [TakenFor],
+    /// The most bytes that the mutation may add to the usage of a directory. No quota can refuse a logged mutation, so
+    /// the leader has to decide about a larger one.
+    pub room: u64,
 }
 
 /// A mutation that was applied locally.
@@ -61,6 +68,8 @@ pub struct LoggedMutation {
     pub effects: ChangeEffects,
     /// The inode that the mutation created with the reserved number, if any.
     pub made: Option<InodeId>,
+    /// The most bytes that the mutation adds to the usage of a directory.
+    pub added: u64,
 }
 
 /// A mutation whose effects are being computed and have not been applied to the cache yet.
@@ -72,6 +81,8 @@ struct Draft<'d> {
     changed: BTreeMap<InodeId, Option<Attributes>>,
     /// The ACLs that a new inode inherits.
     acls: Vec<NameEffect>,
+    /// See [`LoggedMutation::added`].
+    added_bytes: u64,
 }
 
 impl LeaseCache {
@@ -88,9 +99,12 @@ impl LeaseCache {
             }
             _ => (None, None),
         };
-        let mut draft = Draft { cache: self, held, given, changed: BTreeMap::new(), acls: Vec::new() };
+        let mut draft = Draft { cache: self, held, given, changed: BTreeMap::new(), acls: Vec::new(), added_bytes: 0 };
         let result = draft.mutation(mutation, before)?;
-        let Draft { changed, acls, .. } = draft;
+        let Draft { changed, acls, added_bytes: added, .. } = draft;
+        if added > given.room {
+            return None;
+        }
         let sequence = changed.keys().filter_map(|inode| self.inodes.get(inode)).map(|cached| cached.sequence).max();
         let effects = ChangeEffects {
             sequence: sequence.unwrap_or_default(),
@@ -123,7 +137,7 @@ impl LeaseCache {
         {
             held.put_unseen(moved, *new_parent);
         }
-        Some(LoggedMutation { result, effects, made })
+        Some(LoggedMutation { result, effects, made, added })
     }
 }
 
@@ -234,9 +248,11 @@ impl Draft<'_> {
         };
         self.added(parent, kind)?;
         self.put(made);
+        self.added_bytes += charge::of_target(kind, made.size);
         for (kind, acl) in acls {
             let (name, value) =
                 (Bytes::from_static(kind.xattr_name().as_bytes()), self.cache.shared_acl(acl.to_xattr()));
+            self.added_bytes += charge::of_xattr(&name, value.len());
             self.acls.push(NameEffect::Xattr(made.inode, name, Some(value)));
         }
         Some(made)
@@ -327,8 +343,10 @@ impl Draft<'_> {
         }
         // If a file has several hard links, the client renames it locally only within the same directory. The client
         // relies on all names of such a file being in one directory.
-        let may_leave = |known: &Attributes| known.links == 1 && known.allocated <= MAX_LOCALLY_MOVED_BYTES;
-        let mut settled = self.known(moved).filter(|known| parent == new_parent || may_leave(known))?;
+        let mut settled = self.known(moved).filter(|known| parent == new_parent || known.links == 1)?;
+        if parent != new_parent {
+            self.added_bytes = moved_bytes(&settled)?;
+        }
         self.removed(parent, kind)?;
         self.added(new_parent, kind)?;
         settled.ctime = name_rules::changed_at(self.given.now, settled.ctime);

@@ -74,9 +74,10 @@ impl Delegations {
                 (touches, MutationResult::Done, ChangeEffects::default(), None)
             }
             _ => {
-                let number = log.next_number();
-                let given = Circumstances { now, leases: &time, number, in_use: &in_use, expected };
+                let (number, room) = (log.next_number(), log.room());
+                let given = Circumstances { now, leases: &time, number, in_use: &in_use, expected, room };
                 let Some(change) = cache.make(&mut log.held, mutation, &given) else { return Ok(None) };
+                log.charge_next(change.added);
                 (change.effects.changed.clone(), change.result, change.effects, change.made)
             }
         };

@@ -106,6 +106,10 @@ pub(super) struct LogState {
     unsettled: HashSet<InodeId>,
     /// Counts the calls of `settled`.
     settlements: u64,
+    /// The bytes that the unstored operations may add to a quota, each after the operation's number.
+    added: VecDeque<(u64, u64)>,
+    /// The sum of the bytes in `added`.
+    added_bytes: u64,
     is_sending: bool,
     journal: JournalLink,
     /// The journal's records of the operations, each after the operation's number.
@@ -228,6 +232,17 @@ impl LogState {
     /// Returns whether a caller must wait before it adds another operation.
     pub(super) fn is_full(&self) -> bool {
         self.waiting.len() >= tunables().log_operations
+    }
+
+    /// Returns how many bytes further operations may add to the usage of directories before the log is stored.
+    pub(super) fn room(&self) -> u64 {
+        tunables().log_added_bytes.saturating_sub(self.added_bytes)
+    }
+
+    /// Records that the next operation adds up to this many bytes to the usage of a directory.
+    pub(super) fn charge_next(&mut self, bytes: u64) {
+        self.added.extend((bytes > 0).then_some((self.newest + 1, bytes)));
+        self.added_bytes += bytes;
     }
 
     /// Records that the response to a flush has arrived with the current state of these files. The files must not be
@@ -405,6 +420,9 @@ impl Sending<'_> {
             }
         }
         let stored = state.progress.stored;
+        while let Some((_, bytes)) = state.added.pop_front_if(|(number, _)| *number <= stored) {
+            state.added_bytes -= bytes;
+        }
         self.log.replay_progress.settle(stored);
         while let Some((_, kept)) = state.kept.pop_front_if(|(number, _)| *number <= stored) {
             state.journal.forget(kept);

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
-use cairn_client::lease::MAX_LOCALLY_MOVED_BYTES;
 use cairn_cluster_tests::harness::Seed;
 use cairn_in_process::memory_cluster::{
     MemoryCluster, caller, create_in, impatient, make_directory, mount_under, mount_with, name, own_directory, read,
@@ -20,6 +19,7 @@ use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{AllocateMode, MetadataReply, MetadataRequest, NewNode, RenameMode, XattrMode};
 use cairn_proto::protocol::quotas::{DirectoryUsage, Quota, QuotaReply, QuotaRequest, Usage};
 use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_proto::tunables::Tunables;
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -28,13 +28,13 @@ const EXCEEDED: Option<ClientError> = Some(ClientError::Fs(FsError::QuotaExceede
 /// A size that is stored in a block, and not in the metadata.
 const PIECE: usize = 32 << 10;
 
-async fn set_quota(cluster: &MemoryCluster, path: &str, bytes: Option<usize>, inodes: Option<u64>) {
+pub(super) async fn set_quota(cluster: &MemoryCluster, path: &str, bytes: Option<usize>, inodes: Option<u64>) {
     let quota = Quota { bytes: bytes.map(|bytes| bytes as u64), inodes };
     let message = AdminRequest::Quota(QuotaRequest::Set { path: path.into(), quota });
     cluster.administer(&message).await.expect("the quota is set");
 }
 
-async fn usage(cluster: &MemoryCluster, path: &str) -> DirectoryUsage {
+pub(super) async fn usage(cluster: &MemoryCluster, path: &str) -> DirectoryUsage {
     match cluster.administer(&AdminRequest::Quota(QuotaRequest::Usage(path.into()))).await {
         Ok(AdminReply::Quota(QuotaReply::Usage { usage, is_counting: false })) => usage,
         other => panic!("{other:?}"),
@@ -59,7 +59,7 @@ async fn try_move(client: &Filesystem, from: InodeId, to: InodeId, text: &str) -
     client.rename(caller(), (from, name(text)), (to, name(text)), RenameMode::Replace).await.err()
 }
 
-async fn store_all(client: &Filesystem) {
+pub(super) async fn store_all(client: &Filesystem) {
     client.sync_directory(caller()).await.expect("everything is stored");
 }
 
@@ -188,6 +188,8 @@ async fn a_client_does_not_keep_asking_for_leases_that_are_denied() {
 
 #[tokio::test(start_paused = true)]
 async fn only_small_files_move_between_delegated_directories_without_the_leader() {
+    let largest = 4 * PIECE;
+    Tunables { log_added_bytes: largest as u64, ..Tunables::PRODUCTION }.install();
     let cluster = MemoryCluster::start().await;
     let client = client(&cluster).await;
     let limited = make_directory(&client, ROOT, "q", 0o755).await;
@@ -195,11 +197,12 @@ async fn only_small_files_move_between_delegated_directories_without_the_leader(
     set_quota(&cluster, "/q", Some(PIECE), None).await;
     let (from, to) =
         (make_directory(&client, ROOT, "from", 0o755).await, make_directory(&client, limited, "to", 0o755).await);
-    let (tree, largest) = (make_directory(&client, from, "tree", 0o755).await, MAX_LOCALLY_MOVED_BYTES as usize);
+    let tree = make_directory(&client, from, "tree", 0o755).await;
     file(&client, tree, "inner", 2 * PIECE).await;
     let (small, _) = file(&client, from, "small", largest).await;
     file(&client, from, "large", largest + 1).await;
     file(&client, from, "buffered", 0).await;
+    file(&client, from, "second", 1).await;
     store_all(&client).await;
     file(&client, from, "buffered", largest + 1).await;
     for text in ["large", "buffered", "tree"] {
@@ -208,9 +211,29 @@ async fn only_small_files_move_between_delegated_directories_without_the_leader(
     let before = client.unsent_operations();
     assert_eq!(try_move(&client, from, to, "small").await, None);
     assert_eq!(client.unsent_operations(), before + 1);
+    assert_eq!(try_move(&client, from, to, "second").await, EXCEEDED, "the log has no room for another byte");
     store_all(&client).await;
     assert_eq!(client.lookup(caller(), to, name("small")).await.expect("lookup").inode, small);
     assert_eq!(usage(&cluster, "/q").await.used, Usage { bytes: largest as u64, inodes: 2 });
+}
+
+#[tokio::test(start_paused = true)]
+async fn renames_between_directories_without_a_quota_stay_in_the_log() {
+    Tunables { log_added_bytes: 25 * PIECE as u64, ..Tunables::PRODUCTION }.install();
+    let cluster = MemoryCluster::start().await;
+    let client = client(&cluster).await;
+    let (a, b) = (make_directory(&client, ROOT, "a", 0o755).await, make_directory(&client, ROOT, "b", 0o755).await);
+    for number in 0..20 {
+        file(&client, a, &number.to_string(), PIECE).await;
+    }
+    // A stored log has room again.
+    for (from, to) in [(a, b), (b, a), (a, b)] {
+        store_all(&client).await;
+        for number in 0..20 {
+            assert_eq!(try_move(&client, from, to, &number.to_string()).await, None);
+        }
+        assert_eq!(client.unsent_operations(), 20);
+    }
 }
 
 /// Appends to files in a directory until the quota has refused 20 calls. Returns each file with its acknowledged bytes.

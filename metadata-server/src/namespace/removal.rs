@@ -1,6 +1,6 @@
-//! Removes inodes that have no directory entry and are not open. If a file has very many extents, the extents stay
-//! behind as garbage, which `CollectGarbage` later removes in bounded steps. These leftover extents can never appear in
-//! another file, because inode numbers are never reused.
+//! Removes inodes that have no directory entry and are not open. If an inode has very many extents or very large
+//! extended attributes, these stay behind as garbage, which `CollectGarbage` later removes in bounded steps. They can
+//! never appear in another inode, because inode numbers are never reused.
 
 use std::ops::ControlFlow;
 
@@ -8,6 +8,7 @@ use cairn_proto::extent::Extent;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::NodeKind;
 
+use super::feature_level::Feature;
 use super::file_map;
 use super::keys::{self, Counter, KeyFields, Table};
 use super::read::{self, Direction};
@@ -26,8 +27,14 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
         state.delete(keys::session_open(holder, id));
     }
     if inode.xattr_list_bytes > 0 {
-        for key in read::keys_of(state.view(), keys::xattrs(id))? {
-            state.delete_versioned(key)?;
+        let is_bounded = state.features()?.has(Feature::StrictQuotas);
+        let limit = if is_bounded { state.removals_left } else { usize::MAX };
+        match first_xattrs(state, id, limit)? {
+            Xattrs { keys, cost, are_all: true } if cost <= limit => {
+                state.removals_left -= if is_bounded { cost } else { 0 };
+                keys.into_iter().try_for_each(|key| state.delete_versioned(key))?;
+            }
+            _ => state.put(keys::garbage(id), &Garbage { cursor: 0 }),
         }
     }
     match inode.kind {
@@ -55,6 +62,35 @@ pub(crate) fn remove_inode(state: &mut State<'_, '_>, id: InodeId, mut inode: In
     Ok(())
 }
 
+/// Returns how many extents a command can process instead of one extended attribute whose record has this size. The
+/// result affects the replicated state.
+pub(crate) fn xattr_cost(record_bytes: usize) -> usize {
+    4 + record_bytes / 512
+}
+
+/// The first extended attributes of an inode.
+struct Xattrs {
+    keys: Vec<Vec<u8>>,
+    /// The cost of removing them, in the unit of `removals_left`.
+    cost: usize,
+    are_all: bool,
+}
+
+/// Returns the first attributes of an inode, up to and including the one with which their cost exceeds `limit`.
+fn first_xattrs(state: &mut State<'_, '_>, id: InodeId, limit: usize) -> Result<Xattrs, StorageError> {
+    let (copies, mut found) = (state.removal_cost(id)?, Xattrs { keys: Vec::new(), cost: 0, are_all: true });
+    read::scan(state.view(), keys::xattrs(id), Direction::Forward, &mut |key, value| {
+        if found.cost > limit {
+            found.are_all = false;
+            return Ok(ControlFlow::Break(()));
+        }
+        found.keys.push(key.to_vec());
+        found.cost += copies * xattr_cost(value.len());
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(found)
+}
+
 type Stored = (Extent, cairn_proto::ids::CommitSequence);
 
 /// Returns up to `limit` stored extents, starting at the offset `from`, and whether the list is complete. The list
@@ -75,13 +111,15 @@ fn stored(state: &State<'_, '_>, id: InodeId, from: u64, limit: usize) -> Result
 }
 
 /// Examines at most `limit` extents of the files that have garbage, and removes those that are no longer visible.
+/// Removes the extended attributes of deleted inodes within the same limit.
 pub(crate) fn collect(state: &mut State<'_, '_>, limit: usize) -> Result<(), StorageError> {
     let mut left = limit;
     while left > 0 {
         let Some((id, garbage)) = first_garbage(state)? else { return Ok(()) };
         let live = read::inode(state.view(), id)?;
-        let (extents, all) = stored(state, id, garbage.cursor, left)?;
-        left -= extents.len();
+        let cost = file_map::step_cost(state, id)?;
+        let (extents, all) = stored(state, id, garbage.cursor, left.div_ceil(cost))?;
+        left = left.saturating_sub(extents.len() * cost);
         match live {
             Some(mut inode) => {
                 for (extent, sequence) in &extents {
@@ -97,6 +135,14 @@ pub(crate) fn collect(state: &mut State<'_, '_>, limit: usize) -> Result<(), Sto
             None => {
                 for (extent, _) in &extents {
                     file_map::forget(state, id, extent)?;
+                }
+                if all && read::any(state.view(), keys::xattrs(id))? {
+                    let Xattrs { keys, cost, are_all } = first_xattrs(state, id, left)?;
+                    keys.into_iter().try_for_each(|key| state.delete_versioned(key))?;
+                    left = left.saturating_sub(cost);
+                    if !are_all {
+                        return Ok(());
+                    }
                 }
             }
         }

@@ -21,9 +21,11 @@ use tokio::time::Instant;
 use super::audit::{self, Audited, Author};
 use super::lease_releases;
 use super::scope;
+use super::snapshot_reads;
 use crate::errors::{internal, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
+use crate::leader::quotas::withdrawal;
 use crate::leader::sessions::mutation_fence::{MutationFence, Patience, deadline_missed};
 use crate::leader::sessions::turn_queues::QueuePlace;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
@@ -59,6 +61,11 @@ impl MutationRequest {
         matches!(self.mutation, Mutation::Batch { .. })
     }
 
+    /// Returns whether the mutation may carry changes that occupy the client's buffers until the response arrives.
+    fn may_be_buffered(&self) -> bool {
+        matches!(self.mutation, Mutation::Batch { .. } | Mutation::Commit { .. } | Mutation::CommitStored { .. })
+    }
+
     /// Returns whether the mutation only requests exclusive leases, without changing any file. Such a mutation acquires
     /// only leases that no other client needs.
     fn is_hold(&self) -> bool {
@@ -76,6 +83,7 @@ pub(super) async fn mutate(
 ) -> Result<MetadataReply, ServiceError> {
     let (session, deadline) = (sent.stamp.session, patience.deadline);
     let mut first_place = wait_for_turn(context, leader, deadline, &sent).await?;
+    let source = snapshot_reads::find_source(context, &sent.mutation).await?;
     let mut refused = BTreeSet::new();
     let mut affected = affected(context, &sent, &refused)?;
     let mut fence = MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent))?;
@@ -99,6 +107,7 @@ pub(super) async fn mutate(
             keep_open: removes_last_name.then_some(keep_open),
             taken_for: sent.expected_dentries.clone(),
         };
+        let action = snapshot_reads::with_source(action, source.as_ref());
         let audited = audit::begin(context, &sent.author, sent.stamp, &sent.mutation);
         let outcome;
         let releases = (session, lease_releases::candidates(&sent.mutation));
@@ -106,7 +115,10 @@ pub(super) async fn mutate(
         match outcome {
             Outcome::Mutated { result, changed, remembered } => {
                 leader.locks.changed(context, session, &sent.mutation, &result);
-                return answer(context, fence, &sent, result, changed, remembered).map_err(broken);
+                let stored = if sent.may_be_buffered() { changed.clone() } else { Vec::new() };
+                let reply = answer(context, fence, &sent, result, changed, remembered).map_err(broken)?;
+                drop(first_place);
+                return withdrawal::before_response(context, leader, session, stored).await.map(|()| reply);
             }
             // The state changed after the leader had predicted the affected inodes, and the mutation now also affects
             // these inodes. The fence is extended to them, and the mutation is proposed again.

@@ -1,4 +1,4 @@
-//! The worker that counts the inodes from before feature level 6, and carries changes in very deep trees to the root.
+//! The worker that counts what existed before an upgrade, and carries changes in very deep trees to the root.
 
 use std::time::Duration;
 

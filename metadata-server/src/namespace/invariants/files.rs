@@ -151,7 +151,8 @@ fn check_leftovers(view: &dyn ReadView, findings: &mut Findings) -> Result<(), S
     for table in [Table::Xattr, Table::Symlink] {
         each_versioned::<Opaque>(view, table, &mut |mut key, _, _| {
             let id = InodeId(key.u64()?);
-            let there = read::inode(view, id)?.is_some();
+            let is_garbage = table == Table::Xattr && read::plain::<Garbage>(view, &keys::garbage(id))?.is_some();
+            let there = is_garbage || read::inode(view, id)?.is_some();
             findings.expect(there, || format!("{table:?} has a record for inode {id}, which does not exist"));
             Ok(())
         })?;

@@ -1,14 +1,16 @@
 //! Checks the usage records against a recount of the inodes, and checks the index and the counters of quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
+use cairn_proto::charge;
 use cairn_proto::ids::InodeId;
 
 use super::{Findings, each, each_versioned};
 use crate::namespace::ancestry;
 use crate::namespace::keys::{self, Counter, Table};
-use crate::namespace::read;
-use crate::namespace::records::{Amount, Inode, Marker, UsageRow};
+use crate::namespace::read::{self, Direction};
+use crate::namespace::records::{self, Amount, Inode, Marker, Opaque, Recount, UsageRow};
 use crate::namespace::usage::rows::{self, Stage};
 use crate::storage::{ReadView, StorageError};
 
@@ -42,24 +44,34 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     check_quotas(view, findings, &rows)
 }
 
-/// Returns the sum of the files that are charged to each directory.
+/// Returns what each directory has itself: its attributes, its names, and the files that are charged to it.
 fn recount(
     view: &dyn ReadView,
     findings: &mut Findings,
     stage: Stage,
     rows: &Rows,
 ) -> Result<BTreeMap<InodeId, Amount>, StorageError> {
-    let mut counted = BTreeMap::<InodeId, Amount>::new();
+    let (mut counted, progress) = (BTreeMap::<InodeId, Amount>::new(), rows::recount(view)?.unwrap_or_default());
     each_versioned::<Inode>(view, Table::Inode, &mut |mut key, _, inode| {
         let id = InodeId(key.u64()?);
+        let bytes = xattr_bytes(view, &progress, id)?;
+        findings.expect(bytes == inode.xattr_bytes, || {
+            format!("inode {id} records {} bytes of extended attributes but has {bytes}", inode.xattr_bytes)
+        });
         let is_right = match inode.charged_to {
             None if inode.is_directory() => {
+                *counted.entry(id).or_default() += Amount::of_bytes(bytes);
                 rows.get(&id).map_or(stage < Stage::Inodes, |row| row.parent == inode.parent)
             }
             None => stage < Stage::Complete,
             Some(directory) => {
-                *counted.entry(directory).or_default() += Amount::of_file(inode.allocated);
+                *counted.entry(directory).or_default() += rows::amount(&progress, id, &inode);
                 let names = ancestry::entries_of(view, id, usize::MAX)?;
+                for (parent, _) in
+                    names.iter().filter(|(at, cookie)| progress.has_passed(&keys::name(id, *at, *cookie)))
+                {
+                    *counted.entry(*parent).or_default() += progress.of_name(id);
+                }
                 inode.links == 0 || names.iter().any(|(parent, _)| *parent == directory)
             }
         };
@@ -67,6 +79,18 @@ fn recount(
         key.end()
     })?;
     Ok(counted)
+}
+
+/// Returns the size of those extended attributes of an inode that have been counted.
+fn xattr_bytes(view: &dyn ReadView, progress: &Recount, id: InodeId) -> Result<u64, StorageError> {
+    let (mut bytes, prefix) = (0, keys::xattrs(id).0.len());
+    read::scan(view, keys::xattrs(id), Direction::Forward, &mut |key, value| {
+        if progress.has_passed(key) {
+            bytes += charge::of_xattr(&key[prefix..], records::decode_versioned::<Opaque>(value)?.1.0.len());
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(bytes)
 }
 
 fn check_quotas(view: &dyn ReadView, findings: &mut Findings, rows: &Rows) -> Result<(), StorageError> {

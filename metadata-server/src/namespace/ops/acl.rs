@@ -10,6 +10,7 @@ use cairn_proto::posix_acl::{AclKind, PosixAcl};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, NodeKind};
 
+use super::usage;
 use super::xattr::listed_bytes;
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
@@ -117,9 +118,5 @@ fn keep(
         AclKind::Default => &mut inode.default_acl,
     };
     *flag = acl.is_some();
-    match acl {
-        Some(acl) => state.put_versioned(keys::xattr(id, name), &Opaque(acl.to_xattr()))?,
-        None => state.delete_versioned(keys::xattr(id, name))?,
-    }
-    Ok(())
+    Ok(usage::replace_xattr(state, (id, inode), name, acl.map(|acl| Opaque(acl.to_xattr())))?)
 }

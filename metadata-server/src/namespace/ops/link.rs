@@ -7,7 +7,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::MutationResult;
 
 use super::directory::{self, NewEntry};
-use super::{conversion, opens};
+use super::{conversion, opens, payers};
 use crate::namespace::fault::Fault;
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -38,11 +38,11 @@ pub(super) fn link(
             return Err(FsError::NotFound.into());
         }
         state.delete(keys::orphan(id));
-        inode.charged_to = inode.charged_to.map(|_| parent);
     }
     if inode.links >= LINK_MAX {
         return Err(FsError::TooManyLinks.into());
     }
+    payers::name_added(state, id, &mut inode, parent)?;
     inode.links += 1;
     inode.ctime = state.changed_at(inode.ctime);
     state.put_inode(id, &inode)?;

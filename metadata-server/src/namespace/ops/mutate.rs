@@ -15,7 +15,9 @@ use super::commit::{self, Commit};
 use super::create::{self, Create, CreateUnnamed};
 use super::ranges::{self, Range};
 use super::rename::{self, Place};
-use super::{accessed, acl, claims, inode_numbers, link, locks, opens, publish, set_attributes, unlink, xattr};
+use super::{
+    accessed, acl, claims, inode_numbers, link, locks, opens, publish, restores, set_attributes, unlink, xattr,
+};
 use crate::namespace::claims as claimed;
 use crate::namespace::command::Outcome;
 use crate::namespace::fault::{Fault, corrupt};
@@ -96,8 +98,11 @@ pub(crate) fn mutate(
         if needs_mutation_fence(mutation) {
             own.affected.check(own.view(), stamp.session, conditions.keep_open.is_some())?;
         }
-        if !is_exempt_from_quotas(own, stamp.session, mutation)? && own.charges.exceed_a_quota(own.view())? {
-            return Err(FsError::QuotaExceeded.into());
+        if !is_exempt_from_quotas(own, stamp.session, mutation)?
+            && let Some(error) = own.charges.refusal(own.view())?
+            && !restores::exempts(own, stamp.session)?
+        {
+            return Err(error.into());
         }
         Ok((result, own.affected.changed.iter().copied().collect()))
     });

@@ -5,11 +5,12 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::MutationResult;
 
-use super::{catalog, conversion, directory, folder_replicas, names, opens, snapshots, usage};
+use super::{catalog, conversion, directory, folder_replicas, names, opens, payers, restores, snapshots, usage};
 use crate::namespace::fault::{Fault, corrupt};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys;
 use crate::namespace::read;
-use crate::namespace::records::{Entry, Orphan};
+use crate::namespace::records::{Entry, Inode, Orphan};
 use crate::namespace::removal;
 use crate::namespace::state::State;
 use crate::storage::StorageError;
@@ -69,11 +70,12 @@ pub(super) fn drop_name(
             return Err(corrupt(format!("directory {id} is being removed but is not empty")));
         }
 
+        restores::remember(state, id)?;
         folder_replicas::forget(state, id)?;
         catalog::forget_bucket(state, id)?;
         snapshots::forget_schedule(state, id)?;
         usage::directory_removed(state, id)?;
-        return removal::remove_inode(state, id, inode);
+        return delete(state, id, inode, parent);
     }
     inode.links = inode
         .links
@@ -86,17 +88,24 @@ pub(super) fn drop_name(
             opens::keep(state, id, openers)?;
         }
         if !opens::is_open(state.view(), id)? {
-            let has_extents = inode.allocated > 0;
-            removal::remove_inode(state, id, inode)?;
-            let leaves_garbage = has_extents && read::raw(state.view(), &keys::garbage(id))?.is_some();
-            return if leaves_garbage { state.record_departure(id, parent, None) } else { Ok(()) };
+            return delete(state, id, inode, parent);
         }
         state.put(keys::orphan(id), &Orphan { may_be_named: false });
     }
     state.record_departure(id, parent, None)?;
     conversion::queue_for_conversion(state, id, inode.kind)?;
     names::moved(state)?;
-    usage::name_removed(state, id, &mut inode, parent)?;
+    payers::name_removed(state, id, &mut inode, parent)?;
     state.put_inode(id, &inode)?;
     Ok(())
+}
+
+/// Deletes an inode that has lost its last name in `parent`. The snapshots that contain the inode must still be found
+/// when the records that it leaves behind are removed.
+fn delete(state: &mut State<'_, '_>, id: InodeId, inode: Inode, parent: InodeId) -> Result<(), StorageError> {
+    let has_records =
+        inode.allocated > 0 || (inode.xattr_list_bytes > 0 && state.features()?.has(Feature::StrictQuotas));
+    removal::remove_inode(state, id, inode)?;
+    let leaves_garbage = has_records && read::raw(state.view(), &keys::garbage(id))?.is_some();
+    if leaves_garbage { state.record_departure(id, parent, None) } else { Ok(()) }
 }

@@ -3,15 +3,20 @@
 
 use std::ops::ControlFlow;
 
+use cairn_proto::charge;
 use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::metadata::NodeKind;
 use cairn_proto::protocol::quotas::Quota;
 
+use super::{payers, recount};
 use crate::namespace::ancestry;
 use crate::namespace::command::Outcome;
+use crate::namespace::fault::corrupt;
 use crate::namespace::keys::{self, Counter, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
-use crate::namespace::records::{self, Amount, Inode, UsageRow};
+use crate::namespace::records::{self, Amount, Inode, Opaque, UsageRow};
 use crate::namespace::state::State;
+use crate::namespace::usage::charges::Move;
 use crate::namespace::usage::rows::{self, Stage};
 use crate::storage::StorageError;
 
@@ -42,37 +47,63 @@ pub(super) fn moved(
     inode: &mut Inode,
     (from, to): (InodeId, InodeId),
 ) -> Result<(), StorageError> {
-    if inode.charged_to == Some(from) {
-        inode.charged_to = Some(to);
-    } else if inode.is_directory()
-        && from != to
-        && let Some(row) = rows::get(state.view(), id)?
-    {
-        state.replace_usage(id, Some(row), Some(UsageRow { parent: to, ..row }))?;
-        if row.reported != Amount::ZERO {
-            state.charges.add(from, -row.reported);
-            state.charges.add(to, row.reported);
-        }
+    if from == to {
+        return Ok(());
+    }
+    if !inode.is_directory() {
+        return payers::name_moved(state, id, inode, (from, to));
+    }
+    let Some(row) = rows::get(state.view(), id)? else { return Ok(()) };
+    state.replace_usage(id, Some(row), Some(UsageRow { parent: to, ..row }))?;
+    let (charges, view) = state.charges_and_view();
+    if row.reported != Amount::ZERO {
+        charges.add(from, -row.reported);
+        charges.add(to, row.reported);
+    }
+    let splits_links = row.total.links != 0 && charges.recount(view)?.is_complete();
+    charges.note_move(Move { from, to, is_directory: true, splits_links });
+    Ok(())
+}
+
+/// Accounts for a directory entry that is added or removed.
+pub(super) fn entry_changed(
+    state: &mut State<'_, '_>,
+    (id, kind): (InodeId, NodeKind),
+    (parent, cookie): (InodeId, u64),
+    is_added: bool,
+) -> Result<(), StorageError> {
+    let (charges, view) = state.charges_and_view();
+    let recount = charges.recount(view)?;
+    if kind != NodeKind::Directory && recount.has_passed(&keys::name(id, parent, cookie)) {
+        let amount = recount.of_name(id);
+        charges.add(parent, if is_added { amount } else { -amount });
     }
     Ok(())
 }
 
-/// Accounts for a file that has lost a name in `parent` and still exists. The caller then stores the inode. A file
-/// without names stays charged to its last directory.
-pub(super) fn name_removed(
+/// Stores or removes an extended attribute, and accounts for its size. The caller then stores the inode.
+pub(super) fn replace_xattr(
     state: &mut State<'_, '_>,
-    id: InodeId,
-    inode: &mut Inode,
-    parent: InodeId,
+    (id, inode): (InodeId, &mut Inode),
+    name: &[u8],
+    value: Option<Opaque>,
 ) -> Result<(), StorageError> {
-    if inode.links > 0
-        && inode.charged_to == Some(parent)
-        && let Some((other, _)) = ancestry::entries_of(state.view(), id, 1)?.pop()
-    {
-        inode.charged_to = Some(other);
-        state.charges.exempt(other, Amount::of_file(inode.allocated));
+    let (key, (charges, view)) = (keys::xattr(id, name), state.charges_and_view());
+    if charges.recount(view)?.has_passed(&key) {
+        let bytes = |value: Option<&Opaque>| value.map_or(0, |value| charge::of_xattr(name, value.0.len()));
+        let old = read::latest::<Opaque>(view, &key)?.map(|(_, old)| old);
+        let (before, after) = (bytes(old.as_ref()), bytes(value.as_ref()));
+        let others = inode.xattr_bytes.checked_sub(before);
+        inode.xattr_bytes =
+            after + others.ok_or_else(|| corrupt(format!("inode {id} has larger attributes than it records")))?;
+        if inode.is_directory() {
+            charges.add(id, Amount::of_bytes(after) + -Amount::of_bytes(before));
+        }
     }
-    Ok(())
+    match value {
+        Some(value) => state.put_versioned(key, &value),
+        None => state.delete_versioned(key),
+    }
 }
 
 /// Accounts for the removal of a directory, and removes its quota.
@@ -81,18 +112,21 @@ pub(super) fn directory_removed(state: &mut State<'_, '_>, id: InodeId) -> Resul
     if state.usage_stage()? < Stage::Inodes {
         return state.replace_usage(id, Some(row), None);
     }
-    state.charges.add(id, Amount::ZERO);
+    let attributes = Amount::of_bytes(read::named_inode(state.view(), id)?.xattr_bytes);
+    state.charges.add(id, -attributes);
     state.replace_usage(id, Some(row), Some(UsageRow { is_removed: true, quota: Quota::default(), ..row }))
 }
 
 /// Returns whether a full quota rules out the exclusive lease on an inode. A client has already acknowledged the
 /// operations of a batch, so they get their leases, and the leader recalls these afterwards.
-pub(super) fn forbids_lease(state: &State<'_, '_>, id: InodeId) -> Result<bool, StorageError> {
-    if state.is_in_batch || !rows::is_any_quota_full(state.view())? {
+pub(super) fn forbids_lease(state: &mut State<'_, '_>, id: InodeId) -> Result<bool, StorageError> {
+    if state.is_in_batch || !rows::may_forbid_leases(state.view())? {
         return Ok(false);
     }
     let inode = read::named_inode(state.view(), id)?;
-    rows::payer(id, &inode).map_or(Ok(false), |payer| rows::forbids_lease(state.view(), payer, inode.is_directory()))
+    let Some(payer) = rows::payer(id, &inode) else { return Ok(false) };
+    let (charges, view) = state.charges_and_view();
+    charges.lease_walks.forbids_lease(view, payer, inode.is_directory())
 }
 
 /// Replaces the quota of a directory. A manager of the directory `manager` can change only the quotas below it.
@@ -139,7 +173,10 @@ pub(crate) fn count(state: &mut State<'_, '_>, limit: usize) -> Result<(), Stora
             state.charges.add(directory, Amount::ZERO);
         }
     }
-    count_old_inodes(state, limit)
+    match state.usage_stage()? {
+        Stage::Complete => recount::step(state, limit),
+        _ => count_old_inodes(state, limit),
+    }
 }
 
 fn count_old_inodes(state: &mut State<'_, '_>, limit: usize) -> Result<(), StorageError> {
@@ -174,7 +211,7 @@ fn count_old_inodes(state: &mut State<'_, '_>, limit: usize) -> Result<(), Stora
                 // The last directory of an old file without names is unknown.
                 let directory = ancestry::entries_of(state.view(), id, 1)?.pop().map_or(InodeId::ROOT, |(at, _)| at);
                 let charged = Inode { charged_to: Some(directory), ..inode };
-                state.charges.replace(None, Some(&charged));
+                state.charges.add(directory, Amount::of_file(charged.allocated));
                 // Clients and snapshots see no difference, so this is no new version of the inode.
                 state.put_as_of(keys::inode(id), written, &charged);
             }

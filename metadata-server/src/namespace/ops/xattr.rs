@@ -6,6 +6,7 @@ use cairn_proto::limits::{XATTR_LIST_MAX_BYTES, XATTR_NAME_MAX_BYTES, XATTR_VALU
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, XattrMode};
 
+use super::usage;
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -51,8 +52,8 @@ pub(super) fn set(
         list(&mut inode, name)?;
     }
     inode.ctime = state.changed_at(inode.ctime);
+    usage::replace_xattr(state, (id, &mut inode), name, Some(Opaque(value.clone())))?;
     state.put_inode(id, &inode)?;
-    state.put_versioned(keys::xattr(id, name), &Opaque(value.clone()))?;
     Ok(MutationResult::Done)
 }
 
@@ -76,7 +77,7 @@ pub(super) fn add(
     value: Bytes,
 ) -> Result<(), Fault> {
     list(inode, name)?;
-    Ok(state.put_versioned(keys::xattr(id, name), &Opaque(value))?)
+    Ok(usage::replace_xattr(state, (id, inode), name, Some(Opaque(value)))?)
 }
 
 /// Counts a new name toward the size of the inode's list of attributes.
@@ -99,7 +100,7 @@ pub(super) fn take(
         .xattr_list_bytes
         .checked_sub(listed_bytes(name))
         .ok_or_else(|| corrupt(format!("inode {id} has more extended attributes than it records")))?;
-    state.delete_versioned(keys::xattr(id, name))?;
+    usage::replace_xattr(state, (id, inode), name, None)?;
     Ok(true)
 }
 

@@ -55,6 +55,8 @@ pub(crate) struct Inode {
     /// For any other inode, the directory in whose usage it counts. This is `None` until the inode has been counted at
     /// feature level 6.
     pub(crate) charged_to: Option<InodeId>,
+    /// What the extended attributes count as. From feature level 7 on, they are added as they are counted.
+    pub(crate) xattr_bytes: u64,
 }
 
 impl Inode {
@@ -142,13 +144,21 @@ impl Record for Inode {
     const VERSION: u8 = 2;
 
     fn version(&self) -> u8 {
-        if self.charged_to.is_some() { 3 } else { Self::VERSION }
+        match (self.xattr_bytes, self.charged_to) {
+            (1.., _) => 4,
+            (0, Some(_)) => 3,
+            (0, None) => Self::VERSION,
+        }
     }
 
-    /// Version 3 has the fields of version 2, followed by `{charged directory u64}`.
+    /// Version 3 has the fields of version 2, followed by `{charged directory u64}`. Version 4 adds
+    /// `{attribute bytes u64}`. A directory has no charged directory, and therefore never has version 3.
     fn write(&self, out: &mut Writer) {
         v2::write(self, out);
         self.charged_to.into_iter().for_each(|directory| out.u64(directory.0));
+        if self.xattr_bytes > 0 {
+            out.u64(self.xattr_bytes);
+        }
     }
 
     fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
@@ -158,6 +168,11 @@ impl Record for Inode {
             3 => {
                 let inode = v2::read(input).filter(|inode| !inode.is_directory())?;
                 Some(Inode { charged_to: Some(InodeId(input.u64()?)), ..inode })
+            }
+            4 => {
+                let inode = v2::read(input)?;
+                let charged_to = if inode.is_directory() { None } else { Some(InodeId(input.u64()?)) };
+                Some(Inode { charged_to, xattr_bytes: input.u64().filter(|bytes| *bytes > 0)?, ..inode })
             }
             _ => None,
         }
@@ -230,6 +245,7 @@ mod v1 {
             parent: InodeId(0),
             next_cookie: 0,
             charged_to: None,
+            xattr_bytes: 0,
         };
         match inode.kind {
             NodeKind::File => {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, NewNode, NodeKind, OpenMode};
+use cairn_proto::protocol::metadata::{
+    Mutation, MutationResult, NewNode, NodeKind, OpenMode, Query, QueryResult, XattrMode,
+};
 use cairn_proto::protocol::quotas::{Limit, MAX_FULLEST, Quota, QuotaReply, Usage};
 use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
@@ -15,30 +17,30 @@ use rand::{Rng, SeedableRng};
 use super::builders::{ROOT, allocation, creation, link, move_to, remove_directory, rename_in, truncate, unlink};
 use super::tree::Files;
 use crate::namespace::command::{Action, NewSnapshot, Outcome};
-use crate::namespace::feature_level::Feature;
+use crate::namespace::feature_level::{Feature, Features};
 use crate::namespace::snapshots::{SnapshotView, catalog};
 use crate::namespace::usage::reports;
 use crate::namespace::{access, ancestry, cluster, read};
 
-const REFUSED: Result<(), FsError> = Err(FsError::QuotaExceeded);
+pub(super) const REFUSED: Result<(), FsError> = Err(FsError::QuotaExceeded);
 
 impl Files {
-    fn try_to_write(&mut self, file: InodeId, offset: u64) -> Result<(), FsError> {
+    pub(super) fn try_to_write(&mut self, file: InodeId, offset: u64) -> Result<(), FsError> {
         let (_, commit) = self.commit(file, offset);
         self.attempt(commit)
     }
 
-    fn set_quota(&mut self, directory: InodeId, bytes: Option<u64>, inodes: Option<u64>) {
+    pub(super) fn set_quota(&mut self, directory: InodeId, bytes: Option<u64>, inodes: Option<u64>) {
         let set = Action::SetQuota { directory, quota: Quota { bytes, inodes }, manager: None };
         assert_eq!(self.machine.act(set), Outcome::Done);
     }
 
-    fn used(&self, directory: InodeId) -> (u64, u64) {
+    pub(super) fn used(&self, directory: InodeId) -> (u64, u64) {
         let Usage { bytes, inodes } = reports::describe(&self.machine.base, directory).unwrap().used;
         (bytes, inodes)
     }
 
-    fn finish_count(&mut self) {
+    pub(super) fn finish_count(&mut self) {
         self.machine.act(Action::IndexNames { limit: u32::MAX });
         while reports::is_behind(&self.machine.base).unwrap() {
             self.machine.act(Action::CountUsage { limit: tunables().usage_batch });
@@ -46,15 +48,61 @@ impl Files {
     }
 
     /// Opens a file for writing, and returns whether the session got the exclusive lease.
-    fn lease(&mut self, inode: InodeId) -> bool {
+    pub(super) fn lease(&mut self, inode: InodeId) -> bool {
         let open = Mutation::Open { inode, mode: OpenMode::Write, exclusive_lease: true };
         matches!(self.machine.mutate(self.session, open), Ok(MutationResult::Opened { exclusive: true, .. }))
     }
 
-    fn hold(&mut self, inode: InodeId) -> bool {
+    pub(super) fn hold(&mut self, inode: InodeId) -> bool {
         self.mutate(Mutation::Hold { inodes: vec![inode] });
         cluster::exclusive_holder(&self.machine.base, inode).unwrap().is_some()
     }
+
+    /// Adds up what has a name below each directory, as `du` does. This uses none of the usage records.
+    pub(super) fn walk(&self) -> BTreeMap<InodeId, (u64, u64)> {
+        let (base, mut walked) = (&self.machine.base, BTreeMap::<InodeId, (u64, u64)>::new());
+        let is_strict = Features::read(base).unwrap().has(Feature::StrictQuotas);
+        let directories = self.inodes(NodeKind::Directory);
+        for inode in [NodeKind::File, NodeKind::Symlink, NodeKind::Directory].into_iter().flat_map(|of| self.inodes(of))
+        {
+            let record = read::named_inode(base, inode).unwrap();
+            let mut bytes = record.allocated.next_multiple_of(512);
+            if is_strict {
+                let Ok(QueryResult::Names(names)) = self.machine.ask(Query::Xattrs { inode }) else {
+                    panic!("no list")
+                };
+                for name in names {
+                    let value = self.machine.ask(Query::Xattr { inode, name: name.clone() });
+                    let Ok(QueryResult::Bytes(value)) = value else { panic!("{value:?}") };
+                    bytes += (name.len() + value.len()) as u64;
+                }
+                bytes += if record.kind == NodeKind::Symlink { record.size } else { 0 };
+            }
+            for top in directories.iter().filter(|_| record.links > 0) {
+                if ancestry::lies_within(base, inode, *top, &|_| false).unwrap() {
+                    let sum = walked.entry(*top).or_default();
+                    *sum = (sum.0 + bytes, sum.1 + u64::from(*top != inode));
+                }
+            }
+        }
+        walked
+    }
+
+    /// Returns a change of an extended attribute, or the creation of a symbolic link.
+    pub(super) fn random_metadata(&self, rng: &mut StdRng) -> Mutation {
+        let kind = *[NodeKind::File, NodeKind::Directory].choose(rng).unwrap();
+        let inode = self.inodes(kind).choose(rng).copied().unwrap_or(ROOT);
+        let (name, bytes) = (*["user.a", "user.bb", "user.c"].choose(rng).unwrap(), rng.random_range(1..700));
+        match rng.random_range(0..6) {
+            0 => creation(inode, "ab", NewNode::Symlink(vec![b'x'; bytes].into())),
+            1 => Mutation::RemoveXattr { inode, name: name.into() },
+            _ => set_xattr(inode, name, bytes),
+        }
+    }
+}
+
+pub(super) fn set_xattr(inode: InodeId, name: &str, bytes: usize) -> Mutation {
+    Mutation::SetXattr { inode, name: name.to_owned().into(), value: vec![7; bytes].into(), mode: XattrMode::Any }
 }
 
 /// Compares the usage of each directory with what the names show. The two agree once no file has several names or none.
@@ -68,18 +116,8 @@ fn compare_with_a_walk(files: &mut Files) {
         }
     }
     files.finish_count();
-    let (base, mut walked) = (&files.machine.base, BTreeMap::<InodeId, (u64, u64)>::new());
-    let directories = files.inodes(NodeKind::Directory);
-    for inode in files.inodes(NodeKind::File).iter().chain(&directories) {
-        let bytes = read::named_inode(base, *inode).unwrap().allocated.next_multiple_of(512);
-        for top in directories.iter().filter(|top| *top != inode) {
-            if ancestry::lies_within(base, *inode, *top, &|_| false).unwrap() {
-                let sum = walked.entry(*top).or_default();
-                *sum = (sum.0 + bytes, sum.1 + 1);
-            }
-        }
-    }
-    for directory in directories {
+    let walked = files.walk();
+    for directory in files.inodes(NodeKind::Directory) {
         assert_eq!(files.used(directory), walked.get(&directory).copied().unwrap_or_default(), "{directory}");
     }
 }
@@ -89,18 +127,22 @@ fn usage_equals_a_recount_after_any_changes_during_and_after_an_upgrade() {
     let mut refused = 0;
     for seed in 0..std::env::var("CAIRN_CASES").map_or(150, |cases| cases.parse().unwrap()) {
         eprintln!("seed {seed}");
-        let Tunables { usage_levels, usage_batch, .. } = Tunables::small(seed);
-        let small = Tunables { usage_levels, usage_batch, ..Tunables::PRODUCTION };
+        let Tunables { usage_levels, usage_batch, quota_links, .. } = Tunables::small(seed);
+        let quota_depth = 1 + seed as usize % 7;
+        let small = Tunables { usage_levels, usage_batch, quota_links, quota_depth, ..Tunables::PRODUCTION };
         (if seed % 4 == 0 { Tunables::PRODUCTION } else { small }).install();
         let rng = &mut StdRng::seed_from_u64(seed);
         let mut files = Files::at_level(*[3, 5, 5, 6].choose(rng).unwrap());
         files.machine.max_removals = rng.random_range(0..6);
+        // The cluster reaches level 7 together with level 6, later, or never.
+        let strict_from = *[149, 160, 250, 250, 400].choose(rng).unwrap();
         for step in 0..400 {
             let inode = files.inodes(NodeKind::File).choose(rng).copied().unwrap_or(ROOT);
             let directory = *files.inodes(NodeKind::Directory).choose(rng).unwrap();
             let action = match rng.random_range(0..40) {
                 _ if step == 150 => Action::RaiseFeatureLevel { level: Feature::Quotas.level() },
-                0..4 => Action::CountUsage { limit: rng.random_range(1..4) },
+                _ if step == strict_from => Action::RaiseFeatureLevel { level: Feature::StrictQuotas.level() },
+                0..4 => Action::CountUsage { limit: rng.random_range(1..8) },
                 4 => Action::IndexNames { limit: 8 },
                 5 => Action::CollectGarbage { limit: rng.random_range(1..4) },
                 6 => {
@@ -113,6 +155,7 @@ fn usage_equals_a_recount_after_any_changes_during_and_after_an_upgrade() {
                     let change = match choice {
                         7 => truncate(inode, size),
                         8..11 => allocation(inode, rng.random_range(0..2000), 600),
+                        11..16 => files.random_metadata(rng),
                         _ => files.random_change(rng),
                     };
                     if choice > 30 && step > 150 {

@@ -3,3 +3,5 @@
 pub(super) mod charges;
 pub mod reports;
 pub(super) mod rows;
+mod totals;
+pub(super) mod walks;

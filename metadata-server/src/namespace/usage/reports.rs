@@ -1,7 +1,6 @@
 //! Read-only queries about the usage of directories and about their quotas.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use cairn_proto::ids::{InodeId, SessionId};
@@ -12,21 +11,22 @@ use cairn_proto::protocol::quotas::{
 use cairn_proto::tunables::tunables;
 
 use super::rows::{self, Stage};
+use super::walks::Walks;
 use crate::namespace::ancestry;
-use crate::namespace::keys::{self, Counter, KeyFields, Table, VOLUME};
+use crate::namespace::keys::{self, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Number, OrderedEntry, UsageRow};
 use crate::storage::{ReadView, StorageError};
 
-/// Returns whether the cluster is still counting the inodes from before feature level 6.
+/// Returns whether the cluster is still counting what existed before feature level 6 or 7.
 pub fn is_counting(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(matches!(rows::stage(view)?, Stage::Directories | Stage::Inodes))
+    Ok(matches!(rows::stage(view)?, Stage::Directories | Stage::Inodes)
+        || rows::recount(view)?.is_some_and(|recount| !recount.is_complete()))
 }
 
 /// Returns whether `Action::CountUsage` has work to do.
 pub fn is_behind(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(is_counting(view)? && ancestry::names_are_indexed(view)?
-        || read::any(view, keys::table_range(Table::UnreportedUsage, VOLUME))?)
+    Ok(is_counting(view)? && ancestry::names_are_indexed(view)? || rows::is_any_unreported(view)?)
 }
 
 /// Returns the usage and the limits of an inode, or `None` if the inode does not exist.
@@ -43,7 +43,7 @@ pub fn of_inode(view: &dyn ReadView, id: InodeId) -> Result<Option<InodeUsage>, 
 /// Returns the limits that leave the least room in a directory.
 pub fn tightest(view: &dyn ReadView, directory: InodeId) -> Result<TightestLimits, StorageError> {
     let mut found = TightestLimits::default();
-    if read::counter(view, Counter::Quotas, 0)? > 0 {
+    if rows::has_quotas(view)? {
         let tighter = |known: Option<Limit>, limit: Option<u64>, used| {
             known.into_iter().chain(limit.map(|limit| Limit { limit, used })).min_by_key(Limit::free)
         };
@@ -125,25 +125,40 @@ pub fn summary(view: &dyn ReadView) -> Result<QuotaSummary, StorageError> {
     Ok(summary)
 }
 
-/// Returns whether any quota has reached a limit.
-pub fn is_any_quota_full(view: &dyn ReadView) -> Result<bool, StorageError> {
-    rows::is_any_quota_full(view)
+/// Returns false if [`leases_to_withdraw`] would certainly find nothing. This costs a few reads.
+pub fn may_forbid_leases(view: &dyn ReadView) -> Result<bool, StorageError> {
+    rows::may_forbid_leases(view)
 }
 
 /// Returns the exclusive leases with which clients could exceed a full quota further.
 pub fn leases_to_withdraw(view: &dyn ReadView) -> Result<Vec<(InodeId, SessionId)>, StorageError> {
-    let (mut held, mut known) = (Vec::new(), BTreeMap::new());
+    let (mut held, mut walks) = (Vec::new(), Walks::default());
     read::scan(view, keys::table_range(Table::Exclusive, VOLUME), Direction::Forward, &mut |key, value| {
         let id = InodeId(KeyFields::of(key).u64()?);
-        let inode = read::named_inode(view, id)?;
-        if let Some(payer) = rows::payer(id, &inode) {
-            let case = (payer, inode.is_directory());
-            let is_forbidden =
-                known.get(&case).map_or_else(|| rows::forbids_lease(view, payer, case.1), |is| Ok(*is))?;
-            known.insert(case, is_forbidden);
-            held.extend(is_forbidden.then_some((id, SessionId(records::decode::<Number>(value)?.0))));
+        if is_lease_forbidden(view, &mut walks, id)? {
+            held.push((id, SessionId(records::decode::<Number>(value)?.0)));
         }
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(held)
+}
+
+/// Returns those of the inodes on which a session holds an exclusive lease that must be withdrawn.
+pub fn forbidden_leases_among(
+    view: &dyn ReadView,
+    session: SessionId,
+    inodes: &[InodeId],
+) -> Result<Vec<InodeId>, StorageError> {
+    let (mut held, mut walks) = (Vec::new(), Walks::default());
+    for id in inodes {
+        if read::exclusive_holder(view, *id)? == Some(session) && is_lease_forbidden(view, &mut walks, *id)? {
+            held.push(*id);
+        }
+    }
+    Ok(held)
+}
+
+fn is_lease_forbidden(view: &dyn ReadView, walks: &mut Walks, id: InodeId) -> Result<bool, StorageError> {
+    let inode = read::named_inode(view, id)?;
+    rows::payer(id, &inode).map_or(Ok(false), |payer| walks.forbids_lease(view, payer, inode.is_directory()))
 }

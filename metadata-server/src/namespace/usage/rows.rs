@@ -6,9 +6,9 @@ use cairn_proto::ids::InodeId;
 
 use crate::namespace::ancestry::{self, MAX_DEPTH, Search, Step};
 use crate::namespace::fault::corrupt;
-use crate::namespace::keys::{self, Counter};
+use crate::namespace::keys::{self, Counter, Table, VOLUME};
 use crate::namespace::read;
-use crate::namespace::records::{self, Inode, Marker, Number, UsageRow};
+use crate::namespace::records::{self, Amount, Inode, Marker, Number, Recount, UsageRow};
 use crate::storage::{ReadView, StorageError, Transaction};
 
 /// How far the cluster has counted the inodes from before feature level 6.
@@ -28,6 +28,17 @@ pub(crate) fn stage(view: &dyn ReadView) -> Result<Stage, StorageError> {
     let number = read::counter(view, Counter::UsageStage, 0)?;
     let stages = [Stage::Off, Stage::Directories, Stage::Inodes, Stage::Complete];
     stages.into_iter().find(|stage| *stage as u64 == number).ok_or_else(|| corrupt("unknown stage of the usage count"))
+}
+
+/// Returns the state of the count that begins at feature level 7, or `None` below that level.
+pub(crate) fn recount(view: &dyn ReadView) -> Result<Option<Recount>, StorageError> {
+    read::plain(view, &keys::usage_recount())
+}
+
+/// Returns what an inode other than a directory adds to the directory that it is charged to.
+pub(crate) fn amount(recount: &Recount, id: InodeId, inode: &Inode) -> Amount {
+    let recounted = if recount.has_passed(&keys::inode(id)) { recount.of_inode(id, inode) } else { Amount::ZERO };
+    Amount::of_file(inode.allocated) + Amount::of_bytes(inode.xattr_bytes) + recounted
 }
 
 pub(crate) fn get(view: &dyn ReadView, directory: InodeId) -> Result<Option<UsageRow>, StorageError> {
@@ -84,15 +95,25 @@ pub(crate) fn payer(id: InodeId, inode: &Inode) -> Option<InodeId> {
     if inode.is_directory() { Some(id) } else { inode.charged_to }
 }
 
-pub(crate) fn is_any_quota_full(view: &dyn ReadView) -> Result<bool, StorageError> {
-    Ok(read::counter(view, Counter::FullQuotas, 0)? > 0)
+pub(crate) fn has_quotas(view: &dyn ReadView) -> Result<bool, StorageError> {
+    Ok(read::counter(view, Counter::Quotas, 0)? > 0)
 }
 
-/// Returns whether a quota at or above `payer` rules out the exclusive lease on an inode. The holder of a file could
-/// buffer more bytes. The holder of a directory could also create more inodes.
-pub(crate) fn forbids_lease(view: &dyn ReadView, payer: InodeId, is_directory: bool) -> Result<bool, StorageError> {
-    quotas_above(view, payer, |_, row| match if is_directory { row.is_full() } else { row.lacks_bytes() } {
-        true => ControlFlow::Break(()),
-        false => ControlFlow::Continue(()),
-    })
+/// Returns whether the cluster has a quota, and follows the rules of feature level 7.
+pub(crate) fn has_strict_quotas(view: &dyn ReadView) -> Result<bool, StorageError> {
+    Ok(has_quotas(view)? && recount(view)?.is_some())
+}
+
+/// Returns whether the parent of any directory may lack a part of the directory's total.
+pub(crate) fn is_any_unreported(view: &dyn ReadView) -> Result<bool, StorageError> {
+    read::any(view, keys::table_range(Table::UnreportedUsage, VOLUME))
+}
+
+/// Returns whether the quotas may rule out any exclusive lease. Apart from a full quota, the cause can be a directory
+/// that lies too deep. Every change in such a directory stays unreported at first.
+pub(crate) fn may_forbid_leases(view: &dyn ReadView) -> Result<bool, StorageError> {
+    if !has_quotas(view)? {
+        return Ok(false);
+    }
+    Ok(read::counter(view, Counter::FullQuotas, 0)? > 0 || (is_any_unreported(view)? && recount(view)?.is_some()))
 }

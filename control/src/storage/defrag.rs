@@ -7,7 +7,9 @@ use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::defrag::{DefragStatus, DefragWork, MAX_COUNTED};
 use cairn_proto::typed;
 use clap::Args;
+use serde::Serialize;
 
+use crate::compat;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::Target;
@@ -31,9 +33,29 @@ pub(crate) struct DefragArguments {
 /// Applies `--on` or `--off`, and prints the state.
 pub(crate) async fn run(arguments: &DefragArguments) -> Result<(), ControlError> {
     let message = typed!(AdminRequest::Defrag { enable: (arguments.on || arguments.off).then_some(arguments.on) });
-    let status = arguments.target.client()?.request("control defragmentation", &message).await?;
-    output::show_as(&status, arguments.json, text(&status));
+    let (client, what) = (arguments.target.client()?, "control defragmentation");
+    let status = client.request(what, &message).await?;
+    let shared_with_snapshots = compat::if_supported(client.request(what, &typed!(AdminRequest::SharedRanges)).await)?;
+    let text = format!("{}{}", text(&status), shared_text(shared_with_snapshots.unwrap_or(0)));
+    output::show_as(&View { status, shared_with_snapshots }, arguments.json, text);
     Ok(())
+}
+
+/// The state as it is printed.
+#[derive(Serialize)]
+struct View {
+    #[serde(flatten)]
+    status: DefragStatus,
+    /// The number of ranges that wait for the deletion of snapshots, or null if the leader is too old to report it.
+    shared_with_snapshots: Option<u64>,
+}
+
+fn shared_text(ranges: u64) -> String {
+    let at_least = if ranges < MAX_COUNTED { "" } else { "at least " };
+    match ranges {
+        0 => String::new(),
+        _ => format!("\nRanges that wait until the snapshots that share them are deleted: {at_least}{ranges}."),
+    }
 }
 
 fn text(status: &DefragStatus) -> String {
@@ -71,10 +93,12 @@ mod tests {
         says(DefragStatus { waits_for: Some("c1 is full".into()), ..idle.clone() }, "is waiting: c1 is full.");
         says(DefragStatus { queued: MAX_COUNTED - 1, ..idle.clone() }, "examine: 99999.");
         says(DefragStatus { queued: MAX_COUNTED, scanning: true, ..idle.clone() }, "at least 100000; older files");
+        assert!(shared_text(0).is_empty() && shared_text(MAX_COUNTED - 1).ends_with("deleted: 99999."));
+        assert!(shared_text(MAX_COUNTED).ends_with("deleted: at least 100000."));
         let expected = serde_json::json!({
-            "enabled": true, "scanning": false, "queued": 0, "waits_for": null,
+            "enabled": true, "scanning": false, "queued": 0, "waits_for": null, "shared_with_snapshots": 3,
             "done": { "merged_extents": 12, "relocated_blocks": 1, "written_bytes": 100 },
         });
-        assert_eq!(serde_json::to_value(&idle).unwrap(), expected);
+        assert_eq!(serde_json::to_value(View { status: idle, shared_with_snapshots: Some(3) }).unwrap(), expected);
     }
 }

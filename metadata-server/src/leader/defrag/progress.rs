@@ -13,6 +13,9 @@ pub(crate) struct DefragProgress {
     pub(super) done: Mutex<DefragWork>,
     /// The reason why a block could not be stored during the current or the last pass through the queue.
     pub(super) failure: Mutex<Option<String>>,
+    /// The number of ranges that the last pass left in the queue because snapshots share them. That happens only below
+    /// the feature level at which such ranges are deferred.
+    pub(super) shared_in_queue: Mutex<u64>,
 }
 
 impl DefragProgress {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_admin::cluster_report::counted;
 use cairn_proto::ids::SessionId;
 use cairn_proto::protocol::defrag::{DefragStatus, MAX_COUNTED};
 use cairn_proto::protocol::programs::Program;
@@ -10,7 +11,7 @@ use cairn_proto::protocol::{ServiceError, WireVersion};
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::cluster;
-use crate::namespace::defrag::queue;
+use crate::namespace::defrag::{deferred, queue};
 use crate::namespace::feature_level::{Feature, Features};
 
 /// Checks that every client is new enough to find data that has moved to another block. An older client would report an
@@ -30,6 +31,13 @@ pub(super) fn check_clients(context: &Context, leader: &Leader) -> Result<Result
     Ok(Ok(newest))
 }
 
+/// Returns the number of ranges that cannot be merged because snapshots share them, at most [`MAX_COUNTED`].
+pub(crate) async fn count_shared(context: &Context, leader: &Leader) -> Result<u64, ServiceError> {
+    let view = context.group.view();
+    let deferred = read_state(move || deferred::count(&*view, MAX_COUNTED)).await?;
+    Ok((deferred + *leader.defrag.shared_in_queue.lock()).min(MAX_COUNTED))
+}
+
 /// Returns the state of defragmentation.
 pub(crate) async fn report(context: &Arc<Context>, leader: &Leader) -> Result<DefragStatus, ServiceError> {
     let view = context.fresh_view().await?;
@@ -38,13 +46,18 @@ pub(crate) async fn report(context: &Arc<Context>, leader: &Leader) -> Result<De
         Ok((Features::read(&*view)?, queue::is_enabled(&*view)?, queue::is_scanning(&*view)?, queued))
     })
     .await?;
+    let shared_in_queue = *leader.defrag.shared_in_queue.lock();
     let waits_for = if !features.has(Feature::Defragmentation) {
         let level = Feature::Defragmentation.level();
         Some(format!("the cluster needs feature level {level}; raise it with `cairnctl feature-level --raise`"))
-    } else if enabled && (scanning || queued > 0) {
+    } else if !enabled {
+        None
+    } else if scanning || queued > shared_in_queue {
         check_clients(context, leader)?.err().or_else(|| leader.defrag.failure.lock().clone())
     } else {
-        None
+        let shared = count_shared(context, leader).await?;
+        let ranges = counted(shared, "fragmented range");
+        (shared > 0).then(|| format!("snapshots share {ranges}; the work continues when these snapshots are deleted"))
     };
     let done = *leader.defrag.done.lock();
     Ok(DefragStatus { enabled, scanning, queued, waits_for, done })

@@ -3,6 +3,7 @@
 //! interrupted step leaves only unreferenced blocks behind, so a new leader simply starts at the front of the queue.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::block::BlockId;
@@ -15,6 +16,7 @@ use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::{Action, DefragItem, Defragmented, Rewrite};
+use crate::namespace::defrag::deferred::Deletions;
 use crate::namespace::defrag::queue;
 use crate::namespace::defrag::step::{Conditions, Step};
 use crate::namespace::feature_level::Feature;
@@ -32,12 +34,21 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Merges small extents and relocates partly unused blocks.
 #[derive(Default)]
 pub(crate) struct Defragmenter {
+    pass: Pass,
+    deletions: Deletions,
+}
+
+/// One pass through the queue.
+#[derive(Default)]
+struct Pass {
     /// The position in the queue.
     after: Option<DefragItem>,
-    /// Whether the current pass through the queue has changed anything.
+    /// Whether the pass has changed anything.
     has_progressed: bool,
-    /// Whether a block could not be stored during the current pass.
+    /// Whether a block could not be stored during the pass.
     has_failed: bool,
+    /// The number of ranges that the pass has left in the queue because snapshots share them.
+    shared: u64,
 }
 
 impl Worker for Defragmenter {
@@ -46,14 +57,42 @@ impl Worker for Defragmenter {
     const INTERVAL: Duration = Duration::from_secs(1);
 
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
-        if !context.features()?.has(Feature::Defragmentation) {
+        let features = context.features()?;
+        if !features.has(Feature::Defragmentation) {
             return Ok(Next::Idle);
         }
         leader.second_group.check().map_err(Failure::expected)?;
+        let has_resumed = self.resume(context).await?;
+        let deletions = features.has(Feature::DeferredDefrag).then_some(&mut self.deletions);
+        let next = self.pass.step(context, leader, deletions).await?;
+        Ok(if has_resumed && matches!(next, Next::Idle) { SEARCH_PACE } else { next })
+    }
+}
+
+impl Defragmenter {
+    /// Queues some of the ranges whose snapshot has been deleted, and returns whether there were any.
+    async fn resume(&mut self, context: &Context) -> Result<bool, ServiceError> {
+        let (view, mut deletions) = (context.group.view(), self.deletions);
+        let (deleted, deletions) = read_state(move || Ok((deletions.find(&*view)?, deletions))).await?;
+        self.deletions = deletions;
+        let Some(snapshot) = deleted else { return Ok(false) };
+        context.propose(Action::ResumeDefrag { snapshot }).await.map(|_| true)
+    }
+}
+
+impl Pass {
+    /// Examines the next items, or starts the next pass. `deletions` is given if shared ranges may be deferred.
+    async fn step(
+        &mut self,
+        context: &Arc<Context>,
+        leader: &Leader,
+        deletions: Option<&mut Deletions>,
+    ) -> Result<Next, Failure> {
         if self.after.is_none() {
             if !self.has_failed {
                 *leader.defrag.failure.lock() = None;
             }
+            *leader.defrag.shared_in_queue.lock() = self.shared;
             *self = Self::default();
         }
         let begun = context.clock.monotonic();
@@ -69,8 +108,16 @@ impl Worker for Defragmenter {
         let may_rewrite = is_enabled && check_clients(context, leader)?.is_ok();
         let (now, delay) = (context.group.clock().now(), context.options.timings.defrag_delay);
         let (shared, after, conditions) = (context.clone(), self.after, Conditions { now, delay, may_rewrite });
-        let step = read_state(move || Step::read(&*shared.group.view(), after, conditions)).await?;
+        let mut step = read_state(move || Step::read(&*shared.group.view(), after, conditions)).await?;
         self.after = step.last;
+        let ranges = std::mem::take(&mut step.shared);
+        match deletions {
+            Some(deletions) if !ranges.is_empty() => {
+                *deletions = Deletions::default();
+                context.propose(Action::DeferDefrag { ranges }).await?;
+            }
+            _ => self.shared += ranges.len() as u64,
+        }
         let scans = may_rewrite && is_scanning;
         if scans {
             context.propose(Action::ScanForDefrag).await?;

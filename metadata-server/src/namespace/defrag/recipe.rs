@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::codec;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
-use cairn_proto::ids::{InodeId, PoolId};
+use cairn_proto::ids::{InodeId, PoolId, SnapshotId};
 use cairn_proto::tunables::tunables;
 
 use crate::namespace::command::DefragItem;
@@ -67,21 +67,27 @@ impl Recipe {
         Ok(BlockHash::of(&encoded))
     }
 
-    /// Returns whether a snapshot shares an extent that this merge would replace. `coverage` is that of the file. The
+    /// Returns a snapshot that shares an extent that this merge would replace. `coverage` is that of the file. The
     /// snapshot would keep the old blocks, so the merge would store the data twice.
-    pub(crate) fn replaces_shared(&self, view: &dyn ReadView, coverage: &Coverage) -> Result<bool, StorageError> {
-        let (Some(first), Some(last), false) = (self.moves.first(), self.moves.last(), coverage.is_empty()) else {
-            return Ok(false);
+    pub(crate) fn shared_with(
+        &self,
+        view: &dyn ReadView,
+        coverage: &Coverage,
+    ) -> Result<Option<SnapshotId>, StorageError> {
+        // The newest snapshot shares every extent that an older one shares.
+        let newest = coverage.values().max_by_key(|stay| stay.newest);
+        let (Some(first), Some(last), Some(stay)) = (self.moves.first(), self.moves.last(), newest) else {
+            return Ok(None);
         };
         // The scan runs backwards, because the first extent may begin before the merged range.
         let (mut is_shared, range) = (false, (keys::extent(first.file, 0), keys::extent(last.file, last.extent.end())));
         read::scan(view, range, Direction::Reverse, &mut |key, value| {
             let (written, stored) = records::decode_versioned::<StoredExtent>(value)?;
-            is_shared = stored.content != ExtentContent::Unwritten && coverage.values().any(|stay| stay.needs(written));
+            is_shared = stored.content != ExtentContent::Unwritten && stay.needs(written);
             let is_done = is_shared || file_map::offset_of(key)? <= first.extent.offset;
             Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        Ok(is_shared)
+        Ok(is_shared.then_some(stay.newest))
     }
 
     /// Builds the recipe for a file's data from the offset `from` to the end of the range that contains `from`. The

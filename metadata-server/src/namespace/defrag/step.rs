@@ -7,12 +7,12 @@ use std::time::Duration;
 use cairn_proto::block::BlockId;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::tunables::tunables;
 
 use super::queue;
 use super::recipe::{Move, Recipe, end_of_range, is_in_history, references};
-use crate::namespace::command::DefragItem;
+use crate::namespace::command::{DefragItem, SharedRange};
 use crate::namespace::records::Inode;
 use crate::namespace::snapshots::coverage::Searches;
 use crate::namespace::{condemned, partition_blocks, read};
@@ -49,6 +49,8 @@ pub struct Step {
     pub rewrites: Vec<(DefragItem, Recipe)>,
     /// The items that need no work, each with the time at which it was last queued.
     pub finished: Vec<(DefragItem, u64)>,
+    /// The ranges that cannot be merged until a snapshot is deleted.
+    pub shared: Vec<SharedRange>,
     /// The item after which the next step starts, or `None` if the step reached the end of the queue.
     pub last: Option<DefragItem>,
 }
@@ -56,6 +58,7 @@ pub struct Step {
 enum Finding {
     Rewrite(DefragItem, Recipe),
     Finished,
+    Shared { file: InodeId, from: u64, snapshot: SnapshotId },
     Later,
 }
 
@@ -77,6 +80,9 @@ impl Step {
                     step.rewrites.push((part, recipe));
                 }
                 Finding::Finished => step.finished.push((*item, *mark)),
+                Finding::Shared { file, from, snapshot } => {
+                    step.shared.push(SharedRange { file, from, mark: *mark, snapshot });
+                }
                 Finding::Later => {}
             }
             if examiner.extents >= tunables().defrag_step || bytes >= RANGES_PER_STEP * tunables().defrag_range_bytes {
@@ -118,8 +124,8 @@ impl Examiner<'_> {
             self.extents += recipe.moves.len();
             if is_fragmented(&recipe) && !self.is_mostly_shared(&recipe)? {
                 let coverage = Searches::for_next_command(self.view)?.coverage(self.view, file)?;
-                if recipe.replaces_shared(self.view, &coverage)? {
-                    return Ok(Finding::Later);
+                if let Some(snapshot) = recipe.shared_with(self.view, &coverage)? {
+                    return Ok(Finding::Shared { file, from: start, snapshot });
                 }
                 return Ok(Finding::Rewrite(DefragItem::Range { file, from }, recipe));
             }

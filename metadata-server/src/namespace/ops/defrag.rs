@@ -95,7 +95,7 @@ pub(crate) fn defragment(state: &mut State<'_, '_>, step: &Defragmented) -> Resu
         match item {
             DefragItem::Range { file, .. } => {
                 let coverage = state.coverage(*file)?;
-                if !recipe.replaces_shared(state.view(), &coverage)? {
+                if recipe.shared_with(state.view(), &coverage)?.is_none() {
                     merge(state, *file, &recipe.moves, whole)?;
                 }
             }

@@ -1,15 +1,16 @@
 //! Defragmentation with the production limits: what is rewritten, what is left alone, and what makes a rewrite invalid.
 //! The blocks have no contents here. The random commands compare the bytes.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::clock::Timestamp;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
-use cairn_proto::ids::{InodeId, PartitionId, PoolId, SessionId};
+use cairn_proto::ids::{InodeId, PartitionId, PoolId, SessionId, SnapshotId};
 use cairn_proto::protocol::metadata::{Mutation, NewNode};
-use cairn_proto::tunables::tunables;
+use cairn_proto::tunables::{Tunables, tunables};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -18,12 +19,14 @@ use super::machine::Machine;
 use super::model_defrag::{command, is_done};
 use super::model_snapshots::create;
 use crate::namespace::command::{Action, ConvertedBlocks, Defragmented, Outcome};
+use crate::namespace::defrag::deferred::{self, Deletions};
 use crate::namespace::defrag::queue;
 use crate::namespace::defrag::step::{Conditions, Step};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::records::StoredExtent;
 use crate::namespace::snapshots::catalog;
 use crate::namespace::{cluster, condemned, file_map, keys, read};
+use crate::storage::test_support::Counting;
 
 const RANGE: u64 = 4 << 20;
 const DELAY: Duration = Duration::from_secs(10);
@@ -396,4 +399,61 @@ fn defragmentation_makes_no_history_and_waits_for_snapshots_that_share_the_data(
     files.machine.act(Action::ReleaseHistory { limit: u32::MAX });
     files.defragment();
     assert_eq!((files.extents(fragmented).len(), files.space(overwritten)), (1, 5000));
+}
+
+fn snapshot_of_root(files: &mut Files, name: &str) -> SnapshotId {
+    let Outcome::Snapshot(Ok(snapshot)) = files.machine.act(create(ROOT, name)) else { panic!() };
+    snapshot
+}
+
+fn queued_and_deferred(files: &Files) -> (usize, u64) {
+    (queue::items(&files.machine.base, None, 99).unwrap().len(), deferred::count(&files.machine.base, 99).unwrap())
+}
+
+#[test]
+fn shared_ranges_wait_outside_the_queue_until_no_snapshot_shares_them() {
+    Tunables { defrag_step: 2, ..Tunables::PRODUCTION }.install();
+    let (mut files, mut deletions) = (Files::at_level(Feature::DeferredDefrag.level()), Deletions::default());
+    let fragmented = [(); 3].map(|()| files.fragmented());
+    let [oldest, older, newer] = ["oldest", "older", "newer"].map(|name| snapshot_of_root(&mut files, name));
+    files.machine.act(Action::DeleteSnapshot { snapshot: oldest });
+    for snapshot in [newer, older] {
+        for _ in fragmented {
+            files.machine.act(Action::DeferDefrag { ranges: files.step_after(100, true).shared });
+        }
+        assert_eq!((queued_and_deferred(&files), deletions.find(&files.machine.base).unwrap()), ((0, 3), None));
+        let counting = Counting(&files.machine.base, Cell::new(0));
+        assert_eq!((deletions.find(&counting).unwrap(), counting.1.get()), (None, 0), "an idle leader scans nothing");
+        assert_eq!(deferred::count(&files.machine.base, 2).unwrap(), 2);
+        files.machine.act(Action::DeleteSnapshot { snapshot });
+        for expected in [(2, 1), (3, 0)] {
+            assert_eq!(deletions.find(&files.machine.base).unwrap(), Some(snapshot));
+            files.machine.act(Action::ResumeDefrag { snapshot });
+            assert_eq!(queued_and_deferred(&files), expected);
+        }
+    }
+    files.defragment();
+    assert_eq!(fragmented.map(|file| files.extents(file).len()), [1; 3]);
+}
+
+#[test]
+fn an_outdated_deferral_leaves_the_range_in_the_queue() {
+    type Event = fn(&mut Files, InodeId, SnapshotId);
+    let level = Feature::DeferredDefrag.level();
+    let events: [(u32, Event, bool); 4] = [
+        (level, |_, _, _| {}, true),
+        (level - 1, |_, _, _| {}, false),
+        (level, |files, file, _| _ = files.write(file, &[(0, 5000), (5000, 5000)]), false),
+        (level, |files, _, snapshot| _ = files.machine.act(Action::DeleteSnapshot { snapshot }), false),
+    ];
+    for (number, (level, event, is_deferred)) in events.into_iter().enumerate() {
+        let mut files = Files::at_level(level);
+        let (file, snapshot) = (files.fragmented(), snapshot_of_root(&mut files, "kept"));
+        let ranges = files.step_after(100, true).shared;
+        event(&mut files, file, snapshot);
+        let (queued, _) = queued_and_deferred(&files);
+        files.machine.act(Action::DeferDefrag { ranges });
+        let expected = if is_deferred { (queued - 1, 1) } else { (queued, 0) };
+        assert_eq!(queued_and_deferred(&files), expected, "event {number}");
+    }
 }

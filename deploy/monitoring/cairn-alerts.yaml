@@ -112,6 +112,44 @@ groups:
           summary: "Applications cannot add data or files. Number of directories whose quota is full: {{ $value }}."
           action: Find them with `cairnctl quota list`. Remove files, or raise the limit with `cairnctl quota set`.
 
+      - alert: CairnScheduleOverdue
+        expr: max by (cluster) (cairn_snapshot_schedules_overdue) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Scheduled snapshots are not being created or deleted. Number of overdue schedules: {{ $value }}."
+          action: "`cairnctl status` names the directories and the causes."
+
+      - alert: CairnTransferOverdue
+        # The age alone is no problem, because an unchanged source creates no new snapshots.
+        expr: |
+          max by (cluster) (cairn_snapshot_received_age_seconds)
+          and on (cluster) max by (cluster) (cairn_snapshot_transfers_overdue) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A directory has stopped receiving snapshots. None has arrived for {{ $value | humanizeDuration }}.
+          action: "`cairnctl status` names the directories. Check the job that runs `cairnctl snapshot send`."
+
+      - alert: CairnWorkerFailing
+        expr: max by (cluster) (cairn_workers_failing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Number of the leader's background workers that keep failing: {{ $value }}."
+          action: "`cairnctl status` names the workers and their errors."
+
+      - alert: CairnWorkersStopped
+        # The workers also update the leader's gauges, so no other alert would notice this.
+        expr: |
+          sum by (cluster) (increase(cairn_worker_runs_total[5m])) == 0
+          and on (cluster) max by (cluster) (cairn_metadata_quorum) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The leader's background workers do not run, so repair and scheduled snapshots have stopped.
+          action: Check the leader's log, and restart the leader.
+
       - alert: CairnBlocksLost
         expr: max by (cluster) (cairn_blocks_by_copies{copies="0"}) > 0
         for: 2m

@@ -3,6 +3,7 @@
 
 mod files;
 mod panels;
+mod stopped_backups;
 mod watched;
 
 use std::collections::BTreeSet;
@@ -39,6 +40,12 @@ const HEALTHY: &[Series] = &[
     ("cairn_write_reserve_budget_bytes{name='meta2'}", "0+0x120"),
     ("cairn_quotas_nearly_full", "0+0x120"),
     ("cairn_quotas_full", "0+0x120"),
+    ("cairn_snapshot_schedules_overdue", "0+0x120"),
+    ("cairn_snapshot_transfers_overdue", "0+0x120"),
+    ("cairn_snapshot_received_age_seconds", "900000+60x120"),
+    ("cairn_workers_failing", "0+0x120"),
+    ("cairn_worker_runs_total{name='meta1'}", "0+600x120"),
+    ("cairn_worker_runs_total{name='meta2'}", "7+0x120"),
     ("cairn_blocks_by_copies{copies='0'}", "0+0x120"),
     ("cairn_blocks_by_copies{copies='1'}", "0+0x120"),
     ("cairn_blocks_by_copies{copies='2'}", "0+0x120"),
@@ -85,6 +92,11 @@ const CASES: &[(&[&str], &[Series])] = &[
         &["CairnQuotaNearlyFull", "CairnQuotaFull"],
         &[("cairn_quotas_nearly_full", "2+0x120"), ("cairn_quotas_full", "1+0x120")],
     ),
+    (&["CairnScheduleOverdue"], &[("cairn_snapshot_schedules_overdue", "1+0x120")]),
+    (&[], &[("cairn_snapshot_schedules_overdue", "0+0x97 1+0x23")]),
+    (&["CairnTransferOverdue"], &[("cairn_snapshot_transfers_overdue", "1+0x120")]),
+    (&["CairnWorkerFailing"], &[("cairn_workers_failing", "1+0x120")]),
+    (&["CairnWorkersStopped"], &[("cairn_worker_runs_total{name='meta1'}", "7+0x120")]),
     (&["CairnBlocksLost"], &[("cairn_blocks_by_copies{copies='0'}", "1+0x120")]),
     (&["CairnBlocksWithOneCopy"], &[("cairn_blocks_by_copies{copies='1'}", "1+0x120")]),
     (&[], &[("cairn_blocks_by_copies{copies='2'}", "1+0x120")]),

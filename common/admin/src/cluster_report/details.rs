@@ -14,8 +14,10 @@ use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
 use cairn_proto::protocol::redundancy::Redundancy;
 use cairn_proto::protocol::repair::RepairOutlook;
 use cairn_proto::protocol::slow_disks::SlowDisk;
+use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotSummary};
 use cairn_proto::protocol::weights::WeightStatus;
+use cairn_proto::protocol::workers::FailingWorker;
 use cairn_proto::typed;
 
 /// The details beyond the basic status. A field is `None` if the leader is too old to provide it or does not respond in
@@ -48,6 +50,10 @@ pub struct Details {
     pub catalog: Option<CatalogSummary>,
     /// The changes that clients could not store.
     pub losses: Option<Vec<RecordedLoss>>,
+    /// The overdue schedules, and the directories that receive snapshots.
+    pub snapshot_health: Option<SnapshotHealth>,
+    /// The leader's workers that keep failing.
+    pub failing_workers: Option<Vec<FailingWorker>>,
 }
 
 impl Details {
@@ -68,7 +74,9 @@ impl Details {
             fetch(&ask, typed!(SnapshotRequest::Summary), &mut all.snapshots),
             fetch(&ask, typed!(QuotaRequest::Summary), &mut all.quotas),
             fetch(&ask, typed!(CatalogRequest::Summary), &mut all.catalog),
-            fetch(&ask, typed!(AdminRequest::Losses), &mut all.losses)
+            fetch(&ask, typed!(AdminRequest::Losses), &mut all.losses),
+            fetch(&ask, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
+            fetch(&ask, typed!(AdminRequest::FailingWorkers), &mut all.failing_workers)
         );
         all
     }

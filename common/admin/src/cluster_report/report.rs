@@ -11,6 +11,7 @@ use cairn_proto::printable::Printable;
 use cairn_proto::protocol::admin::{ChunkStatus, ClusterStatus, LocalStatus, MetadataStatus, NodeState, SessionStatus};
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed, WeightStatus};
+use cairn_proto::protocol::workers::FailingWorker;
 use cairn_proto::protocol::write_reserve::ReserveStatus;
 use serde::Serialize;
 
@@ -24,6 +25,7 @@ use crate::cluster_report::programs::{ProgramView, Programs};
 use crate::cluster_report::quotas::QuotasView;
 use crate::cluster_report::repair::RepairView;
 use crate::cluster_report::slow_disks::SlowDiskView;
+use crate::cluster_report::snapshot_health::SnapshotHealthView;
 use crate::cluster_report::snapshots::SnapshotsView;
 use crate::cluster_report::space::SpaceView;
 use crate::cluster_report::text::bytes;
@@ -67,6 +69,10 @@ pub struct Report {
     pub space: Option<SpaceView>,
     /// The snapshots of directories, or null if the leader is too old to report them.
     pub snapshots: Option<SnapshotsView>,
+    /// The overdue schedules and the received snapshots, or null if the leader is too old to report them.
+    pub snapshot_health: Option<SnapshotHealthView>,
+    /// The leader's workers that keep failing, or null if the leader is too old to report them.
+    pub failing_workers: Option<Vec<FailingWorker>>,
     /// The quotas of directories, or null if the leader is too old to report them.
     pub quotas: Option<QuotasView>,
     /// The S3 gateways, or null if the leader is too old to report them.
@@ -271,6 +277,8 @@ impl Report {
             write_reserve: Some(ReserveView::of(status.write_reserve)),
             space: details.space.map(SpaceView::of),
             snapshots: details.snapshots.map(SnapshotsView::of),
+            snapshot_health: details.snapshot_health.as_ref().map(SnapshotHealthView::of),
+            failing_workers: details.failing_workers.clone(),
             quotas: details.quotas.as_ref().map(QuotasView::of),
             s3: details.catalog.as_ref().map(GatewaysView::of),
             slow_disks: details.slow_disks.as_ref().map(|slow| slow.iter().map(SlowDiskView::of).collect()),
@@ -388,6 +396,9 @@ impl fmt::Display for Report {
         }
         if let Some(snapshots) = &self.snapshots {
             write!(f, "{snapshots}")?;
+        }
+        if let Some(health) = &self.snapshot_health {
+            write!(f, "{health}")?;
         }
         if let Some(quotas) = &self.quotas {
             write!(f, "{quotas}")?;

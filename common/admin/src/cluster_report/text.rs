@@ -44,6 +44,16 @@ pub(super) fn duration(seconds: u64) -> String {
     if seconds < 120 { counted(seconds, "second") } else { counted(seconds.saturating_add(30) / 60, "minute") }
 }
 
+/// Formats a time in the largest unit of which it has at least two. Days are used from three days on.
+pub(super) fn age(seconds: u64) -> String {
+    match seconds {
+        0..120 => counted(seconds, "second"),
+        120..7200 => counted(seconds / 60, "minute"),
+        7200..259_200 => counted(seconds / 3600, "hour"),
+        _ => counted(seconds / 86_400, "day"),
+    }
+}
+
 /// Lists the first few names, followed by the number of names that were omitted.
 pub fn some_of(names: &[String]) -> String {
     let shown = names.iter().take(NAMED).cloned().collect::<Vec<_>>().join(", ");
@@ -68,6 +78,12 @@ mod tests {
     fn waiting_times_are_readable() {
         let expected = ["1 second", "119 seconds", "2 minutes", "8 minutes", "9 minutes"];
         assert_eq!([1, 119, 120, 509, 510].map(duration), expected);
+    }
+
+    #[test]
+    fn ages_are_readable() {
+        let expected = ["119 seconds", "2 minutes", "119 minutes", "2 hours", "71 hours", "3 days"];
+        assert_eq!([119, 120, 7199, 7200, 259_199, 259_200].map(age), expected);
     }
 
     #[test]

@@ -63,3 +63,16 @@ pub struct WorkerError {
     /// The error message.
     pub message: String,
 }
+
+/// A background worker whose runs have all failed for some time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingWorker {
+    /// The name of the worker.
+    pub name: String,
+    /// What the worker does, as a phrase that starts with a verb.
+    pub task: String,
+    /// The seconds since the first of the failed runs.
+    pub failing_s: u64,
+    /// The error of the last run.
+    pub error: String,
+}

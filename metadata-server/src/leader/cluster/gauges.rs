@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_proto::ids::{DiskId, TableEpoch};
 use cairn_proto::protocol::quotas::QuotaSummary;
+use cairn_proto::protocol::snapshot_health::SnapshotHealth;
 use cairn_proto::protocol::snapshots::SnapshotSummary;
 use cairn_runtime::telemetry::metric_names as names;
 
@@ -12,6 +13,7 @@ use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::replication::replica_count;
 use crate::leader::sessions::reserve::WriteReserve;
+use crate::leader::snapshots::health;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::cluster;
 use crate::namespace::snapshots::catalog;
@@ -32,6 +34,8 @@ impl Worker for Gauges {
     async fn run(&mut self, Term { context, leader }: &Term) -> Result<Next, Failure> {
         set(context, leader);
         set_servers(context, leader, &mut self.counted);
+        metrics::gauge!(names::WORKERS_FAILING).set(leader.workers.failing(context.clock.monotonic()).len() as f64);
+        set_snapshot_health(&health::summary(context, leader).await?);
         let view = context.group.view();
         set_quotas(&read_state(move || reports::summary(&*view)).await?);
         Ok(Next::Idle)
@@ -71,6 +75,19 @@ fn set_snapshots(summary: &SnapshotSummary) {
     metrics::gauge!(names::SNAPSHOTS).set(summary.snapshots as f64);
     metrics::gauge!(names::SNAPSHOT_HISTORY_RECORDS).set(summary.history.records as f64);
     metrics::gauge!(names::SNAPSHOT_HISTORY_BYTES).set(summary.history.data_bytes as f64);
+}
+
+/// The ages are those of the first receiving directory, which is the most urgent one.
+fn set_snapshot_health(health: &SnapshotHealth) {
+    let ages = health.received.first().map(|first| {
+        let transfer_s = first.transfer_age_s.unwrap_or(first.waited_s);
+        (first.newest.as_ref().map_or(transfer_s, |(_, age_s)| *age_s), transfer_s)
+    });
+    let (snapshot_s, transfer_s) = ages.unwrap_or_default();
+    metrics::gauge!(names::SNAPSHOT_SCHEDULES_OVERDUE).set(health.overdue_schedules as f64);
+    metrics::gauge!(names::SNAPSHOT_TRANSFERS_OVERDUE).set(health.overdue_transfers as f64);
+    metrics::gauge!(names::SNAPSHOT_RECEIVED_AGE_SECONDS).set(snapshot_s as f64);
+    metrics::gauge!(names::SNAPSHOT_TRANSFER_AGE_SECONDS).set(transfer_s as f64);
 }
 
 fn set_quotas(summary: &QuotaSummary) {
@@ -140,5 +157,7 @@ pub(crate) fn clear(replicas: u8) {
     metrics::gauge!(names::REPAIR_QUEUE_BLOCKS).set(0.0);
     metrics::gauge!(names::BLOCKS_DEAD_BYTES).set(0.0);
     set_snapshots(&SnapshotSummary::default());
+    set_snapshot_health(&SnapshotHealth::default());
+    metrics::gauge!(names::WORKERS_FAILING).set(0.0);
     set_quotas(&QuotaSummary::default());
 }

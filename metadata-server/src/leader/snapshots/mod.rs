@@ -1,6 +1,8 @@
 //! The leader's background work for snapshots of directories.
 
 pub(crate) mod creation;
+pub(crate) mod health;
+pub(crate) mod progress;
 pub(crate) mod release;
 mod retention;
 pub(crate) mod schedule;

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::task::Poll;
 
 use cairn_proto::clock::Clock;
+use cairn_runtime::telemetry::metric_names as names;
 use futures::future::BoxFuture;
 
 use super::status::WorkerStatuses;
@@ -39,7 +40,8 @@ impl<'t, T: Sync> Runner<'t, T> {
                 let result = worker.run(term).await;
                 let now = clock.monotonic();
                 let took = now.saturating_sub(begun);
-                status.lock().end(now, took, result.as_ref().err().map(|failure| failure.message.clone()));
+                status.lock().end(now, took, result.as_ref().err());
+                metrics::counter!(names::WORKER_RUNS).increment(1);
                 let delay = match result {
                     Ok(Next::Idle) => W::INTERVAL,
                     Ok(Next::After(delay)) => delay,

@@ -3,8 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::protocol::workers::{WorkerError, WorkerRun, WorkerState, WorkerStatus};
+use cairn_proto::protocol::workers::{FailingWorker, WorkerError, WorkerRun, WorkerState, WorkerStatus};
 use parking_lot::Mutex;
+
+use super::worker::Failure;
+
+/// A worker is reported once all of its runs have failed for this long.
+const FAILING_AFTER: Duration = Duration::from_secs(60);
+/// The same for failures that the worker expects, which usually end without help.
+const EXPECTED_FAILING_AFTER: Duration = Duration::from_secs(600);
 
 /// The status of every worker of one term.
 #[derive(Default)]
@@ -15,7 +22,7 @@ pub(crate) struct WorkerStatuses {
 impl WorkerStatuses {
     pub(super) fn add(&self, name: &'static str, task: &'static str) -> Arc<Mutex<Record>> {
         let state = WorkerState::Waiting;
-        let record = Record { name, task, state, runs: 0, last_run: None, errors: 0, last_error: None };
+        let record = Record { name, task, state, runs: 0, last_run: None, errors: 0, last_error: None, streak: None };
         let record = Arc::new(Mutex::new(record));
         self.records.lock().push(record.clone());
         record
@@ -24,6 +31,11 @@ impl WorkerStatuses {
     /// Returns the status of the workers, in the order in which they were added.
     pub(crate) fn list(&self, now: Duration) -> Vec<WorkerStatus> {
         self.records.lock().iter().map(|record| record.lock().status(now)).collect()
+    }
+
+    /// Returns the workers that keep failing.
+    pub(crate) fn failing(&self, now: Duration) -> Vec<FailingWorker> {
+        self.records.lock().iter().filter_map(|record| record.lock().failing(now)).collect()
     }
 }
 
@@ -37,6 +49,9 @@ pub(super) struct Record {
     last_run: Option<(Duration, Duration)>,
     errors: u64,
     last_error: Option<(Duration, String)>,
+    /// If the last run failed, the end of the first failed run since the last success, and how long failures of the
+    /// last kind are tolerated.
+    streak: Option<(Duration, Duration)>,
 }
 
 impl Record {
@@ -46,19 +61,31 @@ impl Record {
     }
 
     /// Records the end of a run, and its error if it failed.
-    pub(super) fn end(&mut self, now: Duration, took: Duration, error: Option<String>) {
-        self.state = if error.is_some() { WorkerState::Retrying } else { WorkerState::Waiting };
+    pub(super) fn end(&mut self, now: Duration, took: Duration, failure: Option<&Failure>) {
+        self.state = if failure.is_some() { WorkerState::Retrying } else { WorkerState::Waiting };
         self.runs += 1;
         self.last_run = Some((now, took));
-        if let Some(error) = error {
+        let since = self.streak.take().map_or(now, |(since, _)| since);
+        if let Some(failure) = failure {
             self.errors += 1;
-            self.last_error = Some((now, error));
+            self.last_error = Some((now, failure.message.clone()));
+            self.streak = Some((since, if failure.is_expected { EXPECTED_FAILING_AFTER } else { FAILING_AFTER }));
         }
     }
 
     /// Records that the worker will not run again.
     pub(super) fn finish(&mut self) {
         self.state = WorkerState::Finished;
+    }
+
+    fn failing(&self, now: Duration) -> Option<FailingWorker> {
+        let ((since, tolerated), (last, error)) = self.streak.zip(self.last_error.as_ref())?;
+        (last.saturating_sub(since) >= tolerated).then(|| FailingWorker {
+            name: self.name.to_owned(),
+            task: self.task.to_owned(),
+            failing_s: now.saturating_sub(since).as_secs(),
+            error: error.clone(),
+        })
     }
 
     fn status(&self, now: Duration) -> WorkerStatus {

@@ -150,6 +150,29 @@ async fn the_status_shows_runs_and_errors() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_worker_is_reported_only_while_all_its_runs_have_failed_for_some_time() {
+    let (new, expected) = (|| Err(Failure::new("an error")), || Err(Failure::expected("an error")));
+    // Each case ends with a long run, during which the status is read. The runs are 100 ms apart.
+    let cases = [
+        (vec![(0, new())], false),
+        (vec![(0, new()), (59_899, new())], false),
+        (vec![(0, new()), (59_900, new())], true),
+        (vec![(0, new()), (59_900, new()), (0, Ok(Next::Idle))], false),
+        (vec![(0, new()), (0, Ok(Next::Idle)), (59_900, new())], false),
+        (vec![(0, expected()), (599_899, expected())], false),
+        (vec![(0, expected()), (599_900, expected())], true),
+    ];
+    for (number, (mut script, is_reported)) in cases.into_iter().enumerate() {
+        script.push((2_000_000, Ok(Next::Idle)));
+        let fixture = Fixture::new();
+        during(fixture.runner().with(Scripted(script.into())), sleep(ms(1_000_000))).await;
+        let failing = fixture.statuses.failing(fixture.monotonic());
+        let found = Vec::from_iter(failing.iter().map(|worker| (&*worker.name, worker.failing_s, &*worker.error)));
+        assert_eq!(found, Vec::from_iter(is_reported.then_some(("scripted", 1000, "an error"))), "case {number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_event_wakes_a_worker_early() {
     let fixture = Fixture::new();
     during(fixture.runner().with(Reactive), async {

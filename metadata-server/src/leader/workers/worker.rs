@@ -57,7 +57,7 @@ impl Failure {
     }
 
     /// Creates a failure that is logged only at the debug level, because it needs no attention or is reported
-    /// elsewhere.
+    /// elsewhere. The status reports it only if it lasts much longer than other failures.
     pub(crate) fn expected(error: impl Display) -> Self {
         Self { message: error.to_string(), is_expected: true }
     }

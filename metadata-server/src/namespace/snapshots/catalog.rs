@@ -9,7 +9,7 @@ use cairn_proto::protocol::snapshots::{Schedule, SnapshotDirectory, SnapshotStat
 use crate::namespace::ancestry;
 use crate::namespace::keys::{self, ALL_SNAPSHOTS, Counter, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
-use crate::namespace::records::{self, Record, Snapshot, SnapshotTotals};
+use crate::namespace::records::{self, Record, Snapshot, SnapshotTotals, Transfers};
 use crate::storage::{ReadView, StorageError};
 
 /// Returns a snapshot, if it exists.
@@ -132,14 +132,6 @@ pub fn with_snapshots_above(
     Ok(found)
 }
 
-/// Returns whether anything in a directory may have changed since one of its snapshots. The first change after a
-/// snapshot always ends a version that the snapshot needs. Even a new file does so, because it changes its parent.
-pub fn has_changed_since(view: &dyn ReadView, directory: InodeId, id: SnapshotId) -> Result<bool, StorageError> {
-    let in_history =
-        |of| read::any(view, (keys::history_by_end(of, id.0 + 1, &[]), keys::history_by_end(of, u64::MAX, &[])));
-    Ok(in_history(directory)? || in_history(ALL_SNAPSHOTS)?)
-}
-
 /// Returns whether `Action::ReleaseHistory` has work to do.
 pub fn is_releasing(view: &dyn ReadView) -> Result<bool, StorageError> {
     read::any(view, keys::table_range(Table::HistoryRelease, VOLUME))
@@ -181,8 +173,8 @@ pub fn describe(view: &dyn ReadView, directory: InodeId) -> Result<SnapshotDirec
     Ok(SnapshotDirectory { directory, path, snapshots, history, schedule })
 }
 
-/// Describes the first `limit` directories after `after` that have snapshots, history or a schedule. The page ends
-/// earlier once its paths have `path_bytes` bytes.
+/// Describes the first `limit` directories after `after` that have snapshots, history or a schedule, or that expect
+/// transfers. The page ends earlier once its paths have `path_bytes` bytes.
 pub fn page(
     view: &dyn ReadView,
     after: InodeId,
@@ -194,7 +186,15 @@ pub fn page(
         by_directory::<SnapshotTotals>(view, rest(Table::SnapshotTotals, keys::snapshot_totals(after)), limit)?;
     let schedules =
         by_directory::<Schedule>(view, rest(Table::SnapshotSchedule, keys::snapshot_schedule(after)), limit)?;
-    let all: BTreeSet<_> = totals.iter().map(|(id, _)| *id).chain(schedules.iter().map(|(id, _)| *id)).collect();
+    let mut all: BTreeSet<_> = totals.iter().map(|(id, _)| *id).chain(schedules.iter().map(|(id, _)| *id)).collect();
+    let mut expecting = 0;
+    read::scan(view, rest(Table::Transfers, keys::transfers(after)), Direction::Forward, &mut |key, value| {
+        if records::decode::<Transfers>(value)?.within_s(false).is_some() {
+            all.insert(InodeId(KeyFields::of(key).u64()?));
+            expecting += 1;
+        }
+        Ok(if expecting < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
     let (mut page, mut bytes) = (Vec::new(), 0);
     for directory in all.into_iter().take(limit) {
         let described = describe(view, directory)?;

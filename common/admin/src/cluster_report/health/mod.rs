@@ -8,6 +8,7 @@ mod losses;
 mod members;
 mod quotas;
 mod servers;
+mod stopped_work;
 
 use std::fmt;
 
@@ -43,6 +44,9 @@ pub fn assess(report: &Report) -> Health {
     members::add_certificates(report, &mut findings);
     members::add_mounts(report, &mut findings);
     data::add_full_disks(report, &mut findings);
+    stopped_work::add_schedules(report, &mut findings);
+    stopped_work::add_transfers(report, &mut findings);
+    stopped_work::add_workers(report, &mut findings);
     losses::add(report, &mut findings);
     quotas::add_full(report, &mut findings);
     data::add_notices(report, &mut findings);

@@ -16,6 +16,7 @@ use crate::cluster_report::report::{AvailabilityView, DiskView, MountReport, Nod
 use crate::cluster_report::slow_disks::SlowDiskView;
 use crate::cluster_report::text::json_text;
 
+mod stopped_work;
 mod wording;
 
 const GIB: u64 = 1 << 30;

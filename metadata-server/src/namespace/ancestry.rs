@@ -2,7 +2,7 @@
 //! have several parents, which [`parents_of`] finds in the index of directory entries. [`path`] also collects the names
 //! along the way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -80,28 +80,62 @@ pub(super) fn search<T>(
     })
 }
 
-/// Returns whether a directory lies in a subtree of a snapshot. `known` has the answers for some directories, among
-/// them the top of the subtree, and gains those for the visited ones. A missing record means that the path leads
-/// outside. The depth has no limit, because a file that could not be found would be lost.
-pub(super) fn is_in_subtree(
-    view: &dyn ReadView,
+/// Returns whether `visit` finds a directory or one of its ancestors. `known` has the answers for some directories, and
+/// gains those for the visited ones, so a series of walks visits no directory twice. The depth has no limit.
+pub(super) fn walk_once(
     directory: InodeId,
     known: &mut BTreeMap<InodeId, bool>,
+    mut visit: impl FnMut(InodeId) -> Result<Step<()>, StorageError>,
 ) -> Result<bool, StorageError> {
     let mut visited = Vec::new();
     let end = walk(directory, usize::MAX, |at| {
-        if let Some(is_inside) = known.get(&at) {
-            return Ok(Step::Found(*is_inside));
+        if let Some(is_found) = known.get(&at) {
+            return Ok(if *is_found { Step::Found(()) } else { Step::End });
         }
-        let inode = read::inode(view, at)?;
         // This preliminary answer ends the walk if damaged records form a cycle.
         known.insert(at, false);
         visited.push(at);
-        Ok(inode.map_or(Step::End, |inode| Step::Up(inode.parent)))
+        visit(at)
     })?;
-    let is_inside = end == Search::Found(true);
-    known.extend(visited.into_iter().map(|at| (at, is_inside)));
-    Ok(is_inside)
+    let is_found = end == Search::Found(());
+    known.extend(visited.into_iter().map(|at| (at, is_found)));
+    Ok(is_found)
+}
+
+/// Returns whether an inode lies in a subtree. `known` has the answers for some directories, among them the top of the
+/// subtree, and gains those for the visited ones. In a snapshot, a missing record means that the path leads outside.
+pub(super) fn is_in_subtree(
+    view: &dyn ReadView,
+    inode: InodeId,
+    known: &mut BTreeMap<InodeId, bool>,
+) -> Result<bool, StorageError> {
+    is_in_cached_subtree(view, inode, known, &|_| None)
+}
+
+/// Works like `is_in_subtree`, and also ends at the directories for which `cached` has an answer.
+pub fn is_in_cached_subtree(
+    view: &dyn ReadView,
+    inode: InodeId,
+    known: &mut BTreeMap<InodeId, bool>,
+    cached: &dyn Fn(InodeId) -> Option<bool>,
+) -> Result<bool, StorageError> {
+    if let Some(is_inside) = known.get(&inode).copied().or_else(|| cached(inode)) {
+        return Ok(is_inside);
+    }
+    let mut is_inside = |directory| {
+        walk_once(directory, known, |at| {
+            Ok(match cached(at) {
+                Some(true) => Step::Found(()),
+                Some(false) => Step::End,
+                None => read::inode(view, at)?.map_or(Step::End, |inode| Step::Up(inode.parent)),
+            })
+        })
+    };
+    match read::inode(view, inode)? {
+        Some(found) if found.is_directory() => is_inside(inode),
+        Some(_) => Ok(find_entry(view, inode, &mut is_inside)?.is_some()),
+        None => Ok(false),
+    }
 }
 
 /// Returns the directories of an inode's first `limit` entries. The root and a missing inode have none.
@@ -125,12 +159,24 @@ pub fn lies_within(
     if top == InodeId::ROOT || inode == top {
         return Ok(true);
     }
-    for parent in parents_of(view, inode, usize::MAX)? {
-        if search(view, parent, |at| Ok((at == top || is_known(at)).then_some(())))? == Search::Found(()) {
-            return Ok(true);
+    // The searches for the other names of a file end where an earlier one has failed.
+    let mut outside = BTreeSet::new();
+    let mut is_inside = |parent| {
+        let mut visited = Vec::new();
+        let end = search(view, parent, |at| {
+            visited.push(at);
+            Ok(if at == top || is_known(at) { Some(true) } else { outside.contains(&at).then_some(false) })
+        })?;
+        if matches!(end, Search::Found(false) | Search::NotFound) {
+            outside.extend(visited);
         }
+        Ok(end == Search::Found(true))
+    };
+    match read::inode(view, inode)? {
+        Some(found) if !found.is_directory() => Ok(find_entry(view, inode, &mut is_inside)?.is_some()),
+        Some(found) if inode != InodeId::ROOT => is_inside(found.parent),
+        Some(_) | None => Ok(false),
     }
-    Ok(false)
 }
 
 /// Returns whether a directory lies strictly below the granted directory of a manager. `None` stands for an
@@ -181,13 +227,33 @@ pub(super) fn entries_of(
 ) -> Result<Vec<(InodeId, u64)>, StorageError> {
     let mut entries = Vec::new();
     read::scan(view, keys::names_of(inode), Direction::Forward, &mut |key, _| {
-        let mut fields = KeyFields::of(key);
-        fields.u64()?;
-        entries.push((InodeId(fields.u64()?), fields.u64()?));
-        fields.end()?;
+        entries.push(entry_in(key)?);
         Ok(if entries.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     Ok(entries)
+}
+
+/// Returns the first entry of an inode whose directory `is_wanted` accepts, and reads no further entries.
+pub(super) fn find_entry(
+    view: &dyn ReadView,
+    inode: InodeId,
+    is_wanted: &mut dyn FnMut(InodeId) -> Result<bool, StorageError>,
+) -> Result<Option<(InodeId, u64)>, StorageError> {
+    let mut found = None;
+    read::scan(view, keys::names_of(inode), Direction::Forward, &mut |key, _| {
+        let (parent, cookie) = entry_in(key)?;
+        found = is_wanted(parent)?.then_some((parent, cookie));
+        Ok(if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    Ok(found)
+}
+
+/// Returns the directory and the cookie in a key of the index.
+fn entry_in(key: &[u8]) -> Result<(InodeId, u64), StorageError> {
+    let mut fields = KeyFields::of(key);
+    fields.u64()?;
+    let entry = (InodeId(fields.u64()?), fields.u64()?);
+    fields.end().map(|()| entry)
 }
 
 /// Returns the name of an entry that [`entries_of`] has returned.

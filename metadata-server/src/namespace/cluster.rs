@@ -242,12 +242,13 @@ pub fn exclusive_holder(view: &dyn ReadView, inode: InodeId) -> Result<Option<Se
     read::exclusive_holder(view, inode)
 }
 
-/// Returns the exclusive leases on a directory and on the inodes below it, each with its holder.
+/// Returns the exclusive leases on a directory and on the inodes below it, each with its holder. This reads every
+/// exclusive lease of the cluster and each directory above one, so do not call it on a thread that handles requests.
 pub fn held_within(view: &dyn ReadView, directory: InodeId) -> Result<Vec<(InodeId, SessionId)>, StorageError> {
-    let mut held = Vec::new();
+    let (mut held, mut known) = (Vec::new(), BTreeMap::from([(directory, true)]));
     read::scan(view, keys::table_range(Table::Exclusive, VOLUME), Direction::Forward, &mut |key, value| {
         let inode = InodeId(KeyFields::of(key).u64()?);
-        if ancestry::lies_within(view, inode, directory, &|_| false)? {
+        if directory == InodeId::ROOT || ancestry::is_in_subtree(view, inode, &mut known)? {
             held.push((inode, SessionId(records::decode::<Number>(value)?.0)));
         }
         Ok(ControlFlow::Continue(()))

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::{CommitSequence, InodeId};
 use cairn_proto::protocol::FsError;
+use cairn_proto::tunables::tunables;
 
 use super::fault::{Fault, corrupt};
 use super::feature_level::Feature;
@@ -132,7 +133,7 @@ fn drop_reference(state: &mut State<'_, '_>, id: InodeId, extent: &Extent) -> Re
 
 /// Stores an extent in a range where the file has no visible extent. The caller stores the inode. Returns `NoSpace` if
 /// the count of allocated bytes would overflow. That count includes truncated extents until they are garbage-collected.
-fn insert(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, extent: &Extent) -> Result<(), Fault> {
+pub(crate) fn insert(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, extent: &Extent) -> Result<(), Fault> {
     // An extent that a truncation has hidden may still be stored under the same key. That extent must be removed
     // together with its back-reference.
     if inode.trim.is_some()
@@ -261,15 +262,20 @@ fn hide(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, from: u64) {
     state.put(keys::garbage(id), &Garbage { cursor: from });
 }
 
-/// Punches a hole in `[from, to)`, processing at most `limit` extents. Returns the offset up to which the hole was
+/// Returns how much the removal of one extent of a file counts towards the limit of a command that works in steps.
+pub(crate) fn step_cost(state: &mut State<'_, '_>, id: InodeId) -> Result<usize, StorageError> {
+    if state.features()?.has(Feature::BoundedSnapshotWork) { state.removal_cost(id) } else { Ok(1) }
+}
+
+/// Punches a hole in `[from, to)`, processing a limited number of extents. Returns the offset up to which the hole was
 /// punched. The caller stores the inode.
 pub(crate) fn clear(
     state: &mut State<'_, '_>,
     id: InodeId,
     inode: &mut Inode,
     (from, to): (u64, u64),
-    limit: usize,
 ) -> Result<u64, Fault> {
+    let limit = tunables().extents_per_message.div_ceil(step_cost(state, id)?);
     let (extents, to) = some_touching(state.view(), id, inode, (from, to), limit)?;
     remove_range(state, id, inode, &extents, (from, to))?;
     Ok(to)

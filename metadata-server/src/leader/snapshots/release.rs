@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use cairn_proto::tunables::tunables;
-
-use crate::leader::context::broken;
+use crate::leader::context::{broken, read_state};
 use crate::leader::leadership::Term;
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
-use crate::namespace::snapshots::catalog;
+use crate::namespace::snapshots::{catalog, release_step};
 
 /// The pace while there are versions to examine. The work is throttled because its load slows down applications.
 const BUSY_PACE: Next = Next::Throttled { factor: 2, min: Duration::from_millis(10) };
@@ -22,10 +20,12 @@ impl Worker for HistoryRelease {
     const INTERVAL: Duration = Duration::from_millis(500);
 
     async fn run(&mut self, Term { context, .. }: &Term) -> Result<Next, Failure> {
-        if !catalog::is_releasing(&*context.group.view()).map_err(broken)? {
+        let view = context.group.view();
+        if !catalog::is_releasing(&*view).map_err(broken)? {
             return Ok(Next::Idle);
         }
-        context.propose(Action::ReleaseHistory { limit: tunables().history_release_batch }).await?;
+        let limit = read_state(move || release_step::next_limit(&*view)).await?;
+        context.propose(Action::ReleaseHistory { limit }).await?;
         Ok(BUSY_PACE)
     }
 }

@@ -10,13 +10,14 @@ use cairn_proto::protocol::metadata::{AllocateMode, MutationResult};
 use cairn_proto::tunables::tunables;
 
 use super::{conversion, privileges};
+use crate::namespace::command::SourceExtents;
 use crate::namespace::defrag::queue;
 use crate::namespace::fault::Fault;
-use crate::namespace::file_map;
-use crate::namespace::read;
-use crate::namespace::records::Inode;
+use crate::namespace::feature_level::Feature;
+use crate::namespace::records::{Inode, StoredExtent};
 use crate::namespace::snapshots::SnapshotView;
 use crate::namespace::state::State;
+use crate::namespace::{file_map, keys, read};
 use crate::storage::ReadView;
 
 /// A range of a file that is changed.
@@ -58,7 +59,7 @@ pub(super) fn allocate(
         let (id, within, most) = (range.inode, (range.offset, to), tunables().extents_per_message);
         let reached = match mode {
             AllocateMode::Fill => file_map::fill(state, id, &mut inode, within, most)?,
-            AllocateMode::Zero | AllocateMode::Punch => file_map::clear(state, id, &mut inode, within, most)?,
+            AllocateMode::Zero | AllocateMode::Punch => file_map::clear(state, id, &mut inode, within)?,
         };
         if mode == AllocateMode::Zero {
             file_map::fill(state, id, &mut inode, (range.offset, reached), most)?;
@@ -94,16 +95,24 @@ pub(super) fn copy(
 }
 
 /// Does the same as [`copy`] for a file in a snapshot. The leader has checked that the snapshot contains the file.
+///
+/// A scan in a snapshot also passes the extents of all other times, whose number has no bound. If the leader has found
+/// the extents already, the command reads only those.
 pub(super) fn copy_from_snapshot(
     state: &mut State<'_, '_>,
     (snapshot, source_id): (SnapshotId, InodeId),
     source_offset: u64,
     to: Range,
 ) -> Result<MutationResult, Fault> {
+    let is_bounded = state.features()?.has(Feature::BoundedSnapshotWork);
     let view = SnapshotView::open(state.view(), snapshot)?.ok_or(FsError::Stale)?;
     let (source, inode) = (read::file(&view, source_id)?, read::file(state.view(), to.inode)?);
     to.end()?;
-    let source = Source::read(&view, source_id, &source, (source_offset, end_of(source_offset, to.length)?))?;
+    let range = (source_offset, end_of(source_offset, to.length)?);
+    let source = match state.source_extents.as_deref().filter(|_| is_bounded) {
+        Some(found) => Source::look_up(&view, source_id, source_offset, found)?,
+        None => Source::read(&view, source_id, &source, range)?,
+    };
     paste(state, source, to, inode)
 }
 
@@ -120,6 +129,17 @@ impl Source {
         let (extents, end) = file_map::some_touching(view, id, inode, within, tunables().extents_per_message)?;
         Ok(Self { offset, end, extents })
     }
+
+    /// Reads the extents that the leader has found. The extents of a snapshot keep their offsets and lengths, but
+    /// their data may have moved to other blocks since.
+    fn look_up(view: &dyn ReadView, id: InodeId, offset: u64, found: &SourceExtents) -> Result<Self, Fault> {
+        let mut extents = Vec::with_capacity(found.offsets.len());
+        for at in &found.offsets {
+            let (_, stored) = read::latest::<StoredExtent>(view, &keys::extent(id, *at))?.ok_or(FsError::Stale)?;
+            extents.push(stored.at(*at));
+        }
+        Ok(Self { offset, end: found.end, extents })
+    }
 }
 
 fn paste(state: &mut State<'_, '_>, source: Source, to: Range, mut inode: Inode) -> Result<MutationResult, Fault> {
@@ -128,13 +148,13 @@ fn paste(state: &mut State<'_, '_>, source: Source, to: Range, mut inode: Inode)
         return Ok(MutationResult::Ranged { attributes: inode.attributes(to.inode), done: 0 });
     }
     let end = to.offset + (source_end - source_offset);
-    let end = file_map::clear(state, to.inode, &mut inode, (to.offset, end), tunables().extents_per_message)?;
+    let end = file_map::clear(state, to.inode, &mut inode, (to.offset, end))?;
     let source_end = source_offset + (end - to.offset);
     let parts = extents.iter().filter_map(|extent| extent.slice(source_offset, source_end));
     let copies: Vec<Extent> =
         parts.map(|part| Extent { offset: part.offset - source_offset + to.offset, ..part }).collect();
     for copy in &copies {
-        file_map::replace(state, to.inode, &mut inode, copy)?;
+        file_map::insert(state, to.inode, &mut inode, copy)?;
     }
     conversion::written(state, to.inode, &copies)?;
     queue::written(state, to.inode, inode.allocated, &copies)?;

@@ -1,7 +1,6 @@
 //! Finds the differences between two snapshots of a directory. They are among the old versions that ended between the
 //! snapshots, so the work depends on the number of changes and not on the size of the directory.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use cairn_proto::ids::{InodeId, SnapshotId};
@@ -14,6 +13,7 @@ use cairn_proto::protocol::snapshot_changes::{
 use cairn_proto::tunables::tunables;
 
 use super::reads::fix_access_time;
+use super::subtree_cache::SubtreeCache;
 use super::view::SnapshotView;
 use crate::namespace::ancestry;
 use crate::namespace::fault::{Fault, corrupt};
@@ -24,36 +24,36 @@ use crate::storage::{ReadView, StorageError};
 
 /// Returns a page of the changes between two snapshots, for a client that is confined to `granted`.
 pub fn page(
-    live: &dyn ReadView,
+    (live, cache): (&dyn ReadView, &SubtreeCache),
     granted: InodeId,
     comparison: Comparison,
     from: ChangeCursor,
 ) -> Result<Result<ChangePage, FsError>, StorageError> {
-    Fault::split(read_page(live, granted, comparison, from))
+    Fault::split(read_page((live, cache), granted, comparison, from))
 }
 
 /// Returns the location of each inode in the subtree of `top`, or `None` for an inode that is not in the subtree.
 pub fn locate(
-    live: &dyn ReadView,
+    (live, cache): (&dyn ReadView, &SubtreeCache),
     granted: InodeId,
     (snapshot, top): (SnapshotId, InodeId),
     inodes: &[InodeId],
 ) -> Result<Result<Vec<Option<Location>>, FsError>, StorageError> {
     let locate = || {
-        let mut subtree = Subtree::of(SnapshotView::open(live, snapshot)?, top, granted)?;
+        let subtree = Subtree::of((live, cache), snapshot, top, granted)?;
         inodes.iter().map(|inode| Ok(subtree.locate(*inode)?)).collect()
     };
     Fault::split(locate())
 }
 
 fn read_page(
-    live: &dyn ReadView,
+    (live, cache): (&dyn ReadView, &SubtreeCache),
     granted: InodeId,
     Comparison { older, newer, top }: Comparison,
     from: ChangeCursor,
 ) -> Result<ChangePage, Fault> {
-    let mut before = Subtree::of(SnapshotView::open(live, older)?, top, granted)?;
-    let mut after = Subtree::of(SnapshotView::open(live, newer)?, top, granted)?;
+    let before = Subtree::of((live, cache), older, top, granted)?;
+    let after = Subtree::of((live, cache), newer, top, granted)?;
     if older > newer || before.view.directory() != after.view.directory() {
         return Err(FsError::Invalid.into());
     }
@@ -77,7 +77,7 @@ fn read_page(
         (examined, last_end) = (examined + 1, end.0);
         match record {
             Some(_) if records::decode::<Number>(value)?.0 > older.0 => {}
-            Some((inode, None)) => page.inodes.extend(changed_inode(&mut before, &mut after, inode)?),
+            Some((inode, None)) => page.inodes.extend(changed_inode(&before, &after, inode)?),
             Some((directory, Some(cookie)))
                 if before.has_directory(directory)? && after.has_directory(directory)? =>
             {
@@ -101,11 +101,7 @@ fn inode_or_entry(key: &[u8]) -> Result<Option<(InodeId, Option<u64>)>, StorageE
     Ok(Some((InodeId(fields.u64()?), is_entry.then(|| fields.u64()).transpose()?)))
 }
 
-fn changed_inode(
-    before: &mut Subtree<'_>,
-    after: &mut Subtree<'_>,
-    id: InodeId,
-) -> Result<Option<ChangedInode>, StorageError> {
+fn changed_inode(before: &Subtree<'_>, after: &Subtree<'_>, id: InodeId) -> Result<Option<ChangedInode>, StorageError> {
     let Some((newer, _)) = after.describe(id)? else { return Ok(None) };
     Ok(before.describe(id)?.map(|(older, last_cookie)| ChangedInode { older, newer, last_cookie }))
 }
@@ -114,43 +110,45 @@ fn changed_inode(
 struct Subtree<'v> {
     view: SnapshotView<'v>,
     top: InodeId,
-    /// Whether each of the directories examined so far lies in the subtree.
-    known: BTreeMap<InodeId, bool>,
 }
 
 type Described = ((Attributes, Location), u64);
 
 impl<'v> Subtree<'v> {
-    fn of(view: Option<SnapshotView<'v>>, top: InodeId, granted: InodeId) -> Result<Self, Fault> {
-        match view {
+    fn of(
+        (live, cache): (&'v dyn ReadView, &'v SubtreeCache),
+        snapshot: SnapshotId,
+        top: InodeId,
+        granted: InodeId,
+    ) -> Result<Self, Fault> {
+        match SnapshotView::open(live, snapshot)?.map(|view| view.with_cache(cache)) {
             Some(view) if view.is_visible(top, granted)? => {
                 read::directory(&view, top)?;
-                Ok(Self { known: view.bounds_of(top), view, top })
+                Ok(Self { view, top })
             }
             _ => Err(FsError::Stale.into()),
         }
     }
 
-    fn has_directory(&mut self, directory: InodeId) -> Result<bool, StorageError> {
-        ancestry::is_in_subtree(&self.view, directory, &mut self.known)
+    fn has_directory(&self, directory: InodeId) -> Result<bool, StorageError> {
+        self.view.lay_within(directory, self.top)
     }
 
-    fn locate(&mut self, id: InodeId) -> Result<Option<Location>, StorageError> {
+    fn locate(&self, id: InodeId) -> Result<Option<Location>, StorageError> {
         if id == self.top {
             return Ok(Some(Location::Top));
         }
-        for (parent, cookie) in ancestry::entries_of(&self.view, id, usize::MAX)? {
-            if self.has_directory(parent)? {
-                let entry = self.entry(parent, cookie)?;
-                let entry = entry.ok_or_else(|| corrupt(format!("a snapshot lacks entry {cookie} of {parent}")))?;
-                return Ok(Some(Location::Entry { parent, name: entry.name }));
-            }
-        }
-        Ok(None)
+        let Some((parent, cookie)) = ancestry::find_entry(&self.view, id, &mut |parent| self.has_directory(parent))?
+        else {
+            return Ok(None);
+        };
+        let entry = self.entry(parent, cookie)?;
+        let entry = entry.ok_or_else(|| corrupt(format!("a snapshot lacks entry {cookie} of {parent}")))?;
+        Ok(Some(Location::Entry { parent, name: entry.name }))
     }
 
     /// Returns the attributes, the location and the last cookie of an inode that lies in the subtree.
-    fn describe(&mut self, id: InodeId) -> Result<Option<Described>, StorageError> {
+    fn describe(&self, id: InodeId) -> Result<Option<Described>, StorageError> {
         let Some(location) = self.locate(id)? else { return Ok(None) };
         let inode = read::named_inode(&self.view, id)?;
         let mut attributes = inode.attributes(id);

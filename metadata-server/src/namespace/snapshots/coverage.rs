@@ -39,7 +39,7 @@ pub(crate) type Coverage = Rc<BTreeMap<InodeId, Stay>>;
 #[derive(Default)]
 pub(crate) struct Searches {
     /// The command's commit sequence.
-    now: CommitSequence,
+    pub(super) now: CommitSequence,
     /// The cached result of [`Self::newest_snapshot`].
     newest_snapshot: Option<SnapshotId>,
     known: BTreeMap<InodeId, Coverage>,

@@ -1,19 +1,20 @@
 //! Writes the history of directories: the old versions of records, and the records of inodes that have left.
 
-use bytes::Bytes;
 use cairn_proto::block::BlockId;
+use cairn_proto::charge;
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{CommitSequence, InodeId};
 
 use super::catalog;
 use super::coverage::Searches;
 use crate::namespace::fault::corrupt;
-use crate::namespace::keys::{self, ALL_SNAPSHOTS, KeyFields, Table};
+use crate::namespace::feature_level::{Feature, Features};
+use crate::namespace::keys::{self, ALL_SNAPSHOTS, Counter, KeyFields, Table};
 use crate::namespace::read;
-use crate::namespace::records::{self, Marker, Number, OldVersion, SnapshotTotals, StoredExtent};
-use crate::storage::{StorageError, Transaction};
+use crate::namespace::records::{self, Marker, Number, OldVersion, Opaque, SnapshotTotals, StoredExtent};
+use crate::storage::{ReadView, StorageError, Transaction};
 
-/// The file data that an old version references.
+/// The file data that an old version references, or the extended attribute that it contains.
 #[derive(Default)]
 pub(crate) struct Data {
     pub(crate) bytes: u64,
@@ -23,13 +24,23 @@ pub(crate) struct Data {
 
 impl Data {
     /// Examines a record that is stored in the history of a directory.
-    pub(crate) fn of(directory: InodeId, key: &[u8], value: &[u8]) -> Result<Self, StorageError> {
+    pub(crate) fn of(
+        view: &dyn ReadView,
+        directory: InodeId,
+        key: &[u8],
+        OldVersion { end, value }: &OldVersion,
+    ) -> Result<Self, StorageError> {
+        let mut fields = KeyFields::of(key);
+        let inode = InodeId(fields.u64()?);
+        if keys::is_in(Table::Xattr, key) && end.0 >= read::counter(view, Counter::XattrsCountedFrom, u64::MAX)? {
+            let (_, Opaque(value)) = records::decode_versioned(value)?;
+            return Ok(Self { bytes: charge::of_xattr(fields.rest(), value.len()), block: None });
+        }
         if !keys::is_in(Table::Extent, key) {
             return Ok(Self::default());
         }
         let (written, extent) = records::decode_versioned::<StoredExtent>(value)?;
-        let mut fields = KeyFields::of(key);
-        let position = (InodeId(fields.u64()?), fields.u64()?);
+        let position = (inode, fields.u64()?);
         Ok(match extent.content {
             ExtentContent::Unwritten => Self::default(),
             ExtentContent::Inline(_) => Self { bytes: extent.length, block: None },
@@ -51,27 +62,40 @@ pub(crate) fn preserve(tx: &mut Transaction<'_>, searches: &mut Searches, key: &
         return Ok(false);
     }
     let coverage = searches.coverage(tx, InodeId(KeyFields::of(key).u64()?))?;
+    if keys::is_in(Table::Xattr, key) && !coverage.is_empty() {
+        begin_to_count_xattrs(tx, searches.now)?;
+    }
     let mut is_copied = false;
     for (directory, stay) in coverage.iter().filter(|(_, stay)| stay.needs(written)) {
-        copy(tx, *directory, key, (written, stay.end), value.clone())?;
+        copy(tx, *directory, key, written, &OldVersion { end: stay.end, value: value.clone() })?;
         is_copied = true;
     }
     Ok(is_copied)
+}
+
+/// Makes the totals count the extended attributes whose versions end from now on, if the feature level allows it. The
+/// totals do not include older versions, so the removal of those must not reduce them.
+fn begin_to_count_xattrs(tx: &mut Transaction<'_>, now: CommitSequence) -> Result<(), StorageError> {
+    let key = keys::counter(Counter::XattrsCountedFrom);
+    if read::raw(tx, &key)?.is_none() && Features::read(tx)?.has(Feature::BoundedSnapshotWork) {
+        tx.put(key, records::encode(&Number(now.0)));
+    }
+    Ok(())
 }
 
 fn copy(
     tx: &mut Transaction<'_>,
     directory: InodeId,
     key: &[u8],
-    (written, end): (CommitSequence, CommitSequence),
-    value: Bytes,
+    written: CommitSequence,
+    old: &OldVersion,
 ) -> Result<(), StorageError> {
-    let data = Data::of(directory, key, &value)?;
+    let data = Data::of(tx, directory, key, old)?;
     if let Some((_, backref)) = data.block {
         tx.put(backref, records::encode(&Marker));
     }
-    tx.put(keys::history(directory, key, written.0), records::encode(&OldVersion { end, value }));
-    tx.put(keys::history_by_end(directory, end.0, key), records::encode(&Number(written.0)));
+    tx.put(keys::history(directory, key, written.0), records::encode(old));
+    tx.put(keys::history_by_end(directory, old.end.0, key), records::encode(&Number(written.0)));
     let mut totals = catalog::totals(tx, directory)?;
     totals.history.records += 1;
     totals.history.data_bytes += data.bytes;

@@ -3,11 +3,16 @@
 //! directories, and [`SnapshotView`] combines live records and old versions into the state at the time of a snapshot.
 //! The rules are explained in `docs/design/snapshots.md`.
 
+pub mod activity;
 pub mod catalog;
 pub mod changes;
 pub(super) mod coverage;
 pub(super) mod history;
 pub mod reads;
+pub mod received;
+pub mod release_step;
+mod subtree_cache;
 mod view;
 
+pub use subtree_cache::SubtreeCache;
 pub use view::SnapshotView;

@@ -100,10 +100,10 @@ impl Listing {
         for (index, row) in rows.iter().enumerate() {
             let node = match &self.tag {
                 Some(tag) => tag.node(row.attributes),
+                None if index == 0 => tags.assign_or_wait(row.snapshot, self.directory).await?.node(row.attributes),
                 None => match tags.assign(row.snapshot, self.directory) {
                     Ok(tag) => tag.node(row.attributes),
-                    Err(error) if index == 0 => return Err(error),
-                    // The caller must deliver the entries that it has counted. The next call reports the error.
+                    // The caller must deliver the entries that it has counted. The next call waits for a tag.
                     Err(_) => break,
                 },
             };

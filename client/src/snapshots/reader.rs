@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_proto::extent::BlockReference;
 use cairn_proto::ids::{InodeId, RequestId, SnapshotId};
 use cairn_proto::mode::{CAPABILITY_XATTR, SETGID, SETUID};
 use cairn_proto::name::Name;
@@ -97,6 +98,13 @@ impl SnapshotReader {
         let mut kinds = self.xattr_kinds.lock();
         entries.iter().flat_map(|entry| &entry.attributes).for_each(|attributes| kinds.insert(snapshot, attributes));
         Ok((entries, end))
+    }
+
+    /// Reads `length` bytes of a block, without reading ahead.
+    pub async fn read_block(&self, request: RequestId, reference: BlockReference, length: u32) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; length as usize];
+        self.data.blocks.read(request, reference, &mut bytes, false).await?;
+        Ok(bytes)
     }
 
     /// Returns the target of a symlink.

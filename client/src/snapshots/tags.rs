@@ -1,7 +1,7 @@
 //! Gives the inodes of snapshots their own numbers. The cluster's inode numbers have 48 bits, and the client puts a tag
 //! into the upper 16 bits. Tag 0 means a live inode, and the highest tag means the `.snapshots` directory of the inode
-//! in the lower bits. Every other tag stands for one snapshot in one `.snapshots` directory. This module performs no
-//! I/O.
+//! in the lower bits. Every other tag stands for one snapshot in one `.snapshots` directory. When the tags run low,
+//! this module chooses the `.snapshots` directories that the kernel should drop. It performs no I/O.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -12,12 +12,22 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::cluster::ClientError;
 use crate::handover::{Entry, JournalLink, SavedTag};
 
 /// How long a kernel may cache the names and attributes in snapshots. It notices a deletion after this time.
 pub const TTL: Duration = Duration::from_secs(1);
+
+/// The tags run low when only one in this many is free. The kernel is then asked to release twice as many.
+const LOW_SHARE: usize = 8;
+/// The longest time that a request waits for the kernel to release a tag. The wait needs a limit, because the caller
+/// may hold a kernel lock that the release needs.
+const RELEASED_WITHIN: Duration = Duration::from_secs(2);
+/// The interval at which a waiting request looks for a free tag.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 const TAG_SHIFT: u32 = 48;
 const SNAPSHOTS_TAG: u16 = u16::MAX;
@@ -59,6 +69,10 @@ struct Table {
     /// to have been deleted.
     unused: BTreeSet<(SnapshotId, u16)>,
     journal: JournalLink,
+    /// The number of uses of all tags so far.
+    uses: u64,
+    /// Signals that the tags run low.
+    shortage: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -67,6 +81,8 @@ struct Slot {
     top: InodeId,
     /// The number of [`Tag`] values, plus the kernel's lookup counts of all inodes with this tag.
     users: u64,
+    /// The value of `Table::uses` at the last use.
+    last_use: u64,
 }
 
 /// A use of a tag. The tag keeps its meaning while this value exists.
@@ -95,7 +111,8 @@ impl Tags {
 
     /// Returns all tags in ascending order.
     pub(super) fn save(&self) -> Vec<SavedTag> {
-        let saved = |(&value, &Slot { snapshot, top, users }): (&u16, &Slot)| SavedTag { value, snapshot, top, users };
+        let saved =
+            |(&value, &Slot { snapshot, top, users, .. }): (&u16, &Slot)| SavedTag { value, snapshot, top, users };
         let mut tags: Vec<SavedTag> = self.0.lock().slots.iter().map(saved).collect();
         tags.sort_unstable_by_key(|tag| tag.value);
         tags
@@ -104,9 +121,9 @@ impl Tags {
     /// Takes over the tags of a predecessor.
     pub(super) fn restore(&self, tags: &[SavedTag]) {
         let mut table = self.0.lock();
-        *table = Table { journal: table.journal.clone(), ..Table::default() };
+        *table = Table { journal: table.journal.clone(), shortage: table.shortage.clone(), ..Table::default() };
         for &SavedTag { value, snapshot, top, users } in tags {
-            table.slots.insert(value, Slot { snapshot, top, users });
+            table.slots.insert(value, Slot { snapshot, top, users, last_use: 0 });
             table.by_meaning.insert((snapshot, top), value);
             if users == 0 {
                 table.unused.insert((snapshot, value));
@@ -117,18 +134,48 @@ impl Tags {
     /// Returns the tag of a snapshot in the `.snapshots` directory of `top`, and assigns one if necessary.
     pub(super) fn assign(&self, snapshot: SnapshotId, top: InodeId) -> Result<Tag, ClientError> {
         let mut table = self.0.lock();
+        let was_low = table.is_low();
         let value = match table.by_meaning.get(&(snapshot, top)) {
             Some(value) => *value,
             None => {
                 let value = table.free_tag()?;
                 table.by_meaning.insert((snapshot, top), value);
-                table.slots.insert(value, Slot { snapshot, top, users: 0 });
+                table.slots.insert(value, Slot { snapshot, top, users: 0, last_use: 0 });
                 table.journal.put(Entry::Tag(value, snapshot, top));
                 value
             }
         };
         table.acquire(value);
+        // A lasting shortage is signaled only once, so that the kernel does not lose the busy entries again and again.
+        if table.is_low() && !was_low {
+            table.shortage.notify_one();
+        }
         Ok(Tag { tags: self.clone(), value, snapshot, top })
+    }
+
+    /// Works like [`Self::assign`], but gives the kernel some time to release a tag if none is free.
+    pub(super) async fn assign_or_wait(&self, snapshot: SnapshotId, top: InodeId) -> Result<Tag, ClientError> {
+        let deadline = Instant::now() + RELEASED_WITHIN;
+        loop {
+            let assigned = self.assign(snapshot, top);
+            if assigned.is_ok() || Instant::now() >= deadline {
+                return assigned;
+            }
+            self.0.lock().shortage.notify_one();
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the tags run low. Returns the directories whose snapshots have been idle for the longest time.
+    pub(super) async fn until_low(&self) -> Vec<InodeId> {
+        let shortage = self.0.lock().shortage.clone();
+        loop {
+            shortage.notified().await;
+            let mut table = self.0.lock();
+            if table.is_low() {
+                return table.idle_directories();
+            }
+        }
     }
 
     /// Splits a number into its tag and the cluster's inode number. Fails with `Stale` if the tag has no meaning.
@@ -145,15 +192,46 @@ impl Tags {
 }
 
 impl Table {
+    fn limit() -> usize {
+        tunables().snapshot_tags.min(SNAPSHOTS_TAG - 1).into()
+    }
+
+    fn is_low(&self) -> bool {
+        self.slots.len() - self.unused.len() + Self::limit() / LOW_SHARE >= Self::limit()
+    }
+
+    /// Returns the least recently used directories that together have enough tags to end a shortage. They then count as
+    /// used, so that the next call returns others if the kernel cannot release these.
+    fn idle_directories(&mut self) -> Vec<InodeId> {
+        let mut directories = HashMap::<InodeId, (u64, usize)>::new();
+        for slot in self.slots.values().filter(|slot| slot.users > 0) {
+            let (last_use, tags) = directories.entry(slot.top).or_default();
+            (*last_use, *tags) = (slot.last_use.max(*last_use), *tags + 1);
+        }
+        let mut by_age = Vec::from_iter(directories.into_iter().map(|(top, (last_use, tags))| (last_use, top, tags)));
+        by_age.sort_unstable();
+        let (mut idle, mut missing) = (BTreeSet::new(), (2 * Self::limit()).div_ceil(LOW_SHARE));
+        for (_, top, tags) in by_age {
+            if missing == 0 {
+                break;
+            }
+            idle.insert(top);
+            missing = missing.saturating_sub(tags);
+        }
+        self.uses += 1;
+        self.slots.values_mut().filter(|slot| idle.contains(&slot.top)).for_each(|slot| slot.last_use = self.uses);
+        Vec::from_iter(idle)
+    }
+
     fn free_tag(&mut self) -> Result<u16, ClientError> {
-        let limit = tunables().snapshot_tags.min(SNAPSHOTS_TAG - 1);
-        if self.slots.len() < usize::from(limit) {
+        let limit = Self::limit();
+        if self.slots.len() < limit {
             return Ok(self.slots.len() as u16 + 1);
         }
         let Some((_, value)) = self.unused.pop_first() else {
             let reason = format!(
-                "the kernel caches files of {limit} snapshots, and a client cannot show more; close such files and \
-                 write 2 to /proc/sys/vm/drop_caches"
+                "files of {limit} snapshots are in use, and a client cannot show more; close such files, or mount \
+                 the file system again"
             );
             return Err(ClientError::NoSpace { reason });
         };
@@ -166,7 +244,8 @@ impl Table {
     /// Adds a user to a tag, and returns the meaning of the tag.
     fn acquire(&mut self, value: u16) -> Option<(SnapshotId, InodeId)> {
         let slot = self.slots.get_mut(&value)?;
-        slot.users += 1;
+        self.uses += 1;
+        (slot.users, slot.last_use) = (slot.users + 1, self.uses);
         self.unused.remove(&(slot.snapshot, value));
         Some((slot.snapshot, slot.top))
     }

@@ -98,7 +98,7 @@ impl SnapshotTree {
     ) -> Result<Node> {
         if let Some(directory) = owner_of_snapshots(parent) {
             let found = reader.snapshots(request, directory, Some(name)).await?.pop().ok_or(FsError::NotFound)?;
-            return Ok(self.tags.assign(found.id, directory)?.node(found.root));
+            return Ok(self.tags.assign_or_wait(found.id, directory).await?.node(found.root));
         }
         let (tag, parent) = self.tags.resolve(parent)?;
         Ok(tag.node(reader.lookup(request, tag.snapshot, parent, name).await?))
@@ -126,6 +126,12 @@ impl SnapshotTree {
     /// Records that the kernel has dropped references that [`Node::count_lookup`] has counted.
     pub fn forget(&self, number: InodeId, lookups: u64) {
         self.tags.forget(number, lookups);
+    }
+
+    /// Waits until the tags run low, and returns live directories whose `.snapshots` entries the kernel should drop
+    /// from its cache. The kernel then forgets the inodes that no application uses, which frees their tags.
+    pub async fn until_tags_run_low(&self) -> Vec<InodeId> {
+        self.tags.until_low().await
     }
 
     /// Returns the snapshot that contains an inode, and the inode's number in the cluster.

@@ -1,6 +1,8 @@
 //! The client's reads of snapshots, on the cluster in memory: what a manual snapshot holds, tags, moved blocks, and
 //! both sides of each limit.
 
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -185,6 +187,58 @@ async fn a_tag_is_reused_only_when_the_kernel_has_forgotten_its_inodes() {
     let third = cache("c/file").await;
     assert!(third.0 == first.0 && third.1 != first.1, "only the generation distinguishes {first:?} from {third:?}");
     assert_eq!((viewer.contents("b/file").await, viewer.contents("c/file").await), (b"b".to_vec(), b"c".to_vec()));
+}
+
+/// Plays a kernel that caches the root of every snapshot that it has looked up, until it is told to drop it.
+#[tokio::test(start_paused = true)]
+async fn the_idlest_snapshots_leave_the_kernel_when_the_tags_run_low() {
+    Tunables { snapshot_tags: 16, ..Tunables::PRODUCTION }.install();
+    let cluster = MemoryCluster::start().await;
+    let viewer = Viewer::new(&cluster).await;
+    let mut directories = Vec::new();
+    for number in 0..40 {
+        let made = viewer.core.make_node(caller(), ROOT, name(&number.to_string()), NewNode::Directory, 0o755).await;
+        directories.push(made.expect("mkdir").inode);
+        cluster.create_snapshot(&format!("/{number}"), "s").await;
+    }
+    let (cached, dropped) = (RefCell::new(BTreeMap::new()), RefCell::new(Vec::new()));
+    let look_up = async |directory: InodeId| {
+        let reader = viewer.core.snapshots();
+        let parent = SnapshotTree::snapshots_directory(reader, REQUEST, directory).await.expect("lookup");
+        let node = viewer.tree.lookup(reader, REQUEST, parent.expect("it exists").attributes.inode, name("s")).await;
+        let (node, mut cached) = (node.expect("a free tag"), cached.borrow_mut());
+        if cached.insert(directory, node.attributes.inode).is_none() {
+            node.count_lookup();
+        }
+        assert_eq!(BTreeSet::from_iter(cached.values().map(|number| number.0 >> 48)).len(), cached.len());
+    };
+    // Applications keep the files of the first directories open.
+    let (busy, favorite) = (&directories[..4], directories[4]);
+    let kernel = async {
+        loop {
+            let idle = viewer.tree.until_tags_run_low().await;
+            dropped.borrow_mut().extend(&idle);
+            for directory in idle.iter().filter(|directory| !busy.contains(directory)) {
+                viewer.tree.forget(cached.borrow_mut().remove(directory).expect("it is cached"), 1);
+            }
+        }
+    };
+    let application = async {
+        for (index, directory) in directories.iter().enumerate() {
+            look_up(*directory).await;
+            if index > 4 {
+                look_up(favorite).await;
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            assert_eq!(dropped.borrow().is_empty(), index < 13, "the tags run low when two are left");
+        }
+    };
+    tokio::select! {
+        () = kernel => {}
+        () = application => {}
+    }
+    let dropped: Vec<InodeId> = dropped.take();
+    assert!(dropped[..4] == *busy && !dropped.contains(&favorite), "{dropped:?}");
 }
 
 #[tokio::test(start_paused = true)]

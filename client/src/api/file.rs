@@ -46,6 +46,18 @@ impl OpenFile {
         })
     }
 
+    /// Works like [`Self::allocate`] for several ranges at once, each given by its offset and length.
+    pub fn allocate_ranges(&self, ranges: Vec<(u64, u64)>, mode: AllocateMode) -> Call<()> {
+        self.run("fallocate", move |core, caller, file| async move {
+            core.allocate_ranges(caller, &file, ranges, mode, false).await
+        })
+    }
+
+    /// Makes the earlier writes durable, like fsync(2).
+    pub fn sync(&self) -> Call<()> {
+        self.run("fsync", |core, caller, file| async move { core.sync(caller.request, &file).await })
+    }
+
     /// Shares the blocks of up to `length` bytes of another file, from an offset on. Returns the number of bytes.
     pub fn share(&self, offset: u64, (source, start): (&Self, u64), length: u64) -> Call<u64> {
         let source = source.handle;

@@ -5,6 +5,7 @@ use std::future::ready;
 use std::path::Path;
 
 use bytes::Bytes;
+use cairn_proto::extent::BlockReference;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
@@ -181,6 +182,13 @@ impl Client {
         self.run("create", move |core, caller| async move {
             let (made, handle) = core.create_unnamed(Caller { umask, ..caller }, directory, mode, options).await?;
             Ok(OpenFile { client, handle, inode: made.inode })
+        })
+    }
+
+    /// Reads `length` bytes of a block. This fails if the data has moved to another block since its extent was read.
+    pub fn read_block(&self, reference: BlockReference, length: u32) -> Call<Vec<u8>> {
+        self.run("read", move |core, caller| async move {
+            core.snapshots().read_block(caller.request, reference, length).await
         })
     }
 

@@ -13,6 +13,7 @@ mod requests;
 use std::sync::Arc;
 
 use cairn_proto::ids::RequestId;
+use cairn_proto::protocol::access::Grant;
 use futures::future::BoxFuture;
 use tokio::task::AbortHandle;
 
@@ -91,6 +92,11 @@ impl Client {
     /// Returns whether calls can be served now.
     pub fn has_session(&self) -> bool {
         !self.serving.core().may_have_lost_its_session()
+    }
+
+    /// Returns the certificate's grant.
+    pub fn grant(&self) -> Grant {
+        self.serving.core().settings().grant.grant
     }
 
     /// Returns whether the certificate's grant includes the user root.

@@ -2,9 +2,11 @@
 
 use cairn_proto::ids::{InodeId, SessionId, SnapshotId};
 use cairn_proto::protocol::catalog::{GatewayReply, GatewayRequest};
+use cairn_proto::protocol::holds::{HoldReply, HoldRequest};
 use cairn_proto::protocol::management::{ManageReply, ManageRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Query, QueryResult};
 use cairn_proto::protocol::quotas::InodeUsage;
+use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_proto::protocol::{FsError, Typed};
@@ -37,6 +39,29 @@ impl Client {
 
     fn manage_untyped(&self, what: &'static str, request: ManageRequest) -> Call<ManageReply> {
         self.ask(what, |session| typed!(MetadataRequest::Manage { session, request }))
+    }
+
+    /// Sends a request about the holds of the client's certificate on snapshots. An error names it by `what`.
+    pub fn snapshot_holds<T: 'static>(&self, what: &'static str, request: Typed<HoldRequest, T>) -> Call<T> {
+        let reply = self.snapshot_holds_untyped(what, request.message);
+        Box::pin(async move { Ok(request.expected.of(reply.await?)?) })
+    }
+
+    fn snapshot_holds_untyped(&self, what: &'static str, request: HoldRequest) -> Call<HoldReply> {
+        self.run(what, move |core, caller| async move {
+            let request = typed!(MetadataRequest::SnapshotHolds { session: core.backend().session(), request });
+            core.backend().metadata().request(caller.request, what, request).await
+        })
+    }
+
+    /// Sends a request about a rollback or a transfer into a directory. An error names it by `what`.
+    pub fn restore<T: 'static>(&self, what: &'static str, request: Typed<RestoreRequest, T>) -> Call<T> {
+        let reply = self.restore_untyped(what, request.message);
+        Box::pin(async move { Ok(request.expected.of(reply.await?)?) })
+    }
+
+    fn restore_untyped(&self, what: &'static str, request: RestoreRequest) -> Call<RestoreReply> {
+        self.ask(what, |session| typed!(MetadataRequest::Restore { session, request }))
     }
 
     /// Sends a request about the catalog of access keys and buckets. An error names it by `what`.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{SessionEpoch, SessionId};
 
-use super::{claims, locks, opens};
+use super::{claims, locks, opens, restores};
 use crate::namespace::claims::inodes;
 use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::Feature;
@@ -52,6 +52,7 @@ pub(crate) fn end_session(state: &mut State<'_, '_>, session: SessionId) -> Resu
         return Ok(());
     }
     claims::remove_all(state, session)?;
+    restores::end(state, session)?;
     for key in read::keys_of(state.view(), keys::slots(session))? {
         state.delete(key);
     }
@@ -62,6 +63,7 @@ pub(crate) fn end_session(state: &mut State<'_, '_>, session: SessionId) -> Resu
 
 /// Removes the record of a session and everything that other sessions could wait for.
 fn release_all(state: &mut State<'_, '_>, session: SessionId) -> Result<(), StorageError> {
+    super::holds::end_with_session(state, session)?;
     locks::drop_all(state, session)?;
     for inode in inodes(state.view(), keys::session_opens(session), None, usize::MAX)? {
         opens::close(state, session, inode)?;

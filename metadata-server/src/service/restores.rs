@@ -1,0 +1,54 @@
+//! Handles the requests of a client that rolls a directory back or receives a snapshot. The state machine checks where
+//! a directory lies, so a concurrent rename cannot defeat the check.
+
+use cairn_net::transport::PeerIdentity;
+use cairn_proto::ids::{RequestId, SessionId};
+use cairn_proto::protocol::access::Grant;
+use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
+use cairn_proto::protocol::{FsError, ServiceError};
+use cairn_proto::tunables::tunables;
+
+use super::checks;
+use super::snapshot_reads::read_for;
+use crate::leader::context::{Context, broken};
+use crate::namespace::command::{Action, Outcome, RestoreChange};
+use crate::namespace::feature_level::Feature;
+use crate::namespace::restores;
+use crate::storage::ReadView;
+
+pub(super) async fn handle(
+    context: &Context,
+    (peer, grant): (&PeerIdentity, Grant),
+    request: RequestId,
+    session: SessionId,
+    message: RestoreRequest,
+) -> Result<Result<RestoreReply, FsError>, ServiceError> {
+    let (granted, is_supported) = (grant.folder, context.features()?.has(Feature::Restores));
+    let change = match message {
+        RestoreRequest::Survey(directory) => {
+            let read = move |view: &dyn ReadView| restores::survey(view, directory).map_err(broken);
+            return Ok(Ok(RestoreReply::Survey(read_for(context, session, read).await?)));
+        }
+        _ if !is_supported => return Ok(Err(FsError::NotSupported)),
+        RestoreRequest::Attachments { snapshot, directories } => {
+            checks::at_most("directories", directories.len(), tunables().leases_per_message)?;
+            let read =
+                move |view: &dyn ReadView| restores::attachments(view, granted, snapshot, &directories).map_err(broken);
+            return Ok(read_for(context, session, read).await?.map(RestoreReply::Attachments).ok_or(FsError::Stale));
+        }
+        RestoreRequest::Begin { directory, growth } => {
+            tracing::info!(request = request.0, by = peer.name, %directory, ?growth, "exempting a restore from quotas");
+            RestoreChange::Begin { session, directory, granted, growth }
+        }
+        RestoreRequest::End => RestoreChange::End { session },
+        RestoreRequest::CopySettings { snapshot, original, copy } => {
+            let read =
+                move |view: &dyn ReadView| restores::last_settings(view, granted, snapshot, original).map_err(broken);
+            let Some(settings) = read_for(context, session, read).await? else { return Ok(Err(FsError::Stale)) };
+            tracing::info!(request = request.0, by = peer.name, directory = %copy, ?settings, "restoring settings");
+            RestoreChange::AddSettings { directory: copy, granted, settings }
+        }
+    };
+    let outcome = context.group.propose(request, Action::ChangeRestore(change)).await?;
+    Ok(if outcome == Outcome::Done { Ok(RestoreReply::Done) } else { Err(FsError::NotFound) })
+}

@@ -28,6 +28,8 @@ pub struct Tree {
     pub(crate) client: Client,
     pub(crate) snapshot: SnapshotId,
     pub(crate) top: InodeId,
+    /// Whether entries, attributes and data are read from the live directory instead of the snapshot.
+    pub(crate) is_live: bool,
 }
 
 /// An entry of a directory.
@@ -43,7 +45,7 @@ pub(crate) struct Entry {
 impl Tree {
     /// Selects a directory in a snapshot. The directory does not have to exist any longer.
     pub fn new(client: &Client, snapshot: SnapshotId, top: InodeId) -> Result<Self> {
-        Ok(Self { client: pinned_root(client)?, snapshot, top })
+        Ok(Self { client: pinned_root(client)?, snapshot, top, is_live: false })
     }
 
     /// Returns the subtree at a path below the top of this tree.
@@ -54,8 +56,12 @@ impl Tree {
         }
     }
 
+    fn view(&self) -> Option<SnapshotId> {
+        (!self.is_live).then_some(self.snapshot)
+    }
+
     async fn query<T: 'static>(&self, query: Typed<Query, T>) -> Result<T> {
-        self.client.query(Some(self.snapshot), query).await.map_err(Error::of_read)
+        self.client.query(self.view(), query).await.map_err(Error::of_read)
     }
 
     pub(crate) async fn attributes(&self, inode: InodeId) -> Result<Attributes> {
@@ -117,7 +123,7 @@ impl Tree {
     /// Returns the extents of the first part of a range that is not empty, and the end of that part.
     pub(crate) async fn extents(&self, inode: InodeId, range: Range<u64>) -> Result<(Vec<Extent>, u64)> {
         let query = Query::Extents { inode, from: range.start, to: range.end };
-        let result = self.client.query_untyped(Some(self.snapshot), query.clone()).await.map_err(Error::of_read)?;
+        let result = self.client.query_untyped(self.view(), query.clone()).await.map_err(Error::of_read)?;
         let page = ExtentPage::of(&query, &result).ok_or_else(|| Error::unexpected("a query for extents"))?;
         let extents = page.extents().iter().filter_map(|extent| extent.slice(range.start, range.end));
         Ok((extents.collect(), page.covered().end))
@@ -125,6 +131,10 @@ impl Tree {
 
     /// Reads a range that is not larger than a block. The result is shorter if the file ends within the range.
     pub(crate) async fn read(&self, inode: InodeId, offset: u64, length: u64) -> Result<Bytes> {
+        if self.is_live {
+            let file = self.client.open(inode, false).await.map_err(Error::of_read)?;
+            return Ok(file.read(offset, length as u32).await?.into());
+        }
         let read = self.client.read_in_snapshot(self.snapshot, inode, offset, length as u32);
         Ok(read.await.map_err(Error::of_read)?.into())
     }

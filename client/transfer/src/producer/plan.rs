@@ -20,6 +20,9 @@ pub(crate) enum Data {
     Shared,
     /// As ranges that remain to be read, each of at most one block.
     Unread,
+    /// As one allocated range at offset 0, which has the allocated size of the whole file. The other changes are those
+    /// of a copy, but none can be applied.
+    Measured,
     /// Only by its amount. The changes cannot be applied.
     Estimated,
     /// Not at all. The changes cannot be applied.
@@ -28,7 +31,7 @@ pub(crate) enum Data {
 
 impl Data {
     pub(super) fn is_for_copy(self) -> bool {
-        matches!(self, Self::Shared | Self::Unread)
+        matches!(self, Self::Shared | Self::Unread | Self::Measured)
     }
 }
 
@@ -99,7 +102,10 @@ impl Planner {
             true => self.new.metadata(attributes).await?,
             false => Metadata::new(attributes, Vec::new()),
         });
-        if self.data == Data::Omitted {
+        if self.data == Data::Measured && !plan.rest.is_empty() {
+            plan.actions.push(Action::Write { offset: 0, length: attributes.allocated, content: Content::Allocated });
+        }
+        if matches!(self.data, Data::Measured | Data::Omitted) {
             plan.rest = 0..0;
         }
         self.advance(&mut plan).await?;

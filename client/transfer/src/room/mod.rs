@@ -1,0 +1,140 @@
+//! Refuses a clone, a rollback or a transfer before its first change if a quota or the disks have too little room, and
+//! exempts the steps of an accepted one from quotas (`docs/design/restores.md`).
+
+mod disks;
+mod forecast;
+mod incoming;
+mod ledger;
+mod limits;
+mod shortage;
+
+use cairn_client::api::Client;
+use cairn_proto::protocol::quotas::Usage;
+use cairn_proto::protocol::restores::{RestoreRequest, Survey};
+use cairn_proto::typed;
+use cairn_runtime::boxed;
+
+use self::forecast::Forecast;
+pub(crate) use self::incoming::{Incoming, Listing};
+use self::ledger::Ledger;
+use self::limits::Limits;
+use crate::directory::Directory;
+use crate::error::Result;
+use crate::producer::Data;
+use crate::tree::Tree;
+
+/// The part of the allowance that covers the ACLs which new inodes inherit until they are finished.
+const INHERITED_BYTES: u64 = 1 << 20;
+
+/// Checks that a copy of a tree fits into an empty directory. A clone only adds, so it needs no exemption.
+#[boxed]
+pub(crate) async fn check_clone(source: &Tree, destination: &Directory) -> Result<()> {
+    let limits = Limits::above(destination).await?;
+    if limits.is_empty() {
+        return Ok(());
+    }
+    let mut check = Check::new(destination, limits, survey(destination).await?);
+    check.add(None, &mut Incoming::Trees { old: None, new: source }).await?;
+    check.conclude().await.map(drop)
+}
+
+/// The permission to change a directory. It includes an exemption from quotas if the cluster offers one.
+pub(crate) struct Room(Option<Client>);
+
+impl Room {
+    /// Checks a rollback. `present` is a fresh snapshot of the directory.
+    #[boxed]
+    pub(crate) async fn for_rollback(directory: &Directory, present: &Tree, wanted: &Tree) -> Result<Self> {
+        let (survey, growth) = check_quotas(directory, present, wanted, None).await?;
+        Self::take(directory, survey, growth).await
+    }
+
+    /// Checks both stages of a transfer: the return from `present` to `base`, which are snapshots of the directory, and
+    /// the incoming changes. `bytes` is an upper bound on the data that has to be written.
+    pub(crate) async fn for_receive(
+        directory: &Directory,
+        present: &Tree,
+        base: &Tree,
+        mut incoming: Incoming<'_>,
+        bytes: u64,
+    ) -> Result<Self> {
+        let (survey, growth) = check_quotas(directory, present, base, Some(&mut incoming)).await?;
+        disks::check(directory, &mut incoming, bytes).await?;
+        Self::take(directory, survey, growth).await
+    }
+
+    /// Asks for the exemption even if no quota is involved yet, because a directory can return with one.
+    async fn take(directory: &Directory, survey: Survey, growth: Usage) -> Result<Self> {
+        if !survey.is_supported {
+            return Ok(Self(None));
+        }
+        let growth = Usage { bytes: growth.bytes.saturating_add(INHERITED_BYTES), ..growth };
+        let begin = typed!(RestoreRequest::Begin { directory: directory.inode, growth });
+        directory.client.restore("ask for an exemption from quotas", begin).await?;
+        Ok(Self(Some(directory.client.clone())))
+    }
+
+    /// Ends the exemption. Otherwise it ends with the session.
+    pub(crate) async fn release(self) -> Result<()> {
+        let Some(client) = self.0 else { return Ok(()) };
+        Ok(client.restore("end the exemption from quotas", typed!(RestoreRequest::End)).await?)
+    }
+}
+
+async fn survey(directory: &Directory) -> Result<Survey> {
+    match directory.client.restore("look for quotas", typed!(RestoreRequest::Survey(directory.inode))).await {
+        Err(error) if error.is_unsupported() => Ok(Survey { is_supported: false, has_nested_quotas: true }),
+        survey => Ok(survey?),
+    }
+}
+
+/// Also returns how far the usage of the directory rises at most, or zero if no quota is involved.
+async fn check_quotas(
+    directory: &Directory,
+    present: &Tree,
+    wanted: &Tree,
+    incoming: Option<&mut Incoming<'_>>,
+) -> Result<(Survey, Usage)> {
+    let (limits, survey) = (Limits::above(directory).await?, survey(directory).await?);
+    if limits.is_empty() && !survey.has_nested_quotas {
+        return Ok((survey, Usage::default()));
+    }
+    let mut check = Check::new(directory, limits, survey);
+    check.add(Some(present), &mut Incoming::Trees { old: Some(present), new: wanted }).await?;
+    if let Some(incoming) = incoming {
+        check.add(Some(wanted), incoming).await?;
+    }
+    Ok((survey, check.conclude().await?))
+}
+
+/// Follows the stages of an operation.
+struct Check<'a> {
+    directory: &'a Directory,
+    limits: Limits,
+    survey: Survey,
+    ledger: Ledger,
+}
+
+impl<'a> Check<'a> {
+    fn new(directory: &'a Directory, limits: Limits, survey: Survey) -> Self {
+        Self { directory, limits, survey, ledger: Ledger::new(directory.inode) }
+    }
+
+    /// Adds a stage. `start` is the snapshot of the destination to which its changes apply.
+    #[boxed]
+    async fn add(&mut self, start: Option<&Tree>, changes: &mut Incoming<'_>) -> Result<()> {
+        let mut forecast = Forecast::new(&mut self.ledger, start, changes, self.survey.is_supported);
+        changes.push_to(Data::Measured, &mut forecast).await?;
+        forecast.finish().await?;
+        limits::read_usage(&self.directory.client, &mut self.ledger).await?;
+        self.ledger.close_stage()
+    }
+
+    async fn conclude(self) -> Result<Usage> {
+        let shortages = self.limits.shortages(&self.ledger, self.survey.is_supported);
+        match shortages.first() {
+            Some(first) => Err(first.explain(&self.directory.client, shortages.len() - 1).await),
+            None => Ok(self.ledger.growth()),
+        }
+    }
+}

@@ -11,7 +11,7 @@ use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
-use super::snapshot_admin;
+use super::{holds, snapshot_admin};
 use crate::errors::{forbidden, invalid};
 use crate::leader::context::{Context, broken, read_state, unexpected};
 use crate::leader::leadership::Leader;
@@ -34,7 +34,7 @@ pub(super) async fn handle(
     let manager = Some(granted);
     match message {
         ManageRequest::CreateSnapshot { directory, name, uuid } => {
-            check_name(&name).map_err(invalid)?;
+            snapshot_admin::check_creation(incoming, &name, uuid)?;
             // A manager must not recall leases outside its directory.
             if read_state(move || ancestry::is_managed_by(&*view, directory, manager)).await? {
                 snapshot_admin::flush(context, leader, Instant::now() + incoming.timeout, directory).await?;
@@ -44,8 +44,8 @@ pub(super) async fn handle(
         }
         ManageRequest::DeleteSnapshot(snapshot) => {
             if catalog::manager_of(&*view, snapshot).map_err(broken)? == manager {
-                tracing::warn!(request = request.0, by = peer.name, %snapshot, "deleting a snapshot");
-                context.group.propose(request, Action::DeleteSnapshot { snapshot }).await?;
+                // Every release of the client passes the text of this error on.
+                holds::delete_snapshot(context, request, peer, snapshot).await?.map_err(forbidden)?;
             }
             Ok(Ok(ManageReply::Done))
         }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use cairn_net::transport::{Incoming, PeerIdentity};
-use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf, check_name};
+use cairn_proto::ids::{InodeId, SnapshotUuid};
+use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf, check_name, check_new_name};
+use cairn_proto::protocol::{ServiceError, WireVersion};
 use cairn_proto::tunables::tunables;
 use tokio::time::Instant;
 
 use super::access_report::resolve_directory;
+use super::holds;
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::Leader;
@@ -35,7 +36,7 @@ pub(super) async fn handle(
         SnapshotRequest::Create { path, name, uuid } => {
             let deadline = Instant::now() + incoming.timeout;
             context.require(Feature::Snapshots)?;
-            check_name(&name).map_err(invalid)?;
+            check_creation(incoming, &name, uuid)?;
             let directory = resolve_directory(context, leader, &path).await?;
             flush(context, leader, deadline, directory).await?;
             let id =
@@ -47,8 +48,7 @@ pub(super) async fn handle(
         }
         SnapshotRequest::Delete(snapshot) => {
             context.require(Feature::Snapshots)?;
-            tracing::warn!(request = request.0, by = peer.name, %snapshot, "deleting a snapshot");
-            context.group.propose(request, Action::DeleteSnapshot { snapshot }).await?;
+            holds::delete_snapshot(context, request, peer, snapshot).await?.map_err(invalid)?;
             Ok(SnapshotReply::Done)
         }
         SnapshotRequest::Rename { snapshot, name, uuid } => {
@@ -88,7 +88,16 @@ pub(super) async fn handle(
             let view = context.group.view();
             read_state(move || catalog::summary(&*view).map(SnapshotReply::Summary)).await
         }
+        SnapshotRequest::Holds(message) => {
+            holds::administer(context, request, peer, message).await.map(SnapshotReply::Holds)
+        }
     }
+}
+
+/// Checks the name of a new snapshot. An older program may be a transfer that does not mark its temporary snapshots.
+pub(super) fn check_creation(incoming: &Incoming, name: &str, uuid: SnapshotUuid) -> Result<(), ServiceError> {
+    let checked = if incoming.version < WireVersion::V4 { check_name(name) } else { check_new_name(name, uuid) };
+    checked.map_err(invalid)
 }
 
 /// Makes clients store the changes in a directory that they have acknowledged so far, by recalling their exclusive

@@ -22,7 +22,8 @@ pub enum ManageRequest {
         /// A random ID.
         uuid: SnapshotUuid,
     },
-    /// Deletes an own snapshot. Any other snapshot is treated as if it did not exist.
+    /// Deletes an own snapshot. Any other snapshot is treated as if it did not exist. A held snapshot gives
+    /// `ServiceError::Forbidden`.
     DeleteSnapshot(SnapshotId),
     /// Gives an own snapshot a new name and UUID. The error is `Exists` if another snapshot has the name, and `Stale`
     /// if there is no such own snapshot.

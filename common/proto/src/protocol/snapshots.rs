@@ -7,13 +7,14 @@ use crate::ids::{InodeId, SnapshotId, SnapshotUuid};
 use crate::limits::NAME_MAX_BYTES;
 use crate::name::Name;
 use crate::protocol::attributes::Attributes;
+use crate::protocol::holds::{HoldReply, HoldRequest};
 
 /// The name of the hidden directory under which a client shows the snapshots of a directory.
 pub const SNAPSHOTS_DIRECTORY: &str = ".snapshots";
 /// The shortest interval of a schedule, in seconds. Scheduled snapshots are named after the second of their creation.
 pub const MIN_INTERVAL_S: u64 = 1;
 /// The maximum number of snapshots that a schedule may keep. The rest of a directory's limit is left for manual
-/// snapshots, and for the snapshot that the schedule creates before it deletes an old one.
+/// and held snapshots, and for the snapshot that the schedule creates before it deletes an old one.
 pub const MAX_KEPT: u64 = 1000;
 
 /// A snapshot as a client shows it in a `.snapshots` directory.
@@ -137,7 +138,7 @@ pub enum SnapshotRequest {
         /// A random ID. A retry with the same name and ID returns the snapshot that the first attempt created.
         uuid: SnapshotUuid,
     },
-    /// Deletes a snapshot. Response: `Done`, even if the snapshot does not exist.
+    /// Deletes a snapshot. Response: `Done`, even if the snapshot does not exist, or `Invalid` if it is held.
     Delete(SnapshotId),
     /// Gives a snapshot a new name and UUID. A transfer uses this to publish a snapshot after it has verified it.
     /// Response: `Done`, or `Invalid` with the reason.
@@ -163,6 +164,9 @@ pub enum SnapshotRequest {
     },
     /// Returns the totals. Metadata servers may also send this request.
     Summary,
+    // The following variants were added in cairn/4.
+    /// Places, releases or lists holds.
+    Holds(HoldRequest),
 }
 
 /// The response to a [`SnapshotRequest`].
@@ -178,6 +182,9 @@ pub enum SnapshotReply {
     Directories(Vec<SnapshotDirectory>),
     /// The totals.
     Summary(SnapshotSummary),
+    // The following variants were added in cairn/4.
+    /// The outcome of a request about holds.
+    Holds(HoldReply),
 }
 
 /// Returns the reason why a snapshot cannot have this name, if there is one. The name becomes a file name, and appears
@@ -192,6 +199,19 @@ pub fn check_name(name: &str) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// Returns the reason why a user cannot create a snapshot with this name, if there is one. The transfers of release
+/// 0.3.0 identify their temporary snapshots only by four names, and a later transfer removes such leftovers. Newer
+/// transfers mark their snapshots with a UUID of version 8, which a user's snapshot never has.
+pub fn check_new_name(name: &str, uuid: SnapshotUuid) -> Result<(), String> {
+    let is_marked = (uuid.0 >> 76) & 0xf == 8;
+    match name.strip_prefix("receiving-") {
+        Some("empty" | "start" | "base" | "result") if !is_marked => {
+            Err(format!("{name:?} is reserved for the temporary snapshots of transfers; choose another name"))
+        }
+        _ => check_name(name),
+    }
 }
 
 /// Returns the name that a schedule gives to a snapshot: the time in UTC, formatted as `%Y-%m-%d_%H%M%S`.
@@ -223,6 +243,15 @@ mod tests {
         for name in ["", ".", "..", "a/b", "a\nb", "a\0", "\x1b[2J", &"x".repeat(256)] {
             assert!(check_name(name).is_err(), "{name:?}");
         }
+    }
+
+    #[test]
+    fn only_a_transfer_may_use_the_names_of_its_leftovers() {
+        let marked = SnapshotUuid(0xca17_0000_0001_8000 << 64);
+        assert_eq!(check_new_name("receiving-start", marked), Ok(()));
+        assert_eq!(check_new_name("receiving-dock", SnapshotUuid::random()), Ok(()));
+        assert!(check_new_name("receiving-start", SnapshotUuid::random()).is_err());
+        assert!(check_new_name("a/b", marked).is_err());
     }
 
     #[test]

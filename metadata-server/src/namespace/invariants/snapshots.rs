@@ -1,5 +1,5 @@
 //! Checks the snapshots and their history: the indexes and totals must match, every old extent must retain its block,
-//! and every old version must be needed or queued for release.
+//! every old version must be needed or queued for release, and every hold must have its snapshot and its session.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -7,9 +7,10 @@ use std::ops::ControlFlow;
 use cairn_proto::ids::{CommitSequence, InodeId};
 
 use super::{Findings, each};
+use crate::namespace::access;
 use crate::namespace::keys::{self, ALL_SNAPSHOTS, CLUSTER_WIDE, Counter, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
-use crate::namespace::records::{self, Number, OldVersion, Release, Snapshot, SnapshotTotals};
+use crate::namespace::records::{self, Number, OldVersion, Release, Snapshot, SnapshotTotals, StoredHold};
 use crate::namespace::snapshots::catalog;
 use crate::namespace::snapshots::history::Data;
 use crate::storage::{ReadView, StorageError};
@@ -21,6 +22,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
     check_snapshots(view, findings, &mut counted)?;
     check_versions(view, findings, &mut counted)?;
     check_listings(view, findings)?;
+    check_holds(view, findings)?;
     let mut recorded = Totals::new();
     each::<SnapshotTotals>(view, Table::SnapshotTotals, &mut |mut key, totals| {
         recorded.insert(InodeId(key.u64()?), totals);
@@ -57,6 +59,28 @@ fn check_snapshots(view: &dyn ReadView, findings: &mut Findings, counted: &mut T
     Ok(())
 }
 
+fn check_holds(view: &dyn ReadView, findings: &mut Findings) -> Result<(), StorageError> {
+    each::<StoredHold>(view, Table::Hold, &mut |key, _| {
+        let id = key.hold()?;
+        let directory = catalog::snapshot(view, id.snapshot)?.map(|snapshot| Number(snapshot.directory.0));
+        findings.expect(directory.is_some(), || format!("the snapshot of {id:?} does not exist"));
+        let is_indexed = read::plain::<Number>(view, &keys::hold_by_holder(&id))? == directory;
+        findings.expect(is_indexed, || format!("{id:?} is not listed under its holder with its directory"));
+        if let Some(session) = id.session {
+            let is_open = read::raw(view, &keys::session(session))?.is_some();
+            let is_own = access::session_owner(view, session)?.as_ref() == Some(&id.holder.name);
+            findings.expect(is_open && is_own, || format!("{id:?} does not belong to an open session of its holder"));
+        }
+        Ok(())
+    })?;
+    each::<Number>(view, Table::HoldByHolder, &mut |key, _| {
+        let id = key.hold_by_holder()?;
+        let exists = read::raw(view, &keys::hold(&id))?.is_some();
+        findings.expect(exists, || format!("{id:?} is listed under its holder but does not exist"));
+        Ok(())
+    })
+}
+
 fn check_versions(view: &dyn ReadView, findings: &mut Findings, counted: &mut Totals) -> Result<(), StorageError> {
     let is_listed = |directory, end: u64, key: &[u8], written: u64| {
         Ok::<_, StorageError>(read::plain(view, &keys::history_by_end(directory, end, key))? == Some(Number(written)))
@@ -69,7 +93,8 @@ fn check_versions(view: &dyn ReadView, findings: &mut Findings, counted: &mut To
         findings.expect(is_valid && is_listed(directory, end.0, key, written.0)?, || {
             format!("the old version {stored:02x?} is invalid or is not listed by its end")
         });
-        let (data, size) = (Data::of(directory, key, &value)?, &mut counted.entry(directory).or_default().history);
+        let data = Data::of(view, directory, key, &OldVersion { end, value })?;
+        let size = &mut counted.entry(directory).or_default().history;
         size.records += 1;
         size.data_bytes += data.bytes;
         if let Some((block, backref)) = data.block {

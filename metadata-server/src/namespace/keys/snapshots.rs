@@ -11,8 +11,10 @@ const LIVE_BACKREF_BYTES: usize = 1 + 4 + 2 + 32 + 4 + 8 + 8;
 
 /// Returns whether snapshots preserve the record with this key. The key then begins with the inode that owns the record.
 pub(crate) fn is_versioned(key: &[u8]) -> bool {
-    use Table::{Entry, EntryOrder, Extent, Inode, Name, Symlink, Xattr};
-    [Inode, Entry, EntryOrder, Extent, Xattr, Symlink, Name].into_iter().any(|table| is_in(table, key))
+    use Table::{Entry, EntryOrder, Extent, Inode, Name, RemovedDirectory, Symlink, Xattr};
+    [Inode, Entry, EntryOrder, Extent, Xattr, Symlink, Name, RemovedDirectory]
+        .into_iter()
+        .any(|table| is_in(table, key))
 }
 
 pub(crate) fn snapshot(directory: InodeId, sequence: u64) -> Vec<u8> {

@@ -18,7 +18,7 @@ use crate::namespace::records::{self, Number, OldVersion, Release, Snapshot, Sna
 use crate::namespace::snapshots::catalog;
 use crate::namespace::snapshots::history::{self, Data};
 use crate::namespace::state::State;
-use crate::namespace::{ancestry, kept_blocks};
+use crate::namespace::{ancestry, holds, kept_blocks};
 use crate::storage::StorageError;
 
 pub(crate) fn create(state: &mut State<'_, '_>, new: &NewSnapshot) -> Result<Outcome, StorageError> {
@@ -74,13 +74,17 @@ pub(crate) fn rename(
     for owner in [new.directory, ALL_SNAPSHOTS] {
         state.put(keys::snapshot(owner, id.0), &new);
     }
+    super::transfers::record(state, new.directory, id)?;
     Ok(Outcome::Snapshot(Ok(id)))
 }
 
-/// Deletes a snapshot, and queues the old versions that ended between this snapshot and the next one. Any version that
-/// ended later is also in force at the next snapshot.
-pub(crate) fn delete(state: &mut State<'_, '_>, id: SnapshotId) -> Result<(), StorageError> {
-    let Some(Snapshot { directory, .. }) = catalog::snapshot(state.view(), id)? else { return Ok(()) };
+/// Deletes a snapshot unless it is held, and queues the old versions that ended between this snapshot and the next one.
+/// Any version that ended later is also in force at the next snapshot.
+pub(crate) fn delete(state: &mut State<'_, '_>, id: SnapshotId) -> Result<Outcome, StorageError> {
+    let Some(Snapshot { directory, .. }) = catalog::snapshot(state.view(), id)? else { return Ok(Outcome::Done) };
+    if holds::is_held(state.view(), id)? {
+        return Ok(Outcome::Held);
+    }
     for owner in [directory, ALL_SNAPSHOTS] {
         state.delete(keys::snapshot(owner, id.0));
         let totals = catalog::totals(state.view(), owner)?;
@@ -96,7 +100,7 @@ pub(crate) fn delete(state: &mut State<'_, '_>, id: SnapshotId) -> Result<(), St
     }
     let newest = catalog::newest_before(state.view(), ALL_SNAPSHOTS, state.sequence)?;
     state.set_counter(Counter::NewestSnapshot, newest.map_or(0, |newest| newest.0));
-    Ok(())
+    Ok(Outcome::Done)
 }
 
 fn range_of(directory: InodeId, release: &Release) -> (Vec<u8>, Vec<u8>) {
@@ -169,10 +173,10 @@ fn remove(
         return Ok(());
     }
     let stored = keys::history(directory, key, written.0);
-    let OldVersion { value, .. } = read::plain(state.view(), &stored)?
+    let old: OldVersion = read::plain(state.view(), &stored)?
         .ok_or_else(|| corrupt(format!("the listed version {stored:02x?} does not exist")))?;
     state.delete(stored);
-    let data = Data::of(directory, key, &value)?;
+    let data = Data::of(state.view(), directory, key, &old)?;
     history::subtract(totals, &data)?;
     data.block.map_or(Ok(()), |(block, backref)| kept_blocks::drop_reference(state, &block, backref, written))
 }
@@ -194,10 +198,10 @@ pub(crate) fn set_schedule(
     Ok(())
 }
 
-/// Removes the schedule of a directory that is being removed. The directory's snapshots stay.
+/// Removes the schedule and the record of transfers of a directory that is being removed. Its snapshots stay.
 pub(super) fn forget_schedule(state: &mut State<'_, '_>, directory: InodeId) -> Result<(), StorageError> {
     if read::raw(state.view(), &keys::snapshot_schedule(directory))?.is_some() {
         state.delete(keys::snapshot_schedule(directory));
     }
-    Ok(())
+    super::transfers::forget(state, directory)
 }

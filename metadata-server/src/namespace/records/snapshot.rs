@@ -1,4 +1,4 @@
-//! The records of directory snapshots, of the old versions that snapshots need, and of their schedules.
+//! The records of directory snapshots, of the old versions that snapshots need, and of their schedules and holds.
 
 use bytes::Bytes;
 use cairn_proto::clock::Timestamp;
@@ -18,6 +18,13 @@ pub(crate) struct Snapshot {
     /// The granted directory of the manager that created the snapshot.
     pub(crate) manager: Option<InodeId>,
     pub(crate) name: String,
+}
+
+/// A hold on a snapshot. Its ID is in the key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StoredHold {
+    pub(crate) since: Timestamp,
+    pub(crate) description: String,
 }
 
 /// The number of snapshots of a directory, and the size of its history.
@@ -70,6 +77,21 @@ impl Record for Snapshot {
             manager: Some(InodeId(input.u64()?)).filter(|manager| manager.0 != 0),
             name: input.text()?,
         })
+    }
+}
+
+impl Record for StoredHold {
+    const NAME: &'static str = "hold";
+
+    /// `{since}{description}`
+    fn write(&self, out: &mut Writer) {
+        out.time(self.since);
+        out.text(&self.description);
+    }
+
+    fn read(version: u8, input: &mut Reader<'_>) -> Option<Self> {
+        (version == 1).then_some(())?;
+        Some(Self { since: input.time()?, description: input.text()? })
     }
 }
 

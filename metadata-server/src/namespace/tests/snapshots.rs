@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
+use super::activity::has_changed;
 use super::builders::{ROOT, link, move_to, named, remove_directory, truncate, unlink};
 use super::model_snapshots::{assert_no_history, create};
 use super::tree::Files;
@@ -95,9 +96,9 @@ fn a_snapshot_retains_only_its_own_data_and_only_until_it_is_deleted() {
     assert_ne!(accessed.atime, accessed.btime);
     assert_eq!(files.history(), HistorySize::default());
     assert!(!files.is_retained(&temporary));
-    assert!(!catalog::has_changed_since(&files.machine.base, kept, snapshot).unwrap());
+    assert!(!has_changed(&files, snapshot));
     let between = files.write(file, 0);
-    assert!(catalog::has_changed_since(&files.machine.base, kept, snapshot).unwrap());
+    assert!(has_changed(&files, snapshot));
     files.write(file, 0);
     assert_eq!(files.history(), HistorySize { records: 2, data_bytes: 8 }, "the old inode and its extent");
     assert!(files.is_retained(&block) && !files.is_retained(&between));
@@ -265,7 +266,9 @@ fn a_root_shows_the_snapshots_of_its_nearest_ancestors_that_contain_it() {
     (0..limit).for_each(|depth| path.push(files.directory(path[depth], "d")));
     let visible = |files: &Files, of_ancestors, only: Option<&str>| {
         let (root, only) = (path[limit], only.map(named));
-        let visible = reads::visible_in(&files.machine.base, root, root, of_ancestors, only.as_ref()).unwrap();
+        let visible =
+            reads::visible_in((&files.machine.base, &Default::default()), root, root, of_ancestors, only.as_ref())
+                .unwrap();
         Vec::from_iter(visible.into_iter().map(|snapshot| snapshot.id))
     };
     let mut ids = Vec::from_iter((0..limit).map(|depth| files.try_snapshot(path[depth], &depth.to_string()).unwrap()));

@@ -1,0 +1,117 @@
+//! Keeps snapshots from being deleted while they are being read, or while a later transfer needs them as its base.
+
+use std::collections::BTreeSet;
+
+use cairn_client::api::Client;
+use cairn_proto::block::BlockHash;
+use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
+use cairn_proto::protocol::holds::{HoldError, HoldMode, HoldRequest, MAX_HOLD_TEXT, NewHolds, check_tag};
+use cairn_proto::typed;
+
+use crate::directory::Directory;
+use crate::error::{Error, Result};
+use crate::tree::Tree;
+
+/// The number of bytes of a hash that distinguish shortened tags.
+const TAG_HASH_BYTES: usize = 8;
+
+impl Directory {
+    /// Makes `snapshots` the only lasting holds that the client's certificate has under a tag, in one step. The tag may
+    /// be any text. Returns the reason if the cluster has no holds yet or a limit is reached; nothing has changed then.
+    pub async fn hold_exactly(
+        &self,
+        tag: &str,
+        description: &str,
+        snapshots: &[SnapshotId],
+    ) -> Result<Option<HoldError>> {
+        let (snapshots, description) = (snapshots.to_vec(), shortened(description, MAX_HOLD_TEXT));
+        let new = NewHolds { snapshots, tag: valid_tag(tag), description, mode: HoldMode::Replace };
+        place(&self.client, self.inode, new).await
+    }
+
+    /// Returns the tags of the lasting holds that the client's certificate has on the snapshots of this directory.
+    pub async fn hold_tags(&self) -> Result<Vec<String>> {
+        let (mut tags, mut after) = (BTreeSet::new(), None);
+        loop {
+            let request = typed!(HoldRequest::List { directory: Some(self.inode), after });
+            let page = match self.client.snapshot_holds("list holds", request).await {
+                Err(error) if error.is_unsupported() => Vec::new(),
+                page => page?,
+            };
+            let Some(last) = page.last() else { return Ok(Vec::from_iter(tags)) };
+            after = Some(last.id.clone());
+            tags.extend(page.into_iter().filter(|hold| hold.id.session.is_none()).map(|hold| hold.id.tag));
+        }
+    }
+}
+
+/// Holds that last until they are released or dropped, and at most until the client's session ends.
+pub struct SessionHold {
+    /// The client and the request that releases the holds, for as long as they may exist.
+    release: Option<(Client, NewHolds)>,
+    refusal: Option<HoldError>,
+}
+
+impl SessionHold {
+    /// Holds the snapshots of trees that belong to one client and have the same top.
+    pub async fn take(trees: &[&Tree], description: &str) -> Result<Self> {
+        let Some(first) = trees.first() else { return Ok(Self { release: None, refusal: None }) };
+        let none = NewHolds {
+            snapshots: Vec::new(),
+            tag: SnapshotUuid::random().to_string(),
+            description: shortened(description, MAX_HOLD_TEXT),
+            mode: HoldMode::ReplaceInSession,
+        };
+        let new = NewHolds { snapshots: trees.iter().map(|tree| tree.snapshot).collect(), ..none.clone() };
+        // A request that fails or is canceled may still have been applied, so the drop releases the holds.
+        let mut hold = Self { release: Some((first.client.clone(), none)), refusal: None };
+        hold.refusal = place(&first.client, first.top, new).await?;
+        if hold.refusal.is_some() {
+            hold.release = None;
+        }
+        Ok(hold)
+    }
+
+    /// Returns the reason why the snapshots are not held, if the cluster has no holds yet or a limit is reached.
+    pub fn refusal(&self) -> Option<HoldError> {
+        self.refusal
+    }
+
+    /// Releases the holds. If that fails, they end with the session.
+    pub async fn release(mut self) {
+        if let Some((client, none)) = self.release.take() {
+            let _ = place(&client, InodeId::ROOT, none).await;
+        }
+    }
+}
+
+impl Drop for SessionHold {
+    fn drop(&mut self) {
+        if let (Some((client, none)), Ok(runtime)) = (self.release.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(async move { drop(place(&client, InodeId::ROOT, none).await) });
+        }
+    }
+}
+
+async fn place(client: &Client, within: InodeId, new: NewHolds) -> Result<Option<HoldError>> {
+    match client.snapshot_holds("hold snapshots", typed!(HoldRequest::Place { new, within })).await {
+        Ok(Err(HoldError::NoSnapshot(_))) => Err(Error::SnapshotGone),
+        Ok(placed) => Ok(placed.err()),
+        Err(error) if error.is_unsupported() => Ok(Some(HoldError::Unsupported)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns a tag that the cluster accepts. Different texts give different tags.
+pub(crate) fn valid_tag(text: &str) -> String {
+    if check_tag(text).is_ok() {
+        return text.to_owned();
+    }
+    let hash = BlockHash::of(text.as_bytes());
+    let digits = String::from_iter(hash.0[..TAG_HASH_BYTES].iter().map(|byte| format!("{byte:02x}")));
+    format!("{} {digits}", shortened(&text.replace(char::is_control, "?"), MAX_HOLD_TEXT - digits.len() - 1))
+}
+
+fn shortened(text: &str, bytes: usize) -> String {
+    text.char_indices().take_while(|(at, next)| at + next.len_utf8() <= bytes).map(|(_, next)| next).collect()
+}

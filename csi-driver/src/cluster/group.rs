@@ -1,7 +1,9 @@
 //! Applies a pod's `fsGroup` to the root of a volume. The files below the root are never visited.
 
+use cairn_client::cluster::ClientError;
 use cairn_proto::ids::InodeId;
 use cairn_proto::posix_acl::{AclEntry, AclKind, AclTag, PosixAcl};
+use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::AttributeChanges;
 use tonic::Status;
 
@@ -27,5 +29,12 @@ pub(crate) async fn give_to_group(files: &Files, directory: InodeId, group: u32)
     let acl = PosixAcl::new(entries.map(|(tag, permissions)| AclEntry { tag, permissions }).to_vec());
     let acl = acl.expect("the three required entries form a valid ACL").to_xattr();
     let name = AclKind::Default.xattr_name().as_bytes();
-    files.client.for_purpose("set the default ACL").set_xattr(directory, name, Some(acl)).await.map_err(status_of)
+    match files.client.for_purpose("set the default ACL").set_xattr(directory, name, Some(acl)).await {
+        // A pod must be able to mount a full volume in order to make room. The next mount tries again.
+        Err(ClientError::Fs(FsError::QuotaExceeded)) => {
+            tracing::warn!(%directory, "the volume is full, so it gets no default ACL for the pod's group yet");
+            Ok(())
+        }
+        result => result.map_err(status_of),
+    }
 }

@@ -143,7 +143,7 @@ async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeI
     Ok(inode)
 }
 
-/// Copies a directory of a snapshot. The copy shares all blocks with the snapshot.
+/// Copies a directory of a snapshot. The copy shares all blocks with the snapshot, which is held in the meantime.
 async fn copy(files: &Files, (snapshot, top): (SnapshotId, InodeId), to: &str) -> Result<(), Status> {
     let (client, progress) = (files.client.pinned(), Progress::default());
     let copied = async {
@@ -151,8 +151,11 @@ async fn copy(files: &Files, (snapshot, top): (SnapshotId, InodeId), to: &str) -
         cairn_transfer::clone(&source, &destination, &progress).await
     };
     copied.await.map(drop).map_err(|error| match error {
-        cairn_transfer::Error::Destination(ClientError::Fs(FsError::QuotaExceeded)) => too_small(),
-        cairn_transfer::Error::Destination(error) | cairn_transfer::Error::Cluster(error) => status_of(error),
+        cairn_transfer::Error::NoRoom { .. }
+        | cairn_transfer::Error::Destination { cause: ClientError::Fs(FsError::QuotaExceeded), .. } => too_small(),
+        cairn_transfer::Error::Destination { cause: error, .. } | cairn_transfer::Error::Cluster(error) => {
+            status_of(error)
+        }
         cairn_transfer::Error::SnapshotGone => Status::not_found("the source was deleted while it was being copied"),
         error => Status::internal(error.to_string()),
     })

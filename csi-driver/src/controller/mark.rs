@@ -1,5 +1,6 @@
 //! The extended attribute that marks a directory as a volume that the driver has created.
 
+use cairn_proto::charge::VOLUME_XATTR as ATTRIBUTE;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Query;
 use cairn_proto::typed;
@@ -8,9 +9,6 @@ use tonic::Status;
 
 use super::parameters::Parameters;
 use crate::cluster::{Files, status_of};
-
-/// Only privileged processes can read or change the attributes in the namespace `trusted`.
-const ATTRIBUTE: &str = "trusted.cairn.volume";
 
 /// The request that created a volume. It is stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -105,8 +105,13 @@ pub(super) async fn take(files: &Files, directory: InodeId, name: &str) -> Resul
     })
 }
 
+/// Deletes a snapshot that the caller has just listed. The right to manage has thus been checked, so a refusal means
+/// that the snapshot is held. The specification calls such a snapshot "in use".
 pub(super) async fn remove(files: &Files, snapshot: SnapshotId) -> Result<(), Status> {
-    files.manage(typed!(ManageRequest::DeleteSnapshot(snapshot))).await.map_err(status_of)
+    files.manage(typed!(ManageRequest::DeleteSnapshot(snapshot))).await.map_err(|error| match error {
+        ClientError::Refused { reason } => Status::failed_precondition(reason),
+        error => status_of(error),
+    })
 }
 
 /// Returns the snapshot with a handle.

@@ -49,9 +49,11 @@ pub(super) async fn keep_empty(controller: Arc<Controller>) {
 async fn empty(controller: &Controller) -> Result<(), Status> {
     let files = controller.session.files().await?;
     let is_abandoned = |name: &str| is_temporary(name) && !controller.pending.contains(name);
+    // A snapshot or a volume that cannot be removed does not delay the others.
+    let mut outcome = Ok(());
     for (_, snapshot) in snapshots::all(&files).await? {
         if is_abandoned(&snapshot.name) {
-            snapshots::remove(&files, snapshot.id).await?;
+            outcome = snapshots::remove(&files, snapshot.id).await.and(outcome);
         }
     }
     for name in files.names_with_prefix(CREATING).await? {
@@ -61,8 +63,6 @@ async fn empty(controller: &Controller) -> Result<(), Status> {
             files.rename((InodeId::ROOT, name), (InodeId::ROOT, trash_name(found.inode))).await?;
         }
     }
-    // A volume that cannot be removed does not hold up the others.
-    let mut outcome = Ok(());
     for name in files.names_with_prefix(DELETING).await? {
         // The name must contain the directory's own number, which rules out an entry that only looks like trash.
         let found = files.lookup(InodeId::ROOT, &name).await?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, run, sync, wait_for, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, cairnctl, run, said, sync, wait_for, wait_until};
 use serde_json::{Value, json};
 
 /// Turns a hang into a failure.
@@ -39,6 +39,10 @@ fn check_bad_input(cluster: &DevCluster) {
         ("schedule /home --every 10 --daily 1", "such as 10m"),
         ("schedule /home --every 10m", "--keep-last"),
         ("schedule /home --every 10m --daily 1001", "lower the total to 1000"),
+        ("create /home receiving-start", "is reserved for the temporary snapshots of transfers"),
+        ("hold /home other", "there is no snapshot \"other\" of /home"),
+        ("release /home first", "no hold matches"),
+        ("release --holder nobody", "no hold matches"),
     ] {
         cluster.assert_refused(&Vec::from_iter(["snapshot"].into_iter().chain(arguments.split(' '))), reason);
     }
@@ -74,7 +78,14 @@ fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
 
     let backup = cluster.outside().join("metadata");
     cluster.administer(&["snapshot", "schedule", "/home", "--every", "1w", "--monthly", "3"]);
+    assert_eq!(cluster.json(&["snapshot", "hold", "/home", "first", "--tag", "audit"])["holds"], 1);
     cluster.administer(&["meta", "backup", backup.to_str().expect("UTF-8")]);
+    cluster.assert_prints(&["snapshot", "list", "/home"], "first  (held)\n");
+    cluster.assert_refused(&["snapshot", "delete", "/home", "first"], "with the tag \"audit\"");
+    cluster.assert_refused(&["snapshot", "release", "/home", "first", "--tag", "other"], "no hold matches");
+    let holds = cluster.json(&["snapshot", "holds", "/home"]);
+    assert!(holds[0]["path"] == "/home" && holds[0]["snapshot"] == "first" && holds[0]["session"].is_null(), "{holds}");
+    assert_eq!(cluster.json(&["snapshot", "release", "/home", "first"]), holds);
     cluster.assert_prints(&["snapshot", "delete", "/home", "first"], "deleted snapshot first");
     assert_eq!(cluster.json(&["snapshot", "delete", "/home", name]), second);
     assert!(names(&cluster, "/home", false).is_empty());
@@ -84,6 +95,7 @@ fn files_are_recovered_from_snapshots_also_after_a_restore_of_the_metadata() {
     wait_for("the restored server to lead", BOUND, || cluster.try_status()?.leader);
     assert_eq!(names(&cluster, "/home", false), ["first", name]);
     cluster.assert_prints(&["snapshot", "list", "/home"], "schedule: every 1w, keeping 3 monthly");
+    assert_eq!(cluster.json(&["snapshot", "holds"]), holds);
     // A new client has nothing cached.
     let mount = OwnMount::with_flags(&cluster, "restored", &[]);
     assert!(read_when_visible(&mount.point().join("home/.snapshots/first/thesis")) == contents);
@@ -118,6 +130,10 @@ fn deleting_the_snapshot_of_a_removed_directory_returns_its_space_although_the_l
     assert_eq!(listed["snapshots"][0]["name"], "last");
     cluster.assert_prints(&["snapshot", "list"], &format!("removed directory {}: 1 snapshot, ", listed["inode"]));
     wait_for_blocks(FILES + 1);
+
+    cluster.administer(&["snapshot", "hold", "--id", &id]);
+    cluster.assert_refused(&["snapshot", "delete", "--id", &id], &format!("`cairnctl snapshot release --id {id}`"));
+    cluster.assert_prints(&["snapshot", "release", "--id", &id], " of removed directory ");
 
     let leader = cluster.leader();
     cluster.administer(&["snapshot", "delete", "--id", &id]);
@@ -169,4 +185,42 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
     assert_eq!(names(&cluster, "/home", true), created[1..]);
     let totals = &cluster.json(&["status"])["snapshots"];
     assert!(totals["directories"] == 2 && totals["schedules"] == 1, "{totals}");
+}
+
+#[test]
+fn a_manager_uses_the_snapshot_commands_with_its_client_certificate() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    fs::create_dir_all(cluster.mount(1).join("tenant/a/b")).expect("mkdir");
+    sync(&cluster.mount(1));
+    let (manager, reader) = (cluster.issue("manager"), cluster.issue("reader"));
+    cluster.administer(&["grant", "add", "--unused", "manager", "--folder", "/tenant", "--manage"]);
+    cluster.administer(&["grant", "add", "--unused", "reader", "--folder", "/tenant", "--read-only"]);
+    cluster.administer(&["snapshot", "create", "/tenant/a/b", "administrator"]);
+    let check = |config: &Path, line: &str, succeeds: bool, part: &str| {
+        let (code, text) = said(cairnctl(&Vec::from_iter(line.split(' '))).arg("--config").arg(config));
+        assert!((code == 0) == succeeds && text.contains(part), "{line}: {text}");
+    };
+    for (config, line, succeeds, part) in [
+        (&manager, "snapshot create /a/b own", true, "created snapshot own (ID "),
+        (&manager, "snapshot create /a/b own", false, "already has a snapshot named"),
+        (&manager, "snapshot create / top", false, "only below its granted directory"),
+        (&manager, "snapshot create /tenant/a other", false, "paths start at the client's root"),
+        (&manager, "snapshot list", true, "/a/b: 1 snapshot\n"),
+        (&manager, "snapshot list /a/b", true, "/a/b: 2 snapshots\n"),
+        (&manager, "snapshot delete /a/b administrator", false, "ask an administrator"),
+        (&reader, "snapshot create /a/b other", false, "only read access"),
+        (&reader, "snapshot hold /a/b own --tag copy", true, "is held"),
+        (&reader, "snapshot holds", true, " of /a/b, by reader since "),
+        (&manager, "snapshot holds /a/b", true, "there are no holds"),
+        (&manager, "snapshot release /a/b own", false, "no hold matches"),
+        (&manager, "snapshot delete /a/b own", false, "is held by reader with the tag \"copy\""),
+        (&manager, "snapshot schedule /a --off", false, "this command needs an administrator's"),
+        (&manager, "status", false, "this command needs an administrator's"),
+        (&manager, "quota list", false, "this command needs an administrator's"),
+    ] {
+        check(config, line, succeeds, part);
+    }
+    cluster.assert_prints(&["snapshot", "release", "--holder", "reader"], " of /tenant/a/b, by reader since ");
+    check(&manager, "snapshot delete /a/b own", true, "deleted snapshot own");
+    assert_eq!(names(&cluster, "/tenant/a/b", false), ["administrator"]);
 }

@@ -1,22 +1,26 @@
-//! `cairnctl snapshot …`: creates, lists, deletes, schedules and copies snapshots of directories.
+//! `cairnctl snapshot …`: creates, lists, deletes, holds, schedules and copies snapshots of directories.
 
+mod backup_health;
+mod connection;
 mod copies;
+mod holds;
 mod interval;
 mod requests;
+mod session;
 mod view;
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use cairn_proto::clock::{Clock, SystemClock};
-use cairn_proto::ids::{SnapshotId, SnapshotUuid};
-use cairn_proto::printable::Printable;
-use cairn_proto::protocol::snapshots::{
-    Schedule, SnapshotRequest, SnapshotStatus, SnapshotsOf, check_name, name_for_time,
-};
+use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
+use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest, check_new_name, name_for_time};
 use cairn_proto::typed;
+use cairn_runtime::boxed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 
+use self::connection::{Connection, Selection, Wanted, path_text};
 use self::requests::Leader;
 pub(crate) use self::requests::count;
 use self::view::{DirectoryView, SnapshotView, schedule_text};
@@ -31,7 +35,8 @@ pub(crate) enum SnapshotCommand {
     /// Create a read-only snapshot of a directory and everything below it.
     ///
     /// Clients first store the changes that they have buffered. If a client does not respond, the command waits about
-    /// 10 seconds, and the snapshot lacks that client's buffered changes. The snapshot appears as `DIR/.snapshots/NAME`.
+    /// 10 seconds, and the snapshot lacks that client's buffered changes. The snapshot appears as
+    /// `DIR/.snapshots/NAME`.
     #[command(after_help = examples(&[
         ("Create a snapshot that is named after the current time", "cairnctl snapshot create /home"),
         ("Create a snapshot with a name", "cairnctl snapshot create /home before-upgrade"),
@@ -45,17 +50,41 @@ pub(crate) enum SnapshotCommand {
     List(ListArguments),
     /// Delete a snapshot.
     ///
-    /// The cluster reclaims the space in the background.
+    /// The cluster reclaims the space in the background. A snapshot that has a hold cannot be deleted.
     #[command(after_help = examples(&[
         ("Delete a snapshot by its name", "cairnctl snapshot delete /home before-upgrade"),
         ("Delete a snapshot of a directory that has been removed", "cairnctl snapshot delete --id 4711"),
     ]))]
     Delete(DeleteArguments),
+    /// Keep a snapshot from being deleted, until the hold is released.
+    ///
+    /// The hold belongs to the certificate that runs the command. A schedule skips held snapshots.
+    #[command(after_help = examples(&[
+        ("Keep a snapshot for an audit", "cairnctl snapshot hold /home 2027-01-04_120000 --tag audit"),
+    ]))]
+    Hold(holds::HoldArguments),
+    /// List the holds on snapshots.
+    ///
+    /// A client sees only its own holds.
+    #[command(after_help = examples(&[
+        ("List all holds", "cairnctl snapshot holds"),
+        ("List the holds on the snapshots of one directory", "cairnctl snapshot holds /home"),
+    ]))]
+    Holds(holds::HoldsArguments),
+    /// Release the holds that match all arguments.
+    ///
+    /// A client can release only its own holds. Without the hold of a transfer, a schedule may delete the snapshot on
+    /// which the next transfer would be based.
+    #[command(after_help = examples(&[
+        ("Release one hold", "cairnctl snapshot release /home 2027-01-04_120000 --tag audit"),
+        ("Release all holds of a machine that is gone", "cairnctl snapshot release --holder vault-mount"),
+    ]))]
+    Release(holds::ReleaseArguments),
     /// Create and delete the snapshots of a directory automatically.
     ///
     /// The schedule replaces any earlier schedule of the directory, and needs at least one retention rule. It deletes
-    /// every scheduled snapshot that no rule keeps, but never a manual one. No snapshot is created while the directory
-    /// is unchanged.
+    /// every scheduled snapshot that no rule keeps, but never a manual or a held one. No snapshot is created while the
+    /// directory is unchanged.
     #[command(after_help = examples(&[
         (
             "Create a snapshot every 10 minutes, and keep fewer of them as they age",
@@ -64,6 +93,16 @@ pub(crate) enum SnapshotCommand {
         ("Remove the schedule, and keep its snapshots", "cairnctl snapshot schedule /home --off"),
     ]))]
     Schedule(ScheduleArguments),
+    /// Report a problem if a directory stops receiving snapshots.
+    ///
+    /// Run this on the receiving cluster. `cairnctl status` and the alerts then report the directory if no transfer
+    /// into it has succeeded within the given time. A transfer that finds the directory up to date counts too. Without
+    /// this command, a directory that has received snapshots regularly and has no schedule is reported after 36 hours.
+    #[command(after_help = examples(&[
+        ("Expect a transfer every night", "cairnctl snapshot expect /home --within 26h"),
+        ("Expect no further transfers", "cairnctl snapshot expect /home --off"),
+    ]))]
+    Expect(backup_health::ExpectArguments),
     #[command(flatten)]
     Copy(copies::CopyCommand),
 }
@@ -72,7 +111,7 @@ pub(crate) enum SnapshotCommand {
 #[derive(Args)]
 pub(crate) struct CreateArguments {
     #[command(flatten)]
-    target: Target,
+    selection: Selection,
     /// The directory, given as a path from the root of the Cairn file system.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
@@ -88,7 +127,7 @@ pub(crate) struct CreateArguments {
 #[derive(Args)]
 pub(crate) struct ListArguments {
     #[command(flatten)]
-    target: Target,
+    selection: Selection,
     /// The directory, given as a path from the root of the Cairn file system [default: all directories]
     #[arg(value_name = "DIR")]
     directory: Option<PathBuf>,
@@ -101,7 +140,7 @@ pub(crate) struct ListArguments {
 #[derive(Args)]
 pub(crate) struct DeleteArguments {
     #[command(flatten)]
-    target: Target,
+    selection: Selection,
     /// The directory, given as a path from the root of the Cairn file system. Required unless `--id` is given.
     #[arg(value_name = "DIR", required_unless_present = "id")]
     directory: Option<PathBuf>,
@@ -153,59 +192,68 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<(), ControlError> {
         SnapshotCommand::Create(arguments) => create(arguments).await,
         SnapshotCommand::List(arguments) => list(arguments).await,
         SnapshotCommand::Delete(arguments) => delete(arguments).await,
+        SnapshotCommand::Hold(arguments) => holds::hold(arguments).await,
+        SnapshotCommand::Holds(arguments) => holds::list(arguments).await,
+        SnapshotCommand::Release(arguments) => holds::release(arguments).await,
         SnapshotCommand::Schedule(arguments) => schedule(arguments).await,
+        SnapshotCommand::Expect(arguments) => backup_health::expect(arguments).await,
         SnapshotCommand::Copy(command) => copies::run(command).await,
     }
 }
 
-async fn create(CreateArguments { target, directory, name, json }: &CreateArguments) -> Result<(), ControlError> {
-    let (client, what) = (target.client()?, "create a snapshot");
+#[boxed(?Send)]
+async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
+    let CreateArguments { selection, directory, name, json } = arguments;
     let name = name.clone().unwrap_or_else(|| name_for_time(SystemClock.wall()));
-    let request = typed!(SnapshotRequest::Create { path: path_bytes(directory), name, uuid: SnapshotUuid::random() });
-    let view = SnapshotView::of(Leader::find(&client).await?.request(what, &request).await?);
+    let view = SnapshotView::of(selection.with(async |connection| connection.create(directory, name).await).await?);
     output::show_as(&view, *json, format!("created {} of {}", view.title(), path_text(directory)));
     Ok(())
 }
 
-async fn list(ListArguments { target, directory, json }: &ListArguments) -> Result<(), ControlError> {
-    let client = target.client()?;
-    let mut leader = Leader::find(&client).await?;
-    let mut found = match directory {
-        Some(directory) => vec![leader.snapshots(SnapshotsOf::Path(path_bytes(directory))).await?],
-        None => leader.all().await?,
+#[boxed(?Send)]
+async fn list(arguments: &ListArguments) -> Result<(), ControlError> {
+    let ListArguments { selection, directory, json } = arguments;
+    let find = async |connection: &mut Connection<'_>| {
+        let (mut views, mut holds) = (connection.directories(directory.as_deref()).await?, BTreeMap::new());
+        let only = views.first().filter(|_| directory.is_some()).map(|only| InodeId(only.inode));
+        for hold in connection.holds(only).await? {
+            *holds.entry(hold.id.snapshot.0).or_insert(0) += 1;
+        }
+        for snapshot in views.iter_mut().flat_map(|view| &mut view.snapshots) {
+            snapshot.holds = holds.get(&snapshot.id).copied().unwrap_or(0);
+        }
+        views.sort_by(|a, b| (a.path.is_none(), &a.path).cmp(&(b.path.is_none(), &b.path)));
+        let mut listed = Vec::new();
+        for view in views {
+            let health = match connection {
+                Connection::Administrator(leader) => backup_health::of(leader, InodeId(view.inode)).await?,
+                Connection::Client(_) => Default::default(),
+            };
+            listed.push(backup_health::WithHealth { view, health });
+        }
+        Ok(listed)
     };
-    found.sort_by(|(a, _), (b, _)| (a.path.is_none(), &a.path).cmp(&(b.path.is_none(), &b.path)));
-    let views: Vec<_> = found.into_iter().map(DirectoryView::of).collect();
+    let views = selection.with(find).await?;
     if views.is_empty() && !json {
         output::line("there are no snapshots and no schedules");
     }
-    output::write_list(&views, *json, DirectoryView::text);
+    output::write_list(&views, *json, |listed| listed.text(DirectoryView::text));
     Ok(())
 }
 
+#[boxed(?Send)]
 async fn delete(arguments: &DeleteArguments) -> Result<(), ControlError> {
-    let client = arguments.target.client()?;
-    let mut leader = Leader::find(&client).await?;
-    let snapshot = select(&mut leader, arguments).await?;
-    leader.request("delete the snapshot", &typed!(SnapshotRequest::Delete(snapshot.id))).await?;
-    let view = SnapshotView::of(snapshot);
-    let text = format!("deleted {}; the cluster reclaims its space in the background", view.title());
-    output::show_as(&view, arguments.json, text);
-    Ok(())
-}
-
-/// Looks up the snapshot to delete. The leader would also acknowledge the deletion of a snapshot that does not exist.
-async fn select(leader: &mut Leader<'_>, arguments: &DeleteArguments) -> Result<SnapshotStatus, ControlError> {
-    let (found, wanted) = if let (Some(directory), Some(name)) = (&arguments.directory, &arguments.name) {
-        let (_, snapshots) = leader.snapshots(SnapshotsOf::Path(path_bytes(directory))).await?;
-        let found = snapshots.into_iter().find(|snapshot| snapshot.name == *name);
-        (found, format!("{name:?} of {}", path_text(directory)))
-    } else {
-        let id = SnapshotId(arguments.id.expect("the parser requires an ID if there is no name"));
-        let mut snapshots = leader.all().await?.into_iter().flat_map(|(_, snapshots)| snapshots);
-        (snapshots.find(|snapshot| snapshot.id == id), format!("with the ID {id}"))
+    let DeleteArguments { selection, directory, name, id, json } = arguments;
+    let wanted = Wanted::of(directory.as_deref(), name.as_deref(), *id).expect("the parser requires a snapshot");
+    let delete = async |connection: &mut Connection<'_>| {
+        // The leader would also acknowledge the deletion of a snapshot that does not exist.
+        let (_, view) = connection.find(&wanted).await?;
+        connection.delete(SnapshotId(view.id)).await.map(|()| view)
     };
-    found.ok_or(ControlError::NoSnapshot { wanted })
+    let view = selection.with(delete).await?;
+    let text = format!("deleted {}; the cluster reclaims its space in the background", view.title());
+    output::show_as(&view, *json, text);
+    Ok(())
 }
 
 async fn schedule(arguments: &ScheduleArguments) -> Result<(), ControlError> {
@@ -224,11 +272,7 @@ async fn schedule(arguments: &ScheduleArguments) -> Result<(), ControlError> {
 }
 
 fn parse_name(text: &str) -> Result<String, String> {
-    check_name(text).map(|()| text.to_owned())
-}
-
-fn path_text(path: &Path) -> String {
-    Printable(&path.to_string_lossy()).to_string()
+    check_new_name(text, SnapshotUuid::random()).map(|()| text.to_owned())
 }
 
 #[cfg(test)]
@@ -248,7 +292,18 @@ mod tests {
         {
             assert!(parses(line), "{line}");
         }
+        for line in
+            ["hold /a b", "hold --id 1 --tag c", "holds", "release /a b", "release --id 1", "release --holder k"]
+        {
+            assert!(parses(line), "{line}");
+        }
         for line in [
+            "hold /a",
+            "hold /a b --tag=",
+            "release",
+            "release --tag c",
+            "release /a --holder k",
+            "create /a receiving-start",
             "create",
             "create /a b/c",
             "create /a ..",

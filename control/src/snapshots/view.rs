@@ -3,8 +3,9 @@
 
 use cairn_admin::cluster_report::{bytes, counted};
 use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::snapshots::{Schedule, SnapshotDirectory, SnapshotStatus};
+use cairn_proto::protocol::snapshots::{Schedule, SnapshotDirectory, SnapshotStatus, VisibleSnapshot};
 use serde::Serialize;
 
 use super::interval;
@@ -13,18 +14,26 @@ use crate::output;
 /// A snapshot as it is printed.
 #[derive(Serialize)]
 pub(super) struct SnapshotView {
-    id: u64,
+    pub(super) id: u64,
     uuid: String,
-    name: String,
+    pub(super) name: String,
     /// The time of the creation, in seconds since 1970.
     created_s: i64,
-    /// Whether a schedule created the snapshot.
-    scheduled: bool,
+    /// Whether a schedule created the snapshot. A client knows this only for the snapshots that it manages.
+    scheduled: Option<bool>,
+    /// The number of holds. A client counts only its own.
+    pub(super) holds: usize,
 }
 
 impl SnapshotView {
     pub(super) fn of(SnapshotStatus { id, uuid, name, created, is_scheduled }: SnapshotStatus) -> Self {
-        Self { id: id.0, uuid: uuid.to_string(), name, created_s: created.seconds, scheduled: is_scheduled }
+        let scheduled = Some(is_scheduled);
+        Self { id: id.0, uuid: uuid.to_string(), name, created_s: created.seconds, scheduled, holds: 0 }
+    }
+
+    pub(super) fn of_unknown_origin(VisibleSnapshot { id, uuid, name, created, .. }: &VisibleSnapshot) -> Self {
+        let name = String::from_utf8_lossy(name.as_bytes()).into_owned();
+        Self { id: id.0, uuid: uuid.to_string(), name, created_s: created.seconds, scheduled: None, holds: 0 }
     }
 
     /// Returns the name and the ID, for use in a sentence.
@@ -33,19 +42,19 @@ impl SnapshotView {
     }
 }
 
-/// A directory with its snapshots.
-#[derive(Serialize)]
+/// A directory with its snapshots. A client knows neither the schedule nor what the snapshots retain.
+#[derive(Default, Serialize)]
 pub(super) struct DirectoryView {
-    inode: u64,
+    pub(super) inode: u64,
     /// The path, or null if the directory has been removed.
-    path: Option<String>,
+    pub(super) path: Option<String>,
     /// The number of old versions of metadata records that are stored for the snapshots.
-    retained_records: u64,
+    retained_records: Option<u64>,
     /// The file data that these records reference, before replication.
-    retained_bytes: u64,
+    retained_bytes: Option<u64>,
     schedule: Option<Schedule>,
     /// The snapshots, oldest first.
-    snapshots: Vec<SnapshotView>,
+    pub(super) snapshots: Vec<SnapshotView>,
 }
 
 impl DirectoryView {
@@ -53,11 +62,15 @@ impl DirectoryView {
         Self {
             inode: directory.directory.0,
             path: directory.path.as_deref().map(output::directory_text),
-            retained_records: directory.history.records,
-            retained_bytes: directory.history.data_bytes,
+            retained_records: Some(directory.history.records),
+            retained_bytes: Some(directory.history.data_bytes),
             schedule: directory.schedule,
             snapshots: snapshots.into_iter().map(SnapshotView::of).collect(),
         }
+    }
+
+    pub(super) fn for_client(inode: InodeId, path: Option<&[u8]>, snapshots: Vec<SnapshotView>) -> Self {
+        Self { inode: inode.0, path: path.map(output::directory_text), snapshots, ..Self::default() }
     }
 
     pub(super) fn text(&self) -> String {
@@ -65,18 +78,18 @@ impl DirectoryView {
             Some(path) => Printable(path).to_string(),
             None => format!("removed directory {}", self.inode),
         };
-        let (count, records) = (counted(self.snapshots.len() as u64, "snapshot"), self.retained_records);
-        let mut lines = vec![format!(
-            "{title}: {count}, {} and {} retained",
-            counted(records, "record"),
-            bytes(self.retained_bytes)
-        )];
+        let retained = match self.retained_records.zip(self.retained_bytes) {
+            Some((records, size)) => format!(", {} and {} retained", counted(records, "record"), bytes(size)),
+            None => String::new(),
+        };
+        let mut lines = vec![format!("{title}: {}{retained}", counted(self.snapshots.len() as u64, "snapshot"))];
         lines.extend(self.schedule.iter().map(|schedule| format!("  schedule: {}", schedule_text(schedule))));
         let width = self.snapshots.iter().map(|snapshot| snapshot.id.to_string().len()).max().unwrap_or(0);
-        for SnapshotView { id, name, created_s, scheduled, .. } in &self.snapshots {
+        for SnapshotView { id, name, created_s, scheduled, holds, .. } in &self.snapshots {
             let created = Timestamp { seconds: *created_s, nanos: 0 };
-            let origin = if *scheduled { "scheduled" } else { "manual" };
-            lines.push(format!("  ID {id:<width$}  {created}  {origin:9}  {}", Printable(name)));
+            let origin = scheduled.map_or("other", |scheduled| if scheduled { "scheduled" } else { "manual" });
+            let held = if *holds > 0 { "  (held)" } else { "" };
+            lines.push(format!("  ID {id:<width$}  {created}  {origin:9}  {}{held}", Printable(name)));
         }
         lines.join("\n")
     }
@@ -92,7 +105,7 @@ pub(super) fn schedule_text(schedule: &Schedule) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
+    use cairn_proto::ids::{SnapshotId, SnapshotUuid};
     use cairn_proto::protocol::snapshots::HistorySize;
     use serde_json::json;
 
@@ -137,7 +150,7 @@ mod tests {
             "inode": 17, "path": null, "retained_records": 3, "retained_bytes": 2048, "schedule": null,
             "snapshots": [{
                 "id": 9, "uuid": "00000000-0000-0000-0000-000000000001", "name": "x", "created_s": 1_799_032_205,
-                "scheduled": false,
+                "scheduled": false, "holds": 0,
             }],
         });
         assert_eq!(serde_json::to_value(&view).unwrap(), expected);

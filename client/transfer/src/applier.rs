@@ -6,11 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Attributes;
-use futures::future::BoxFuture;
 
 use crate::change::{Action, Change, Sink};
 use crate::directory::Directory;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::scheduler::Scheduler;
 use crate::target::Target;
 use crate::tree::Tree;
@@ -29,19 +28,21 @@ impl Applier {
     /// state, which is needed unless the directory is empty.
     pub(crate) fn new(directory: &Directory, top: InodeId, start: Option<Tree>) -> Self {
         let target = Arc::new(Target::new(directory.client.clone(), directory.inode, top, start));
-        Self { target, scheduler: Scheduler::new(), top, is_removing: true }
+        let applying = target.clone();
+        let scheduler = Scheduler::new(move |step| Box::pin(applying.clone().apply(step)));
+        Self { target, scheduler, top, is_removing: true }
     }
 
     /// See [`Target::stop_inheritance`].
     pub(crate) async fn stop_inheritance(&self, directory: Attributes) -> Result<()> {
-        bounded(self.target.clone(), |target| async move { target.stop_inheritance(&directory).await }).await
+        self.target.bounded(move |target| async move { target.stop_inheritance(&directory).await }).await
     }
 
     /// Waits for the changes that are in progress. `pushed` tells whether all changes were pushed. If so, makes them
     /// durable.
     pub(crate) async fn finish(mut self, pushed: Result<()>) -> Result<()> {
-        pushed.and(self.scheduler.drain().await)?;
-        bounded(self.target, |target| async move { Ok(target.client.sync().await?) }).await
+        self.scheduler.drain(pushed).await?;
+        self.target.bounded(|target| async move { Ok(target.client.sync().await?) }).await
     }
 }
 
@@ -50,32 +51,15 @@ impl Sink for Applier {
     async fn push(&mut self, change: Change) -> Result<()> {
         if self.is_removing && !matches!(change.action, Action::Identify(_) | Action::Remove { .. }) {
             self.is_removing = false;
-            self.scheduler.drain().await?;
+            self.scheduler.drain(Ok(())).await?;
         }
         if change.inode == self.top && matches!(change.action, Action::Finish(_)) {
-            self.scheduler.drain().await?;
-            let discard =
-                |inode| bounded(self.target.clone(), move |target| async move { target.discard(inode).await });
-            for_all(self.target.take_parked(), discard).await?;
-            bounded(self.target.clone(), |target| async move { target.remove_staging().await }).await?;
+            self.scheduler.drain(Ok(())).await?;
+            let target = &self.target;
+            let discard = |inode| target.bounded(move |target| async move { target.discard(inode).await });
+            for_all(target.take_parked(), discard).await?;
+            target.bounded(|target| async move { target.remove_staging().await }).await?;
         }
-        let target = self.target.clone();
-        let apply = |change| bounded(target, |target| async move { target.apply(change).await });
-        self.scheduler.start(change, apply).await
+        self.scheduler.push(change).await
     }
-}
-
-/// Runs a step with the client's timeout. Without it, a mutation would wait for as long as the cluster has no quorum.
-fn bounded<F: Future<Output = Result<()>> + Send + 'static>(
-    target: Arc<Target>,
-    step: impl FnOnce(Arc<Target>) -> F,
-) -> BoxFuture<'static, Result<()>> {
-    let step = step(target.clone());
-    let outcome = target.client.within_timeout("change the destination", Box::pin(async move { Ok(step.await) }));
-    Box::pin(async move {
-        match outcome.await {
-            Err(error) | Ok(Err(Error::Cluster(error))) => Err(Error::Destination(error)),
-            Ok(outcome) => outcome,
-        }
-    })
 }

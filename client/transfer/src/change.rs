@@ -60,25 +60,32 @@ pub(crate) enum Content {
 }
 
 impl Change {
-    /// Returns the directory whose entries the change concerns.
-    pub(crate) fn parent(&self) -> Option<InodeId> {
-        match &self.action {
-            Action::Identify(place)
-            | Action::Remove { place, .. }
-            | Action::Link { place, .. }
-            | Action::Create { place, .. } => Some(place.parent),
-            Action::Write { .. } | Action::Finish(_) => None,
-        }
-    }
-
     /// Returns the number of bytes of file data that processing the change may keep in memory.
     pub(crate) fn data_bytes(&self) -> u64 {
-        match self.action {
-            Action::Write { length, content: Content::Bytes(_) | Content::Unread(_) | Content::Hashed(_), .. } => {
-                length
-            }
+        match &self.action {
+            Action::Write { length, content, .. } if content.is_data() => *length,
             _ => 0,
         }
+    }
+}
+
+impl Action {
+    /// Returns the entry that the action concerns.
+    pub(crate) fn place(&self) -> Option<&Place> {
+        match self {
+            Self::Identify(place)
+            | Self::Remove { place, .. }
+            | Self::Link { place, .. }
+            | Self::Create { place, .. } => Some(place),
+            Self::Write { .. } | Self::Finish(_) => None,
+        }
+    }
+}
+
+impl Content {
+    /// Returns whether the bytes pass through this process.
+    pub(crate) fn is_data(&self) -> bool {
+        matches!(self, Self::Bytes(_) | Self::Unread(_) | Self::Hashed(_))
     }
 }
 

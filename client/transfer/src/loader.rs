@@ -1,4 +1,4 @@
-//! Reads the data of changes from the source, several ranges at a time, and passes the changes on in their order.
+//! Reads the data of changes from the source, several pages at a time, and passes the changes on in their order.
 
 use std::collections::HashMap;
 
@@ -7,8 +7,10 @@ use cairn_proto::block::BlockHash;
 use cairn_proto::ids::{InodeId, SnapshotId};
 
 use crate::change::{Action, Change, Content, Each, Sink};
+use crate::cursor::Cursor;
 use crate::error::{Error, Result};
 use crate::producer::{Data, produce};
+use crate::step::{Pager, Step};
 use crate::tree::Tree;
 use crate::window::Window;
 
@@ -36,10 +38,11 @@ pub(crate) async fn add_arrived(base: &Tree, later: &Tree, arrived: &mut Arrived
 
 /// Passes all changes from `old` to `new` to a sink, with their data.
 pub(crate) async fn produce_loaded(old: Option<&Tree>, new: &Tree, skip: Skip, sink: &mut dyn Sink) -> Result<()> {
-    let mut loader = Loader { source: new, skip, window: Window::new(), sink };
+    let mut loader = Loader { source: new, skip, pager: Pager::default(), window: Window::new(), sink };
     produce(old, new, Data::Unread, &mut loader).await?;
-    while let Some(change) = loader.window.next().await? {
-        loader.sink.push(change).await?;
+    // The last change finishes the top directory, so no page is incomplete.
+    while let Some(step) = loader.window.next().await? {
+        loader.pass_on(step).await?;
     }
     Ok(())
 }
@@ -47,16 +50,23 @@ pub(crate) async fn produce_loaded(old: Option<&Tree>, new: &Tree, skip: Skip, s
 struct Loader<'a> {
     source: &'a Tree,
     skip: Skip,
-    window: Window<Change>,
+    pager: Pager,
+    window: Window<Step>,
     sink: &'a mut dyn Sink,
+}
+
+impl Loader<'_> {
+    async fn pass_on(&mut self, step: Step) -> Result<()> {
+        for change in step.into_changes() {
+            self.sink.push(change).await?;
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
 impl Sink for Loader<'_> {
     async fn push(&mut self, mut change: Change) -> Result<()> {
-        while let Some(oldest) = self.window.make_room().await? {
-            self.sink.push(oldest).await?;
-        }
         if let Action::Write { offset, content, .. } = &mut change.action
             && let Content::Unread(Some(hash)) = *content
         {
@@ -69,18 +79,27 @@ impl Sink for Loader<'_> {
                 }
             }
         }
-        self.window.start(change.data_bytes(), load(self.source.clone(), change));
+        for step in self.pager.push(change) {
+            while let Some(oldest) = self.window.make_room().await? {
+                self.pass_on(oldest).await?;
+            }
+            self.window.start(step.data_bytes(), load(self.source.clone(), step));
+        }
         Ok(())
     }
 }
 
-async fn load(source: Tree, mut change: Change) -> Result<Change> {
-    if let Action::Write { offset, length, content: content @ Content::Unread(_) } = &mut change.action {
-        let bytes = source.read(change.inode, *offset, *length).await?;
-        if bytes.len() as u64 != *length {
-            return Err(Error::unexpected("a read"));
+async fn load(source: Tree, mut step: Step) -> Result<Step> {
+    let unread = Vec::from_iter(step.writes.iter_mut().filter(|write| matches!(write.content, Content::Unread(_))));
+    let ranges = Vec::from_iter(unread.iter().map(|write| write.range.clone()));
+    if let (Some(first), Some(last)) = (ranges.first(), ranges.last()) {
+        let read = Cursor::new(Some((&source, step.inode)), first.start..last.end).read_ranges(&ranges).await?;
+        for (write, bytes) in unread.into_iter().zip(read) {
+            if bytes.len() as u64 != write.range.end - write.range.start {
+                return Err(Error::unexpected("a read"));
+            }
+            write.content = Content::Bytes(bytes);
         }
-        *content = Content::Bytes(bytes);
     }
-    Ok(change)
+    Ok(step)
 }

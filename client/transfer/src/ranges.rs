@@ -1,21 +1,19 @@
-//! Compares the extents of two files in snapshots of one cluster.
+//! Compares the extents of two files in snapshots of one cluster, and the data of a file with hashes.
 
 use std::ops::Range;
 
 use cairn_proto::block::BlockHash;
-use cairn_proto::extent::{Extent, ExtentContent};
-use cairn_proto::ids::InodeId;
+use cairn_proto::extent::ExtentContent;
+use cairn_runtime::boxed;
 
+use crate::cursor::{Cursor, File, Piece};
 use crate::error::Result;
-use crate::tree::Tree;
-
-/// A file in a snapshot.
-pub(crate) type File<'a> = (&'a Tree, InodeId);
+use crate::step::is_full_page;
 
 /// A range that lies within one extent or hole of each file, and that the two files store differently.
 pub(crate) struct Mismatch {
     pub(crate) range: Range<u64>,
-    pub(crate) old: Option<ExtentContent>,
+    /// The contents in the new file.
     pub(crate) new: Option<ExtentContent>,
 }
 
@@ -23,53 +21,58 @@ pub(crate) struct Mismatch {
 /// counts as one hole, and so does everything beyond the end of a file.
 pub(crate) async fn mismatches(
     old: Option<File<'_>>,
-    (tree, inode): File<'_>,
+    new: File<'_>,
     range: Range<u64>,
 ) -> Result<(Vec<Mismatch>, u64)> {
-    let (new, end) = tree.extents(inode, range.clone()).await?;
-    let (old, end) = match old {
-        Some((tree, inode)) => tree.extents(inode, range.start..end).await?,
-        None => (Vec::new(), end),
-    };
-    let (mut old, mut new, mut at, mut found) = (&old[..], &new[..], range.start, Vec::new());
-    while at < end {
-        let to = end.min(boundary(&mut old, at)).min(boundary(&mut new, at));
-        let [old, new] = [old, new].map(|extents| Some(extents.first()?.slice(at, to)?.content));
-        if old != new {
-            found.push(Mismatch { range: at..to, old, new });
+    let mut new = Cursor::new(Some(new), range.clone());
+    let mut old = Cursor::new(old, range.start..new.load(range.start).await?);
+    let (mut rest, mut found) = (range.start..old.load(range.start).await?, Vec::new());
+    while !rest.is_empty() {
+        let (before, after) = old.pair(&mut new, rest.clone()).await?;
+        rest.start = after.range.end;
+        if before.content != after.content {
+            found.push(Mismatch { range: after.range, new: after.content });
         }
-        at = to;
     }
-    Ok((found, end))
-}
-
-/// Drops the extents that end at or before an offset, and returns the next offset at which an extent begins or ends.
-fn boundary(extents: &mut &[Extent], at: u64) -> u64 {
-    *extents = &extents[extents.partition_point(|extent| extent.end() <= at)..];
-    extents.first().map_or(u64::MAX, |first| if first.offset > at { first.offset } else { first.end() })
+    Ok((found, rest.end))
 }
 
 /// Returns whether two files have the same bytes in a range. Only the data that they store differently is read.
-pub(crate) async fn have_same_bytes(old: Option<File<'_>>, new: File<'_>, mut range: Range<u64>) -> Result<bool> {
-    while !range.is_empty() {
-        let (found, end) = mismatches(old, new, range.clone()).await?;
-        for mismatch in found {
-            let after = new.0.bytes_of(new.1, mismatch.range.clone(), mismatch.new.as_ref()).await?;
-            let before = match old {
-                Some((tree, inode)) => tree.bytes_of(inode, mismatch.range, mismatch.old.as_ref()).await?,
-                None => None,
-            };
-            let is_same = match (before, after) {
-                (Some(bytes), None) | (None, Some(bytes)) => bytes.iter().all(|byte| *byte == 0),
-                (before, after) => before == after,
-            };
-            if !is_same {
-                return Ok(false);
+pub(crate) async fn have_same_bytes(old: Option<File<'_>>, new: File<'_>, range: Range<u64>) -> Result<bool> {
+    are_equal(&mut Cursor::new(old, range.clone()), &mut Cursor::new(Some(new), range.clone()), vec![range]).await
+}
+
+/// Works like [`have_same_bytes`] for ranges in ascending order.
+#[boxed]
+pub(crate) async fn are_equal(old: &mut Cursor<'_>, new: &mut Cursor<'_>, ranges: Vec<Range<u64>>) -> Result<bool> {
+    let has_data = |piece: &Piece| !matches!(piece.content, None | Some(ExtentContent::Unwritten));
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for mut rest in ranges {
+        while !rest.is_empty() {
+            let (before, after) = old.pair(new, rest.clone()).await?;
+            rest.start = after.range.end;
+            if before.content != after.content && (has_data(&before) || has_data(&after)) {
+                bytes += after.range.end - after.range.start;
+                page.push((before, after));
+            }
+            if is_full_page(page.len(), bytes) {
+                bytes = 0;
+                if !read_equal(old, new, std::mem::take(&mut page)).await? {
+                    return Ok(false);
+                }
             }
         }
-        range.start = end;
     }
-    Ok(true)
+    read_equal(old, new, page).await
+}
+
+async fn read_equal(old: &Cursor<'_>, new: &Cursor<'_>, page: Vec<(Piece, Piece)>) -> Result<bool> {
+    let (before, after): (Vec<Piece>, Vec<Piece>) = page.into_iter().unzip();
+    let (before, after) = futures::try_join!(old.read(&before), new.read(&after))?;
+    Ok(before.into_iter().zip(after).all(|pair| match pair {
+        (Some(bytes), None) | (None, Some(bytes)) => bytes.iter().all(|byte| *byte == 0),
+        (before, after) => before == after,
+    }))
 }
 
 /// Returns the hash of an extent's bytes, if the extent is a whole block.
@@ -80,17 +83,22 @@ pub(crate) fn block_hash(content: &ExtentContent, length: u64) -> Option<BlockHa
     }
 }
 
-/// Returns the hash of the bytes in a range that is not larger than a block. A whole block is not read.
-pub(crate) async fn hash_of((tree, inode): File<'_>, offset: u64, length: u64) -> Result<BlockHash> {
-    if let [only] = &tree.extents(inode, offset..offset + length).await?.0[..]
-        && only.length == length
-    {
-        if let ExtentContent::Inline(bytes) = &only.content {
-            return Ok(BlockHash::of(bytes));
-        }
-        if let Some(hash) = block_hash(&only.content, length) {
-            return Ok(hash);
+/// Returns whether the bytes in each range of a page have the given hash. A whole block is not read.
+#[boxed]
+pub(crate) async fn have_hashes(file: &mut Cursor<'_>, page: Vec<(Range<u64>, BlockHash)>) -> Result<bool> {
+    let (mut unread, mut wanted) = (Vec::new(), Vec::new());
+    for (range, hash) in page {
+        let first = file.piece(range.clone()).await?;
+        let whole = first.content.filter(|_| first.range == range);
+        match whole.and_then(|content| block_hash(&content, range.end - range.start)) {
+            Some(found) if found == hash => {}
+            Some(_) => return Ok(false),
+            None => {
+                unread.push(range);
+                wanted.push(hash);
+            }
         }
     }
-    Ok(BlockHash::of(&tree.read(inode, offset, length).await?))
+    let read = file.read_ranges(&unread).await?;
+    Ok(read.iter().zip(wanted).all(|(bytes, hash)| BlockHash::of(bytes) == hash))
 }

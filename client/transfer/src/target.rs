@@ -1,22 +1,24 @@
-//! Performs single changes in a live directory.
+//! Performs single steps in a live directory.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use cairn_client::api::{Client, OpenFile};
+use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
 use cairn_proto::ids::{InodeId, SnapshotUuid};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
-use cairn_proto::protocol::metadata::{
-    AllocateMode, AttributeChanges, Attributes, NewNode, NodeKind, RenameMode, TimeChange,
-};
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, NodeKind, RenameMode, TimeChange};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use crate::change::{Action, Change, Content, Place};
+use crate::change::{Action, Place};
 use crate::error::{Error, Result};
+use crate::file_writer::{CHANGING, FileWriter};
 use crate::metadata::Metadata;
+use crate::paths;
+use crate::step::{Step, Write};
 use crate::tree::Tree;
 
 /// The modes of new inodes until they are finished. Only root can use an incomplete copy.
@@ -37,43 +39,100 @@ pub(crate) struct Target {
 /// What is known about inodes, by their numbers at the source.
 #[derive(Default)]
 struct State {
-    /// The number at the destination, and whether the inode is still needed after it has been finished.
-    inodes: HashMap<InodeId, (InodeId, bool)>,
+    inodes: HashMap<InodeId, Found>,
     /// The files that are being written.
-    files: HashMap<InodeId, Arc<OpenFile>>,
+    files: HashMap<InodeId, Arc<FileWriter>>,
     /// The inodes that are in the staging directory.
     parked: HashSet<InodeId>,
+}
+
+/// An inode of the destination.
+struct Found {
+    inode: InodeId,
+    /// Whether later changes may refer to the inode after it has been finished.
+    is_needed_later: bool,
+    is_new: bool,
+    /// The path for error messages.
+    path: String,
 }
 
 impl Target {
     /// `top` is the number that the directory has at the source.
     pub(crate) fn new(client: Client, directory: InodeId, top: InodeId, start: Option<Tree>) -> Self {
-        let state = State { inodes: HashMap::from([(top, (directory, true))]), ..State::default() };
+        let found = Found { inode: directory, is_needed_later: true, is_new: false, path: paths::TOP.to_owned() };
+        let state = State { inodes: HashMap::from([(top, found)]), ..State::default() };
         Self { client, directory, start, staging: OnceCell::new(), state: Mutex::new(state) }
     }
 
     fn inode(&self, source: InodeId) -> Result<InodeId> {
-        self.state.lock().inodes.get(&source).map(|known| known.0).ok_or(Error::INCONSISTENT)
+        self.state.lock().inodes.get(&source).map(|found| found.inode).ok_or(Error::INCONSISTENT)
     }
 
     fn place(&self, place: Place) -> Result<(InodeId, Name)> {
         Ok((self.inode(place.parent)?, place.name))
     }
 
-    pub(crate) async fn apply(&self, Change { inode: source, action }: Change) -> Result<()> {
+    /// Returns the path of the entry or the inode that a step concerns.
+    fn path(&self, step: &Step) -> Result<String> {
+        let state = self.state.lock();
+        let path_of = |source: InodeId| state.inodes.get(&source).map(|found| &found.path).ok_or(Error::INCONSISTENT);
+        Ok(match step.action.as_ref().and_then(Action::place) {
+            Some(place) => paths::join(path_of(place.parent)?, &place.name),
+            None => path_of(step.inode)?.clone(),
+        })
+    }
+
+    /// Runs work with the client's timeout. Without it, a mutation would wait for as long as the cluster has no quorum.
+    pub(crate) fn bounded<F: Future<Output = Result<()>> + Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(Arc<Self>) -> F,
+    ) -> BoxFuture<'static, Result<()>> {
+        let work = work(self.clone());
+        let outcome = self.client.within_timeout(CHANGING, Box::pin(async move { Ok(work.await) }));
+        Box::pin(async move {
+            match outcome.await {
+                Err(cause) | Ok(Err(Error::Cluster(cause))) => Err(Error::Destination { path: None, cause }),
+                Ok(outcome) => outcome,
+            }
+        })
+    }
+
+    /// Performs a step. If the cluster refuses it, the error names the path.
+    pub(crate) async fn apply(self: Arc<Self>, step: Step) -> Result<()> {
+        let path = self.path(&step)?;
+        let Step { inode: source, writes, action } = step;
+        let mut outcome = if writes.is_empty() { Ok(()) } else { self.write(source, writes).await };
+        if let Some(action) = action.filter(|_| outcome.is_ok()) {
+            let path = path.clone();
+            outcome = self.bounded(move |target| async move { target.perform(source, action, path).await }).await;
+        }
+        outcome.map_err(|error| match error {
+            Error::Cluster(cause) | Error::Destination { cause, .. } => Error::Destination { path: Some(path), cause },
+            error => error,
+        })
+    }
+
+    async fn perform(&self, source: InodeId, action: Action, path: String) -> Result<()> {
         match action {
             Action::Identify(place) => {
                 let (parent, name) = self.place(place)?;
                 let found = self.start.as_ref().ok_or(Error::INCONSISTENT)?.lookup(parent, name).await?;
-                self.state.lock().inodes.insert(source, (found.ok_or(Error::INCONSISTENT)?.inode, true));
+                let inode = found.ok_or(Error::INCONSISTENT)?.inode;
+                self.state.lock().inodes.insert(source, Found { inode, is_needed_later: true, is_new: false, path });
                 Ok(())
             }
             Action::Remove { place, kind, is_kept } => self.remove(source, self.place(place)?, kind, is_kept).await,
-            Action::Link { place, .. } => self.link(source, self.place(place)?).await,
-            Action::Create { place, node, has_links } => self.create(source, self.place(place)?, node, has_links).await,
-            Action::Write { offset, length, content } => {
-                write(&*self.file(source).await?, offset, length, content).await
+            Action::Link { place, .. } => {
+                self.state.lock().inodes.entry(source).and_modify(|found| found.path = path);
+                self.link(source, self.place(place)?).await
             }
+            Action::Create { place, node, has_links } => {
+                let made = self.create(source, self.place(place)?, node).await?;
+                let found = Found { inode: made.inode, is_needed_later: has_links, is_new: true, path };
+                self.state.lock().inodes.insert(source, found);
+                self.stop_inheritance(&made).await
+            }
+            Action::Write { .. } => Err(Error::INCONSISTENT),
             Action::Finish(metadata) => self.finish(source, &metadata).await,
         }
     }
@@ -124,25 +183,17 @@ impl Target {
         Ok(self.client.remove_directory(self.directory, name.clone()).await?)
     }
 
-    async fn create(
-        &self,
-        source: InodeId,
-        (parent, name): (InodeId, Name),
-        node: NewNode,
-        has_links: bool,
-    ) -> Result<()> {
-        let made = match node {
+    async fn create(&self, source: InodeId, (parent, name): (InodeId, Name), node: NewNode) -> Result<Attributes> {
+        Ok(match node {
             NewNode::File => {
                 let (made, file) = self.client.create(parent, name, PRIVATE_FILE).await?;
-                self.state.lock().files.insert(source, Arc::new(file));
+                self.state.lock().files.insert(source, Arc::new(FileWriter::new(&self.client, file, None)));
                 made
             }
             NewNode::Directory => self.client.make_node(parent, name, node, PRIVATE_DIRECTORY).await?,
             NewNode::Symlink(_) => self.client.make_node(parent, name, node, 0o777).await?,
             _ => self.client.make_node(parent, name, node, PRIVATE_FILE).await?,
-        };
-        self.state.lock().inodes.insert(source, (made.inode, has_links));
-        self.stop_inheritance(&made).await
+        })
     }
 
     /// Removes the default ACL of a new directory. Otherwise each entry would need a request to remove its copy.
@@ -153,13 +204,20 @@ impl Target {
         Ok(())
     }
 
-    async fn file(&self, source: InodeId) -> Result<Arc<OpenFile>> {
-        if let Some(file) = self.state.lock().files.get(&source) {
-            return Ok(file.clone());
-        }
-        let file = Arc::new(self.client.open(self.inode(source)?, true).await?);
-        self.state.lock().files.insert(source, file.clone());
-        Ok(file)
+    async fn write(&self, source: InodeId, page: Vec<Write>) -> Result<()> {
+        let open = self.state.lock().files.get(&source).cloned();
+        let writer = match open {
+            Some(writer) => writer,
+            None => {
+                let file = self.client.within_timeout(CHANGING, self.client.open(self.inode(source)?, true)).await?;
+                let mut state = self.state.lock();
+                let start = self.start.clone().filter(|_| state.inodes.get(&source).is_some_and(|found| !found.is_new));
+                let writer = Arc::new(FileWriter::new(&self.client, file, start));
+                state.files.insert(source, writer.clone());
+                writer
+            }
+        };
+        writer.write(page).await
     }
 
     async fn finish(&self, source: InodeId, wanted: &Metadata) -> Result<()> {
@@ -192,33 +250,14 @@ impl Target {
         for (name, value) in &wanted.xattrs {
             self.client.set_xattr(inode, name, Some(value.clone())).await?;
         }
-        let file = {
+        let writer = {
             let mut state = self.state.lock();
-            if state.inodes.get(&source).is_some_and(|(_, is_needed)| !is_needed) {
+            if state.inodes.get(&source).is_some_and(|found| !found.is_needed_later) {
                 state.inodes.remove(&source);
             }
             state.files.remove(&source)
         };
-        let Some(file) = file else { return Ok(()) };
-        Ok(file.flush().await?)
+        let Some(writer) = writer else { return Ok(()) };
+        Ok(writer.file.flush().await?)
     }
-}
-
-async fn write(file: &OpenFile, offset: u64, length: u64, content: Content) -> Result<()> {
-    let mut done = 0;
-    while done < length {
-        let (at, rest) = (offset + done, length - done);
-        let count = match &content {
-            Content::Hole => file.allocate(at, rest, AllocateMode::Punch).await.map(|()| rest)?,
-            Content::Allocated => file.allocate(at, rest, AllocateMode::Zero).await.map(|()| rest)?,
-            Content::Bytes(bytes) => file.write(at, bytes.slice(done as usize..)).await?.into(),
-            Content::Shared(snapshot, inode) => file.share_from_snapshot(at, (*snapshot, *inode, at), rest).await?,
-            Content::Unread(_) | Content::Hashed(_) => return Err(Error::INCONSISTENT),
-        };
-        if count == 0 {
-            return Err(Error::unexpected("a write"));
-        }
-        done += count;
-    }
-    Ok(())
 }

@@ -47,8 +47,8 @@ pub(super) async fn check(directory: &Directory, incoming: &mut Incoming<'_>, by
         return Ok(());
     }
     let reason = format!(
-        "the transfer needs at least {needed} bytes, but the destination's cluster has room for only {}, so nothing was \
-         changed; add disks, or delete files and snapshots",
+        "the transfer needs at least {needed} bytes, but the destination's cluster has room for only {}, so nothing \
+         was changed; add disks, or delete files and snapshots",
         space.free_bytes
     );
     Err(Error::NoRoom { reason })

@@ -191,7 +191,7 @@ fn a_schedule_follows_changes_and_deletes_only_its_own_snapshots() {
 fn a_manager_uses_the_snapshot_commands_with_its_client_certificate() {
     let cluster = DevCluster::with_shape(Shape::of(1));
     fs::create_dir_all(cluster.mount(1).join("tenant/a/b")).expect("mkdir");
-    sync(&cluster.mount(1));
+    sync(cluster.mount(1));
     let (manager, reader) = (cluster.issue("manager"), cluster.issue("reader"));
     cluster.administer(&["grant", "add", "--unused", "manager", "--folder", "/tenant", "--manage"]);
     cluster.administer(&["grant", "add", "--unused", "reader", "--folder", "/tenant", "--read-only"]);

@@ -3,23 +3,33 @@
 use std::path::Path;
 
 use cairn_client::api::{Client, Resolved, View};
-use cairn_proto::clock::{Clock, SystemClock};
+use cairn_client::cluster::ClientError;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SnapshotId};
-use cairn_proto::protocol::metadata::{Attributes, NewNode};
-use cairn_proto::protocol::snapshots::{VisibleSnapshot, name_for_time};
+use cairn_proto::name::Name;
+use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, TimeChange};
+use cairn_proto::protocol::snapshots::VisibleSnapshot;
 
 use crate::error::{Error, Result};
+use crate::marks::Mark;
 use crate::target::PRIVATE_DIRECTORY;
 use crate::tree::{Tree, no_directory, pinned_root};
-
-/// The names of the snapshots that exist only during a transfer begin with this.
-pub(crate) const TEMPORARY: &str = "receiving-";
 
 /// A directory of a cluster.
 #[derive(Clone)]
 pub struct Directory {
     pub(crate) client: Client,
     pub(crate) inode: InodeId,
+    created: Option<Creation>,
+}
+
+/// The entry that was created for a directory.
+#[derive(Clone)]
+struct Creation {
+    parent: InodeId,
+    name: Name,
+    /// The modification times of the parent before and after the creation.
+    times: [Timestamp; 2],
 }
 
 impl Directory {
@@ -35,20 +45,44 @@ impl Directory {
 
     async fn resolve(client: &Client, path: &Path, creates: bool) -> Result<Self> {
         let client = pinned_root(client)?;
-        let inode = match client.resolve(View::Cached, InodeId::ROOT, path).await? {
-            Resolved::Directory(inode) => inode,
+        match client.resolve(View::Cached, InodeId::ROOT, path).await? {
+            Resolved::Directory(inode) => Ok(Self { client, inode, created: None }),
+            Resolved::LastMissing(..) if creates && client.grant().read_only => Err(Error::ReadOnly),
             Resolved::LastMissing(parent, name) if creates => {
-                let (make, sync) =
-                    (client.make_node(parent, name, NewNode::Directory, PRIVATE_DIRECTORY), client.sync());
+                let maker = client.clone();
                 let create = async move {
-                    let made = make.await?;
-                    sync.await.map(|()| made.inode)
+                    let before = maker.attributes(parent).await?.mtime;
+                    let made = maker.make_node(parent, name.clone(), NewNode::Directory, PRIVATE_DIRECTORY).await?;
+                    let times = [before, maker.attributes(parent).await?.mtime];
+                    maker.sync().await.map(|()| (made.inode, Creation { parent, name, times }))
                 };
-                client.within_timeout("create the destination", Box::pin(create)).await?
+                let (inode, created) = client.within_timeout("create the destination", Box::pin(create)).await?;
+                Ok(Self { client, inode, created: Some(created) })
             }
-            _ => return Err(no_directory(path)),
+            _ => Err(no_directory(path)),
+        }
+    }
+
+    /// Removes the directory if [`Self::open_or_create`] has created it, and it still has no entry and no snapshot.
+    pub async fn undo_creation(&self) -> Result<()> {
+        let Some(Creation { parent, name, times: [before, after] }) = self.created.clone() else { return Ok(()) };
+        if self.attributes().await?.size > 0 || !self.own_snapshots().await?.is_empty() {
+            return Ok(());
+        }
+        let (client, inode) = (self.client.clone(), self.inode);
+        let remove = async move {
+            if client.lookup(parent, name.clone()).await?.inode != inode {
+                return Ok(());
+            }
+            let is_otherwise_unchanged = client.attributes(parent).await?.mtime == after;
+            client.remove_directory(parent, name).await?;
+            if is_otherwise_unchanged {
+                let changes = AttributeChanges { mtime: Some(TimeChange::At(before)), ..AttributeChanges::default() };
+                client.set_attributes(parent, changes).await?;
+            }
+            client.sync().await
         };
-        Ok(Self { client, inode })
+        Ok(self.client.within_timeout("remove the destination", Box::pin(remove)).await?)
     }
 
     /// Returns the inode number.
@@ -58,14 +92,14 @@ impl Directory {
 
     /// Returns the directory's tree in a snapshot.
     pub fn at(&self, snapshot: SnapshotId) -> Tree {
-        Tree { client: self.client.clone(), snapshot, top: self.inode }
+        Tree { client: self.client.clone(), snapshot, top: self.inode, is_live: false }
     }
 
     /// Returns the snapshots that show the directory, oldest first. The client's root also has those of its ancestors.
     /// The snapshots of a transfer that has not been completed are omitted.
     pub async fn snapshots(&self) -> Result<Vec<VisibleSnapshot>> {
         let mut all = self.client.snapshots(self.inode).await?;
-        all.retain(|one| !name_of(one).starts_with(TEMPORARY));
+        all.retain(|one| !Mark::Temporary.is_on(one));
         Ok(all)
     }
 
@@ -80,16 +114,28 @@ impl Directory {
         Ok(self.client.own_snapshots(self.inode).await?)
     }
 
-    /// Returns a name that consists of a prefix and the time, and that no snapshot of the directory has.
-    pub(crate) async fn unused_name(&self, prefix: &str) -> Result<String> {
+    /// Returns a name that no snapshot of the directory has. It is `first`, with a number if necessary.
+    pub(crate) async fn unused_name(&self, first: &str) -> Result<String> {
         let taken = Vec::from_iter(self.own_snapshots().await?.iter().map(name_of));
-        let first = format!("{prefix}{}", name_for_time(SystemClock.wall()));
-        let (mut name, mut number) = (first.clone(), 1);
+        let (mut name, mut number) = (first.to_owned(), 1);
         while taken.contains(&name) {
             number += 1;
             name = format!("{first}-{number}");
         }
         Ok(name)
+    }
+
+    /// Returns whether another directory of the same cluster is this one or lies below it.
+    pub(crate) async fn contains(&self, other: &Self) -> Result<bool> {
+        let mut at = other.inode;
+        while at != self.inode && at != InodeId::ROOT {
+            at = match self.client.parent(at).await {
+                // The other directory lies outside this client's grant.
+                Err(ClientError::Fs(_) | ClientError::Refused { .. }) => return Ok(false),
+                parent => parent?,
+            };
+        }
+        Ok(at == self.inode)
     }
 
     pub(crate) async fn attributes(&self) -> Result<Attributes> {

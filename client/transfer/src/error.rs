@@ -14,6 +14,15 @@ pub enum Error {
     /// The client is limited to users other than root, so it would miss files and could not set owners.
     #[error("the client's grant does not include the user root; use a certificate whose grant includes user 0")]
     NotRoot,
+    /// The client may not change the destination.
+    #[error("the client's grant is read-only; give it write access with `cairnctl grant add`")]
+    ReadOnly,
+    /// The client may not give a file its owner or its group.
+    #[error("the client's grant does not include the user or group {id}, which owns a file; widen its `--users`")]
+    ForeignOwner {
+        /// The user or the group.
+        id: u32,
+    },
     /// A path does not lead to a directory.
     #[error("there is no directory {path:?}; paths start at the client's root, and symlinks are not followed")]
     NoDirectory {
@@ -26,6 +35,9 @@ pub enum Error {
         /// The name.
         name: String,
     },
+    /// A directory has no snapshot that could be sent.
+    #[error("the directory has no snapshot; create one with `cairnctl snapshot create`")]
+    NoSnapshots,
     /// A snapshot cannot be read.
     #[error("a snapshot has been deleted, or lies outside the client's grant; `cairnctl snapshot list` shows the rest")]
     SnapshotGone,
@@ -56,24 +68,64 @@ pub enum Error {
         /// The name.
         name: String,
     },
+    /// The source and the destination of a transfer are the same directory, or one contains the other.
+    #[error(
+        "the source and the destination overlap; choose a separate directory, or use `cairnctl snapshot rollback` or \
+        `clone`"
+    )]
+    Overlap,
+    /// The destination cannot have the snapshots that the operation needs.
+    #[error(
+        "the destination has too many snapshots, and at most {limit} are allowed; delete {excess} of them with \
+        `cairnctl snapshot delete`"
+    )]
+    TooManySnapshots {
+        /// The most snapshots that a directory can have.
+        limit: u64,
+        /// The number of snapshots that must be deleted.
+        excess: u64,
+    },
+    /// A quota or the cluster has too little room. Nothing has been changed.
+    #[error("{reason}")]
+    NoRoom {
+        /// The cause and the remedy.
+        reason: String,
+    },
+    /// Another operation has removed the temporary snapshots of this one.
+    #[error("another transfer or rollback has begun in the destination; wait until it ends, and run the command again")]
+    Superseded,
     /// A change of the destination failed.
-    #[error("cannot change the destination: {0}; it is incomplete, so remove the cause and try again")]
-    Destination(ClientError),
+    #[error(
+        "cannot change the destination{}: {cause}; it is incomplete, so remove the cause and try again",
+        .path.as_ref().map_or_else(String::new, |path| format!(" at {path:?}"))
+    )]
+    Destination {
+        /// The path of the file below the destination, if the failure concerns one file.
+        path: Option<String>,
+        /// The reason.
+        cause: ClientError,
+    },
     /// A tree is not what the changes describe.
     #[error(
-        "the copy differs from its source in {what}; stop all programs that write to the destination, and send \
-        the snapshot again"
+        "the copy differs from its source in {what}; stop all programs that write to the destination, and run \
+        the command again"
     )]
     Differs {
         /// The part that differs.
         what: String,
     },
-    /// A snapshot that has already been received is not equal to its source.
-    #[error(
-        "the snapshot at the destination differs from its source in {what}; delete it, and send it to an empty \
-        directory"
-    )]
+    /// A part of the destination that was not sent is not equal to its source.
+    #[error("the copy at the destination differs from its source in {what}; send the snapshot to an empty directory")]
     BadCopy {
+        /// The part that differs.
+        what: String,
+    },
+    /// A clone is not equal to its source.
+    #[error(
+        "the clone differs from its source in {what}; stop all programs that write to it, remove it, and run the \
+        command again"
+    )]
+    BadClone {
         /// The part that differs.
         what: String,
     },

@@ -62,18 +62,34 @@ pub struct Status {
     pub total: Option<Amount>,
 }
 
-/// The place where an operation reports its status.
+/// The place where an operation reports its status and its warnings.
 #[derive(Debug, Default)]
-pub struct Progress(Mutex<Status>);
+pub struct Progress {
+    status: Mutex<Status>,
+    warnings: Mutex<Vec<String>>,
+}
 
 impl Progress {
     /// Returns the current status.
     pub fn status(&self) -> Status {
-        *self.0.lock()
+        *self.status.lock()
+    }
+
+    /// Returns what the user must know about the operation, whether it has succeeded or not.
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().clone()
+    }
+
+    /// Adds a warning, unless it has been given already.
+    pub(crate) fn warn(&self, text: String) {
+        let mut warnings = self.warnings.lock();
+        if !warnings.contains(&text) {
+            warnings.push(text);
+        }
     }
 
     pub(crate) fn begin(&self, stage: Stage, total: Option<Amount>) {
-        *self.0.lock() = Status { stage, done: Amount::default(), total };
+        *self.status.lock() = Status { stage, done: Amount::default(), total };
     }
 
     /// Returns a sink that counts the changes that it passes on.
@@ -90,7 +106,7 @@ struct Counting<'a> {
 #[async_trait]
 impl Sink for Counting<'_> {
     async fn push(&mut self, change: Change) -> Result<()> {
-        self.progress.0.lock().done.add(&change);
+        self.progress.status.lock().done.add(&change);
         self.sink.push(change).await
     }
 }

@@ -1,32 +1,29 @@
-//! Turns changes into a snapshot of the destination that is equal to the source's snapshot.
+//! Makes a directory equal to a snapshot of the source, and gives it that snapshot.
 //!
 //! The directory is first returned to the base. The changes are then applied, and a temporary snapshot of the result is
-//! verified. That snapshot gets its real name and UUID last, so an unverified snapshot never has them.
-
-use std::fs::File;
-use std::io::{BufReader, BufWriter, Seek};
+//! verified. That snapshot gets its real name and UUID last, so an unverified snapshot never has them. If the directory
+//! already has the snapshot, that is the base, and there are no changes.
 
 use async_trait::async_trait;
-use cairn_proto::block::BlockHash;
-use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
+use cairn_proto::ids::SnapshotId;
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
+use cairn_runtime::boxed;
 
-use crate::applier::Applier;
-use crate::change::{Action, Change, Content, Sink};
-use crate::checker::{Checker, require_unchanged};
-use crate::directory::{Directory, TEMPORARY, name_of};
+use crate::change::{Change, Each, Sink};
+use crate::directory::name_of;
+use crate::equality::are_equal;
 use crate::error::{Error, Result};
+use crate::holds::SessionHold;
+use crate::marks::{BASE, BEFORE_RECEIVE, Mark, RESULT, START, is_empty_base, may_be_old_leftover};
+use crate::metadata::Metadata;
 use crate::producer::{Data, produce};
-use crate::progress::{Amount, Progress, Stage};
-use crate::send_file::{Header, Reader, Writer};
-use crate::snapshot_admin::SnapshotAdmin;
+use crate::progress::Amount;
+use crate::rights::require_owners;
+use crate::room::{Incoming, Room};
+use crate::route::Options;
+use crate::send_file::Header;
 use crate::tree::Tree;
-
-/// The snapshot of the empty directory before its first transfer. It stays until a transfer has succeeded.
-const EMPTY: &str = "receiving-empty";
-/// The names of the snapshots that preserve what a transfer has rolled back begin with this.
-const PRESERVED: &str = "before-receive-";
-const RECORDING: &str = "write a temporary file (set TMPDIR to a directory with free space)";
+use crate::workspace::Workspace;
 
 /// The outcome of a transfer.
 #[derive(Clone, Debug)]
@@ -41,174 +38,213 @@ pub struct Received {
     pub was_present: bool,
     /// If the destination had changed since the base, the name of the snapshot that preserves those changes.
     pub preserved: Option<String>,
-    /// What was transferred.
+    /// What was transferred, or what was rolled back if the destination already had the snapshot.
     pub amount: Amount,
 }
 
 /// The origin of the changes.
 #[async_trait]
 pub(crate) trait Feed: Send {
+    /// Returns the metadata of the top directory. It tells apart the subdirectories of a snapshot, which share its UUID.
+    async fn top(&mut self) -> Result<Metadata>;
+    /// Returns an estimate of the changes.
+    async fn amount(&mut self) -> Result<Amount>;
+    /// Describes the changes for the checks that precede them.
+    fn incoming(&mut self) -> Incoming<'_>;
+    /// Is called when the transfer has passed these checks.
+    async fn accept(&mut self) -> Result<()>;
     /// Pushes all changes. `attempts` are the states that earlier transfers from `base` may have left.
     async fn feed(&mut self, base: &Tree, attempts: &[Tree], sink: &mut dyn Sink) -> Result<()>;
+    /// Compares all files of the result with the source, if that was requested.
+    async fn verify(&mut self, result: &Tree) -> Result<()>;
 }
 
-/// The destination of a transfer.
-pub(crate) struct Receiver<'a> {
-    directory: &'a Directory,
-    admin: &'a dyn SnapshotAdmin,
-    progress: &'a Progress,
-    /// The snapshots that the directory had before this transfer.
-    pub(crate) snapshots: Vec<VisibleSnapshot>,
+/// Performs a transfer. The caller must finish the workspace.
+pub(crate) async fn receive(
+    workspace: &mut Workspace<'_>,
+    header: &Header,
+    feed: &mut dyn Feed,
+    options: &Options,
+) -> Result<Received> {
+    let present = workspace.snapshots.iter().find(|one| one.uuid == header.uuid).cloned();
+    let (directory, is_present) = (workspace.directory, present.is_some());
+    let base = match &present {
+        Some(present) => {
+            let tree = directory.at(present.id);
+            if tree.metadata_of(tree.top).await? != feed.top().await? {
+                return Err(Error::NameTaken { name: name_of(present) });
+            }
+            tree
+        }
+        None => find_base(workspace, header).await?,
+    };
+    // A later transfer must be able to delete an empty base.
+    let held = Vec::from_iter((is_present || header.base.is_some()).then_some(&base));
+    let hold = SessionHold::take(&held, "base of a running transfer").await?;
+    let outcome = Transfer { workspace: &mut *workspace, header, feed, options, base: &base, is_present }.run().await;
+    hold.release().await;
+    let (result, amount) = outcome?;
+    let (snapshot, name, base_name) = match present {
+        Some(present) => {
+            // The cluster records a rename as a successful transfer. A manager may rename only its own snapshots.
+            let _ = workspace.admin.rename(present.id, &name_of(&present), present.uuid).await;
+            (present.id, name_of(&present), None)
+        }
+        None => {
+            workspace.admin.rename(result.snapshot, &header.name, header.uuid).await?;
+            (result.snapshot, header.name.clone(), header.base.as_ref().map(|base| base.name.clone()))
+        }
+    };
+    if let Some(route) = &options.holds {
+        route.settle_destination(directory, snapshot, workspace.progress).await?;
+    }
+    remove_leftovers(workspace, [base.snapshot, snapshot]).await?;
+    let preserved = workspace.preserved.clone();
+    Ok(Received { snapshot, name, base: base_name, was_present: is_present, preserved, amount })
 }
 
-impl<'a> Receiver<'a> {
-    /// Removes the leftovers of an interrupted transfer.
-    pub(crate) async fn new(
-        directory: &'a Directory,
-        admin: &'a dyn SnapshotAdmin,
-        progress: &'a Progress,
-    ) -> Result<Self> {
-        let mut receiver = Self { directory, admin, progress, snapshots: Vec::new() };
-        receiver.clean_up().await?;
-        receiver.snapshots = directory.own_snapshots().await?;
-        Ok(receiver)
+/// Returns the tree to which the changes apply.
+async fn find_base(workspace: &mut Workspace<'_>, header: &Header) -> Result<Tree> {
+    let directory = workspace.directory;
+    if workspace.snapshots.iter().any(|one| name_of(one) == header.name) {
+        return Err(Error::NameTaken { name: header.name.clone() });
     }
-
-    pub(crate) async fn receive(&self, header: &Header, feed: &mut dyn Feed) -> Result<Received> {
-        let received = self.receive_if_absent(header, feed).await?;
-        for empty in self.directory.own_snapshots().await?.iter().filter(|one| name_of(one) == EMPTY) {
-            self.admin.delete(empty.id).await?;
-        }
-        Ok(received)
-    }
-
-    async fn receive_if_absent(&self, header: &Header, feed: &mut dyn Feed) -> Result<Received> {
-        if let Some(present) = self.snapshots.iter().find(|one| one.uuid == header.uuid) {
-            let (snapshot, name, amount) = (present.id, name_of(present), Amount::default());
-            return Ok(Received { snapshot, name, base: None, was_present: true, preserved: None, amount });
-        }
-        if self.snapshots.iter().any(|one| name_of(one) == header.name) {
-            return Err(Error::NameTaken { name: header.name.clone() });
-        }
-        let base = self.base(header).await?;
-        let outcome = self.transfer(header, &base, feed).await;
-        let cleaned = self.clean_up().await;
-        outcome.and_then(|received| cleaned.map(|()| received))
-    }
-
-    /// Returns the tree to which the changes apply.
-    async fn base(&self, header: &Header) -> Result<Tree> {
-        if let Some(base) = &header.base {
-            let found = self.snapshots.iter().find(|one| one.uuid == base.uuid).map(|one| self.directory.at(one.id));
-            return match found {
-                Some(tree) if tree.metadata_of(tree.top).await? == base.top => Ok(tree),
-                _ => Err(Error::WrongBase { name: base.name.clone() }),
-            };
-        }
-        let empty = match self.snapshots.iter().find(|one| name_of(one) == EMPTY) {
-            Some(earlier) => self.directory.at(earlier.id),
-            None if self.directory.attributes().await?.size == 0 => self.take(EMPTY).await?,
-            None => return Err(Error::NoCommonSnapshot),
+    if let Some(base) = &header.base {
+        let found = workspace.snapshots.iter().find(|one| one.uuid == base.uuid).map(|one| directory.at(one.id));
+        return match found {
+            Some(tree) if tree.metadata_of(tree.top).await? == base.top => Ok(tree),
+            _ => Err(Error::WrongBase { name: base.name.clone() }),
         };
-        if empty.attributes(empty.top).await?.size > 0 {
-            self.admin.delete(empty.snapshot).await?;
-            return Err(Error::NoCommonSnapshot);
+    }
+    if let Some(earlier) = workspace.snapshots.iter().find(|one| is_empty_base(one)) {
+        return Ok(directory.at(earlier.id));
+    }
+    if directory.attributes().await?.size > 0 {
+        return Err(Error::NoCommonSnapshot);
+    }
+    workspace.require_slots(1 + SLOTS_TO_CHECK + 1).await?;
+    let empty = workspace.take_empty().await?;
+    if empty.attributes(empty.top).await?.size == 0 { Ok(empty) } else { Err(Error::NoCommonSnapshot) }
+}
+
+/// Every transfer has a snapshot of the first state and one of the last. Each stage that changes something adds one.
+const SLOTS_TO_CHECK: u64 = 2;
+
+/// The steps between finding the base and naming the result.
+struct Transfer<'a, 'b> {
+    workspace: &'a mut Workspace<'b>,
+    header: &'a Header,
+    feed: &'a mut dyn Feed,
+    options: &'a Options,
+    base: &'a Tree,
+    /// Whether the base is the transferred snapshot.
+    is_present: bool,
+}
+
+impl Transfer<'_, '_> {
+    /// Returns a verified temporary snapshot that equals the live directory, and the amount of the last stage.
+    async fn run(mut self) -> Result<(Tree, Amount)> {
+        let slots = SLOTS_TO_CHECK + u64::from(!self.is_present);
+        self.workspace.require_slots(slots).await?;
+        let mut start = self.workspace.take(START).await?;
+        let has_changed = !are_equal(self.base, &start).await?;
+        if has_changed {
+            self.workspace.discard(&start).await;
+            self.workspace.require_slots(slots + 1).await?;
+            start = self.workspace.preserve(BEFORE_RECEIVE).await?;
         }
-        Ok(empty)
+        let room = self.check(&start, has_changed).await?;
+        let outcome = self.change(start, has_changed).await;
+        let released = match room {
+            Some(room) => room.release().await,
+            None => Ok(()),
+        };
+        let (result, amount) = outcome.and_then(|done| released.map(|()| done))?;
+        self.feed.verify(&result).await?;
+        self.workspace.require_still(&result).await?;
+        Ok((result, amount))
     }
 
-    async fn transfer(&self, header: &Header, base: &Tree, feed: &mut dyn Feed) -> Result<Received> {
-        let attempts =
-            self.snapshots.iter().filter(|one| one.id > base.snapshot && name_of(one).starts_with(PRESERVED));
-        let mut attempts = Vec::from_iter(attempts.map(|one| self.directory.at(one.id)));
-        let (mut start, mut preserved) = (self.take(&format!("{TEMPORARY}start")).await?, None);
-        match require_unchanged(base, &start).await {
-            Err(Error::Differs { .. }) => {
-                let name = self.directory.unused_name(PRESERVED).await?;
-                let present = self.take(&name).await?;
-                self.progress.begin(Stage::RollingBack, None);
-                let mut recorder = Recorder::new(self.directory, base.top, &present)?;
-                let pushed =
-                    produce(Some(&present), base, Data::Shared, &mut self.progress.counting(&mut recorder)).await;
-                start = self.verified(recorder, pushed, &format!("{TEMPORARY}base")).await?;
-                attempts.push(present);
-                preserved = Some(name);
-            }
-            outcome => outcome?,
+    /// Refuses a transfer that cannot succeed.
+    #[boxed]
+    async fn check(&mut self, start: &Tree, has_changed: bool) -> Result<Option<Room>> {
+        let (directory, base) = (self.workspace.directory, self.base);
+        if has_changed {
+            require_owners(directory, Incoming::Trees { old: Some(start), new: base }).await?;
         }
-        let mut recorder = Recorder::new(self.directory, header.top, &start)?;
-        let pushed = feed.feed(base, &attempts, &mut self.progress.counting(&mut recorder)).await;
-        let amount = self.progress.status().done;
-        let snapshot = self.verified(recorder, pushed, &format!("{TEMPORARY}result")).await?.snapshot;
-        self.admin.rename(snapshot, &header.name, header.uuid).await?;
-        let (name, base) = (header.name.clone(), header.base.as_ref().map(|base| base.name.clone()));
-        Ok(Received { snapshot, name, base, was_present: false, preserved, amount })
-    }
-
-    async fn take(&self, name: &str) -> Result<Tree> {
-        Ok(self.directory.at(self.admin.create(self.directory.inode, name, SnapshotUuid::random()).await?))
-    }
-
-    /// Completes the changes, takes a snapshot of the result, and verifies that snapshot.
-    async fn verified(&self, recorder: Recorder, pushed: Result<()>, name: &str) -> Result<Tree> {
-        let Recorder { applier, record, start, top } = recorder;
-        applier.finish(pushed).await?;
-        let mut file = record.finish()?.into_inner().map_err(|error| recording_failed(error.into_error()))?;
-        file.rewind().map_err(recording_failed)?;
-        let (mut reader, result) = (Reader::new(BufReader::new(file))?, self.take(name).await?);
-        self.progress.begin(Stage::Verifying, Some(self.progress.status().done));
-        let mut checker = Checker::new(Some(start), result.clone(), top);
-        let pushed = replay(&mut reader, &mut self.progress.counting(&mut checker)).await;
-        checker.finish(pushed).await.map(|()| result)
-    }
-
-    /// Deletes the temporary snapshots.
-    async fn clean_up(&self) -> Result<()> {
-        for snapshot in self.directory.own_snapshots().await? {
-            let name = name_of(&snapshot);
-            if name.starts_with(TEMPORARY) && name != EMPTY {
-                self.admin.delete(snapshot.id).await?;
-            }
+        if self.is_present {
+            return Ok(if has_changed { Some(Room::for_rollback(directory, start, base).await?) } else { None });
         }
-        Ok(())
+        require_owners(directory, self.feed.incoming()).await?;
+        let mut bytes = if self.options.is_same_cluster { 0 } else { self.feed.amount().await?.bytes };
+        if has_changed && bytes > 0 {
+            // An interrupted transfer may have stored this part already.
+            bytes = bytes.saturating_sub(estimate(Some(base), start).await?.bytes);
+        }
+        Room::for_receive(directory, start, base, self.feed.incoming(), bytes).await.map(Some)
+    }
+
+    #[boxed]
+    async fn change(&mut self, mut start: Tree, has_changed: bool) -> Result<(Tree, Amount)> {
+        self.feed.accept().await?;
+        let (directory, progress) = (self.workspace.directory, self.workspace.progress);
+        let is_attempt = |one: &&VisibleSnapshot| one.id > self.base.snapshot && Mark::Preserved.is_on(one);
+        let mut attempts =
+            Vec::from_iter(self.workspace.snapshots.iter().filter(is_attempt).map(|one| directory.at(one.id)));
+        let mut undone = Amount::default();
+        if has_changed {
+            attempts.push(start.clone());
+            (start, undone) = self.workspace.roll_back(&start, self.base, BASE).await?;
+        }
+        if self.is_present {
+            return Ok((start, undone));
+        }
+        let mut recorder = self.workspace.begin(self.header.top, &start)?;
+        let pushed = self.feed.feed(self.base, &attempts, &mut progress.counting(&mut recorder)).await;
+        self.workspace.verify(recorder.finish(pushed).await?, RESULT).await
     }
 }
 
-async fn replay(reader: &mut Reader<BufReader<File>>, sink: &mut dyn Sink) -> Result<()> {
-    while let Some(change) = reader.value()? {
-        sink.push(change).await?;
+/// Estimates the changes between two trees without reading their data.
+pub(crate) async fn estimate(old: Option<&Tree>, new: &Tree) -> Result<Amount> {
+    let mut total = Amount::default();
+    let count = |change: Change| {
+        total.add(&change);
+        Ok(())
+    };
+    produce(old, new, Data::Estimated, &mut Each(count)).await?;
+    Ok(total)
+}
+
+/// Deletes the empty base of a first transfer, and the temporary snapshots of release 0.3.0. Only their names identify
+/// the latter, so each is deleted only if it is empty or equal to another snapshot. `used` are the base and the result.
+async fn remove_leftovers(workspace: &Workspace<'_>, used: [SnapshotId; 2]) -> Result<()> {
+    let (directory, all) = (workspace.directory, workspace.directory.own_snapshots().await?);
+    let lasting = all.iter().filter(|one| !Mark::Temporary.is_on(one) && !may_be_old_leftover(one));
+    let lasting = Vec::from_iter(lasting.map(|one| one.id));
+    for one in all.iter().filter(|one| one.id != used[1]) {
+        if Mark::Temporary.is_on(one) && is_empty_base(one) {
+            workspace.delete(one.id).await;
+        } else if may_be_old_leftover(one) {
+            let next = lasting.partition_point(|id| *id < one.id);
+            let mut others = Vec::from_iter(lasting.iter().skip(next.saturating_sub(1)).take(2).copied());
+            others.extend(lasting.iter().find(|id| **id == used[0]));
+            let mut is_redundant = one.root.size == 0;
+            for other in others {
+                is_redundant =
+                    is_redundant || are_equal(&directory.at(other), &directory.at(one.id)).await.unwrap_or(false);
+            }
+            // The snapshot stays if it is held, or if a manager does not own it.
+            if is_redundant
+                && workspace.admin.delete(one.id).await.is_ok()
+                && directory.own_snapshots().await?.iter().all(|left| left.id != one.id)
+            {
+                let name = name_of(one);
+                workspace.progress.warn(format!(
+                    "deleted the snapshot {name}, which had a name that transfers use, and no contents of its own"
+                ));
+            }
+        }
     }
     Ok(())
-}
-
-/// A sink that applies changes, and records them in a temporary file with hashes in place of their data.
-struct Recorder {
-    applier: Applier,
-    record: Writer<BufWriter<File>>,
-    start: Tree,
-    top: InodeId,
-}
-
-impl Recorder {
-    fn new(directory: &Directory, top: InodeId, start: &Tree) -> Result<Self> {
-        let record = Writer::new(BufWriter::new(tempfile::tempfile().map_err(recording_failed)?), RECORDING)?;
-        Ok(Self { applier: Applier::new(directory, top, Some(start.clone())), record, start: start.clone(), top })
-    }
-}
-
-#[async_trait]
-impl Sink for Recorder {
-    async fn push(&mut self, change: Change) -> Result<()> {
-        if let Action::Write { offset, length, content: Content::Bytes(ref bytes) } = change.action {
-            let action = Action::Write { offset, length, content: Content::Hashed(BlockHash::of(bytes)) };
-            self.record.add(&Change { inode: change.inode, action })?;
-        } else {
-            self.record.add(&change)?;
-        }
-        self.applier.push(change).await
-    }
-}
-
-fn recording_failed(source: std::io::Error) -> Error {
-    Error::Io { doing: RECORDING, source }
 }

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::change::{Action, Change, Content};
-use crate::directory::TEMPORARY;
 use crate::error::{Error, Result};
+use crate::marks::Mark;
 use crate::metadata::Metadata;
 
 const MAGIC: &[u8; 8] = b"CAIRNSND";
@@ -132,7 +132,9 @@ impl<R: Read> Reader<R> {
 
     /// Reads the first frame of a send file.
     pub(crate) fn header(&mut self) -> Result<Header> {
-        let is_valid = |header: &Header| check_name(&header.name).is_ok() && !header.name.starts_with(TEMPORARY);
+        let is_valid = |Header { name, uuid, .. }: &Header| {
+            check_name(name).is_ok() && !Mark::Temporary.matches(name.as_bytes(), *uuid)
+        };
         self.value()?.filter(is_valid).ok_or(Error::INCONSISTENT)
     }
 

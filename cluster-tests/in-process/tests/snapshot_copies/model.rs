@@ -54,7 +54,8 @@ fn check_diff(differences: &[Difference], old: &Walked, new: &Walked) {
 
 async fn run(seed: u64) {
     eprintln!("seed {seed}");
-    if seed % 2 == 1 { Tunables::small(seed) } else { Tunables::PRODUCTION }.install();
+    let limits = if seed % 2 == 1 { Tunables::small(seed) } else { Tunables::PRODUCTION };
+    Tunables { snapshots_per_directory: Tunables::PRODUCTION.snapshots_per_directory, ..limits }.install();
     let (here, there, progress) = (Site::start().await, Site::start().await, Progress::default());
     here.mkdir_with_inheritance("copies").await;
     there.mkdir_with_inheritance("copies").await;

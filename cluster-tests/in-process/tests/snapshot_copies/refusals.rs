@@ -18,15 +18,15 @@ use super::site::{Site, data, send_file};
 
 /// A source with two snapshots. Between them, `kept` is unchanged, `changed` is partly overwritten, and `added` and its
 /// identical `twin` are created.
-struct Setup {
-    site: Site,
-    source: Directory,
-    old: VisibleSnapshot,
-    new: VisibleSnapshot,
+pub(super) struct Setup {
+    pub(super) site: Site,
+    pub(super) source: Directory,
+    pub(super) old: VisibleSnapshot,
+    pub(super) new: VisibleSnapshot,
 }
 
 impl Setup {
-    async fn new(file_bytes: usize) -> Self {
+    pub(super) async fn new(file_bytes: usize) -> Self {
         let site = Site::start().await;
         let source = site.directory("/source").await;
         let quiet = site.mkdir(source.inode(), "quiet", 0o755).await;
@@ -42,7 +42,7 @@ impl Setup {
         Self { new: site.snapshot(&source, "new").await, site, source, old }
     }
 
-    async fn send(
+    pub(super) async fn send(
         &self,
         snapshot: &VisibleSnapshot,
         to: &Directory,
@@ -51,7 +51,7 @@ impl Setup {
         send(&self.source, snapshot, to, admin, &Progress::default()).await
     }
 
-    async fn assert_arrives(&self, to: &Directory) -> Received {
+    pub(super) async fn assert_arrives(&self, to: &Directory) -> Received {
         let received = self.send(&self.new, to, &self.site).await.expect("send");
         let expected = self.site.walk(&self.source, self.new.id).await;
         self.site.walk(to, received.snapshot).await.assert_same(&expected, "sent");
@@ -61,12 +61,12 @@ impl Setup {
 }
 
 /// The name of the received snapshot until it has been verified.
-const RESULT: &str = "receiving-result";
+pub(super) const RESULT: &str = "receiving-result";
 /// The number of different changes that [`tamper`] makes.
-const TAMPERINGS: usize = 10;
+pub(super) const TAMPERINGS: usize = 10;
 
 /// Changes the destination, and restores the modification time so that it does not show the change.
-async fn tamper(site: &Site, top: InodeId, kind: usize) {
+pub(super) async fn tamper(site: &Site, top: InodeId, kind: usize) {
     let user = &site.user;
     let find = async |parent, text| user.lookup(caller(), parent, name(text)).await.expect("lookup");
     let quiet = find(top, "quiet").await;
@@ -94,7 +94,7 @@ async fn tamper(site: &Site, top: InodeId, kind: usize) {
 }
 
 /// An administrator that lets something happen when the snapshot with a name is created or gets that name.
-struct Disturbed<'a> {
+pub(super) struct Disturbed<'a> {
     site: &'a Site,
     name: String,
     /// The change that is made just before the snapshot.
@@ -105,7 +105,7 @@ struct Disturbed<'a> {
 }
 
 impl<'a> Disturbed<'a> {
-    fn new(site: &'a Site, name: &str, tampering: Option<usize>, crashes: bool) -> Self {
+    pub(super) fn new(site: &'a Site, name: &str, tampering: Option<usize>, crashes: bool) -> Self {
         Self { site, name: name.to_owned(), tampering, crashes, has_crashed: AtomicBool::new(false) }
     }
 

@@ -1,0 +1,276 @@
+//! An operation that succeeds has left the live directory equal to the snapshot, and a refused one has left no trace.
+
+use std::path::Path;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::Duration;
+
+use cairn_client::api::Client;
+use cairn_in_process::memory_cluster::{caller, impatient, look_up, mount, mount_under, name};
+use cairn_proto::ids::{InodeId, SnapshotUuid};
+use cairn_proto::protocol::metadata::{AttributeChanges, RenameMode, TimeChange};
+use cairn_proto::tunables::Tunables;
+use cairn_transfer::{Directory, Error, Options, Progress, SnapshotAdmin, Stage, choose, roll_back, send, send_with};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+use super::random_changes::RandomChanges;
+use super::refusals::{Disturbed, RESULT, Setup, TAMPERINGS, tamper};
+use super::site::{Site, data, send_file};
+
+/// Polls an operation until it ends, or until a condition holds while it waits.
+async fn run_until<T>(mut work: Pin<&mut impl Future<Output = T>>, mut stops: impl FnMut() -> bool) -> Option<T> {
+    std::future::poll_fn(|context| match work.as_mut().poll(context) {
+        Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
+        Poll::Pending if stops() => Poll::Ready(None),
+        Poll::Pending => Poll::Pending,
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_destination_that_has_the_snapshot_is_restored_once() {
+    let setup = Setup::new(20_000).await;
+    let (site, expected) = (&setup.site, setup.site.walk(&setup.source, setup.new.id).await);
+    let (copy, file) = (site.directory("/copy").await, send_file(&setup.source, &setup.new, None).await);
+    setup.assert_arrives(&copy).await;
+    for kind in 0..TAMPERINGS {
+        tamper(site, copy.inode(), kind).await;
+        let tampered = site.walk_live(&copy).await;
+        let received = match kind % 2 {
+            0 => setup.assert_arrives(&copy).await,
+            _ => site.receive(&file, &copy).await.expect("receive"),
+        };
+        site.walk_live(&copy).await.assert_same(&expected, "restored");
+        let preserved = copy.snapshot(&received.preserved.expect("the change is preserved")).await.expect("listed");
+        site.walk(&copy, preserved.id).await.assert_same(&tampered, "preserved");
+        let again = setup.assert_arrives(&copy).await;
+        assert!(received.was_present && again.was_present && again.preserved.is_none(), "change {kind}: {again:?}");
+        assert_eq!(choose(&copy, None).await.expect("the newest snapshot").0.uuid, setup.new.uuid);
+    }
+    assert_eq!(site.names(&copy).await.len(), 1 + TAMPERINGS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_that_have_returned_with_new_inodes_are_no_change() {
+    for seed in [2, 3] {
+        let limits = if seed % 2 == 1 { Tunables::small(seed) } else { Tunables::PRODUCTION };
+        Tunables { snapshots_per_directory: Tunables::PRODUCTION.snapshots_per_directory, ..limits }.install();
+        let (site, progress) = (Site::start().await, Progress::default());
+        let (home, vault) = (site.directory("/home").await, site.directory("/vault").await);
+        let mut changes = RandomChanges { rng: StdRng::seed_from_u64(seed), directories: vec![home.inode()] };
+        changes.make(&site.user, 60).await;
+        let snapshot = site.snapshot(&home, "night").await;
+        let expected = site.walk(&home, snapshot.id).await;
+        send(&home, &snapshot, &vault, &site, &progress).await.expect("send");
+        let copy = vault.snapshot("night").await.expect("listed");
+        for _ in 0..3 {
+            changes.make(&site.user, 30).await;
+            for is_first in [true, false] {
+                let received = send(&vault, &copy, &home, &site, &progress).await.expect("the recovery");
+                assert_eq!(received.preserved.is_some(), is_first, "seed {seed}");
+                site.walk_live(&home).await.assert_same(&expected, "recovered");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hard_link_that_became_an_identical_file_is_a_change() {
+    let (site, progress) = (Site::start().await, Progress::default());
+    let (source, copy) = (site.directory("/source").await, site.directory("/copy").await);
+    let file = site.write(source.inode(), "a", 0, data(1, 10)).await;
+    site.user.link(caller(), file, source.inode(), name("b")).await.expect("link");
+    let snapshot = site.snapshot(&source, "one").await;
+    let expected = site.walk(&source, snapshot.id).await;
+    send(&source, &snapshot, &copy, &site, &progress).await.expect("send");
+    for replaced in [&["b"][..], &["a", "b"]] {
+        let mut inodes = vec![(copy.inode(), &b"."[..])];
+        for text in replaced {
+            site.user.unlink(caller(), copy.inode(), name(text)).await.expect("unlink");
+            inodes.push((site.write(copy.inode(), text, 0, data(1, 10)).await, &b"a"[..]));
+        }
+        for (inode, path) in inodes {
+            let mtime = Some(TimeChange::At(expected.0[path].attributes.mtime));
+            let changes = AttributeChanges { mtime, ..AttributeChanges::default() };
+            site.user.set_attributes(caller(), inode, changes).await.expect("touch");
+        }
+        send(&source, &snapshot, &copy, &site, &progress).await.expect("send");
+        site.walk_live(&copy).await.assert_same(&expected, "linked again");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_makes_a_rollback_a_clone_and_a_verified_transfer_fail() {
+    let setup = Setup::new(20_000).await;
+    let Setup { site, source, new, .. } = &setup;
+    for (kind, moment) in (0..TAMPERINGS).zip([RESULT, "receiving-end"].into_iter().cycle()) {
+        let progress = Progress::default();
+        let outcome = roll_back(source, new.id, &Disturbed::new(site, moment, Some(kind), false), &progress).await;
+        assert!(matches!(outcome, Err(Error::Differs { .. })), "change {kind}: {outcome:?}");
+        assert!(progress.warnings()[0].contains("is in snapshot before-rollback-"));
+        roll_back(source, new.id, site, &progress).await.expect("rollback");
+    }
+    assert!(site.names(source).await.iter().all(|name| !name.starts_with("receiving-")));
+
+    let copy = site.directory("/copy").await;
+    for _ in 0..2 {
+        let outcome = setup.send(new, &copy, &Disturbed::new(site, "receiving-end", Some(0), false)).await;
+        assert!(matches!(outcome, Err(Error::Differs { .. })), "{outcome:?}");
+        setup.assert_arrives(&copy).await;
+    }
+
+    // The top directory may already have been listed, so these changes leave its entries alone.
+    for kind in [0, 1, 4, 6, 7] {
+        let (clone, tree) = (site.directory(&format!("/clone{kind}")).await, source.at(new.id));
+        let progress = Progress::default();
+        let mut work = pin!(cairn_transfer::clone(&tree, &clone, &progress));
+        assert!(run_until(work.as_mut(), || progress.status().stage == Stage::Verifying).await.is_none());
+        tamper(site, clone.inode(), kind).await;
+        let outcome = work.await;
+        assert!(matches!(outcome, Err(Error::BadClone { .. })), "change {kind}: {outcome:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_rollback_is_completed_by_the_next_one() {
+    let Setup { site, source, new, .. } = Setup::new(100).await;
+    let (top, expected, progress) = (source.inode(), site.walk(&source, new.id).await, Progress::default());
+    let mut stranded = 0;
+    for cut in 1.. {
+        let [quiet, added] = ["quiet", "added"].map(|text| (top, name(text)));
+        site.user.rename(caller(), quiet, added, RenameMode::Exchange).await.expect("exchange");
+        let mut polls = 0;
+        let stops = || {
+            polls += 1;
+            polls == cut
+        };
+        let outcome = run_until(pin!(roll_back(&source, new.id, &site, &progress)), stops).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        stranded += site.walk_live(&source).await.0.keys().filter(|path| path.starts_with(b".cairn-moving-")).count();
+        roll_back(&source, new.id, &site, &progress).await.expect("the next rollback");
+        site.walk_live(&source).await.assert_same(&expected, "completed");
+        assert!(site.names(&source).await.iter().all(|name| !name.starts_with("receiving-")));
+        if outcome.is_some() {
+            break;
+        }
+    }
+    assert!(stranded > 0, "no interruption has left a staging directory");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_transfer_makes_the_first_one_fail() {
+    let setup = Setup::new(100).await;
+    let Setup { site, source, old, new } = &setup;
+    let other = Client::of(mount(&site.cluster).await.filesystem);
+    for stage in [Stage::Copying, Stage::Verifying] {
+        let path = format!("/{stage:?}");
+        let (copy, progress) = (site.directory(&path).await, Progress::default());
+        let same = Directory::open(&other, Path::new(&path)).await.expect("the directory");
+        let mut first = pin!(send(source, old, &same, site, &progress));
+        assert!(run_until(first.as_mut(), || progress.status().stage == stage).await.is_none());
+        setup.assert_arrives(&copy).await;
+        let outcome = first.await;
+        assert!(matches!(outcome, Err(Error::Superseded)), "{outcome:?}");
+        assert!(copy.snapshot("old").await.is_err());
+        setup.assert_arrives(&copy).await;
+        site.walk_live(&copy).await.assert_same(&site.walk(source, new.id).await, "repaired");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operation_needs_its_snapshot_slots_before_it_begins() {
+    Tunables { snapshots_per_directory: 6, ..Tunables::PRODUCTION }.install();
+    let setup = Setup::new(100).await;
+    let (site, copy) = (&setup.site, setup.site.directory("/copy").await);
+    let base = setup.send(&setup.old, &copy, site).await.expect("the base").snapshot;
+    site.write(copy.inode(), "own", 0, data(0, 1)).await;
+    let before = site.walk_live(&copy).await;
+    let mut fillers = Vec::new();
+    for text in ["a", "b", "c"] {
+        fillers.push(site.snapshot(&copy, text).await.id);
+    }
+    let refused = roll_back(&copy, base, site, &Progress::default()).await;
+    assert!(matches!(refused, Err(Error::TooManySnapshots { excess: 1, .. })), "{refused:?}");
+    site.cluster.delete_snapshot(fillers[2]).await;
+    let refused = setup.send(&setup.new, &copy, site).await;
+    assert!(matches!(refused, Err(Error::TooManySnapshots { excess: 1, .. })), "{refused:?}");
+    assert_eq!(site.names(&copy).await, ["old", "a", "b"]);
+    site.walk_live(&copy).await.assert_same(&before, "refused");
+    site.cluster.delete_snapshot(fillers[1]).await;
+    setup.assert_arrives(&copy).await;
+    site.cluster.delete_snapshot(fillers[0]).await;
+    roll_back(&copy, base, site, &Progress::default()).await.expect("three slots are enough");
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_rights_and_overlapping_directories_are_refused_without_a_trace() {
+    let Setup { site, source, old, new } = Setup::new(100).await;
+    let (progress, top) = (Progress::default(), source.inode());
+    let changed = look_up(&site.user, top, "changed").await.expect("the file");
+    let chown = async |uid| {
+        let (root, changes) = (site.copier.pinned(), AttributeChanges { uid: Some(uid), ..Default::default() });
+        root.set_attributes(changed, changes).await.expect("chown");
+    };
+    chown(70_000).await;
+    let foreign = site.snapshot(&source, "foreign").await;
+    chown(0).await;
+    site.cluster.grant("reader", "/", true, (0, u32::MAX)).await;
+    site.cluster.grant("narrow", "/", false, (0, 60_000)).await;
+    let root = site.directory("/").await;
+    let before = site.walk_live(&root).await;
+
+    let reader = Client::of(mount_under(&site.cluster, "reader", impatient(true)).await.filesystem);
+    assert!(matches!(Directory::open_or_create(&reader, Path::new("/new")).await, Err(Error::ReadOnly)));
+    let readable = Directory::open(&reader, Path::new("/source")).await.expect("the source");
+    assert!(matches!(roll_back(&readable, old.id, &site, &progress).await, Err(Error::ReadOnly)));
+
+    let narrow = Client::of(mount_under(&site.cluster, "narrow", impatient(true)).await.filesystem);
+    let writable = Directory::open(&narrow, Path::new("/source")).await.expect("the source");
+    let to = Directory::open_or_create(&narrow, Path::new("/new")).await.expect("mkdir");
+    let file = send_file(&source, &foreign, None).await;
+    for refused in [
+        roll_back(&writable, foreign.id, &site, &progress).await.map(drop),
+        cairn_transfer::clone(&writable.at(foreign.id), &to, &progress).await.map(drop),
+        send(&source, &foreign, &to, &site, &progress).await.map(drop),
+        site.receive(&file, &to).await.map(drop),
+    ] {
+        assert!(matches!(refused, Err(Error::ForeignOwner { id: 70_000 })), "{refused:?}");
+    }
+    to.undo_creation().await.expect("rmdir");
+
+    let (options, inside) =
+        (Options { is_same_cluster: true, ..Options::default() }, site.directory("/source/in").await);
+    for to in [&inside, &source, &root] {
+        let refused = send_with(&source, &new, to, &site, &options, &progress).await;
+        assert!(matches!(refused, Err(Error::Overlap)), "{refused:?}");
+    }
+    inside.undo_creation().await.expect("rmdir");
+    site.walk_live(&root).await.assert_same(&before, "refused");
+    assert_eq!(site.names(&source).await, ["old", "new", "foreign"]);
+    roll_back(&writable, old.id, &site, &progress).await.expect("the grant covers these owners");
+    assert_eq!(look_up(&site.user, InodeId::ROOT, "new").await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_alone_does_not_make_a_snapshot_temporary() {
+    let setup = Setup::new(100).await;
+    let (site, progress, copy) = (&setup.site, Progress::default(), setup.site.directory("/copy").await);
+    let dock = site.snapshot(&setup.source, "receiving-dock").await;
+    assert_eq!(choose(&setup.source, None).await.expect("the newest snapshot").0.id, dock.id);
+    site.receive(&send_file(&setup.source, &dock, None).await, &copy).await.expect("receive");
+    let manual = site.snapshot(&copy, "before-receive-hall").await;
+    assert_eq!(choose(&copy, None).await.expect("the newest snapshot").0.id, manual.id);
+
+    // Of two snapshots with the names that release 0.3.0 used, only the second has contents of its own.
+    for text in ["receiving-start", "receiving-result"] {
+        let id = site.snapshot(&copy, "planted").await.id;
+        site.rename(id, text, SnapshotUuid::random()).await.expect("rename");
+        site.write(copy.inode(), text, 0, data(0, 1)).await;
+    }
+    let received = send(&setup.source, &dock, &copy, site, &progress).await.expect("send");
+    let preserved = received.preserved.expect("the new files");
+    assert_eq!(site.names(&copy).await, ["receiving-dock", "before-receive-hall", "receiving-result", &preserved]);
+    assert!(matches!(&progress.warnings()[..], [only] if only.contains("deleted the snapshot receiving-start")));
+    send(&setup.source, &setup.old, &copy, site, &progress).await.expect("another temporary name is used");
+}

@@ -1,5 +1,6 @@
 //! Compares, clones, rolls back, sends and receives snapshots with `cairnctl`.
 
 mod clones;
+mod outcomes;
 mod transfers;
-mod trees;
+pub(crate) mod trees;

@@ -17,7 +17,7 @@ const POPULATE: &str = r#"
     touch -h -d '1969-07-20 20:17:40.5' symlink docs
 "#;
 
-pub(super) fn populate(directory: &Path) {
+pub(crate) fn populate(directory: &Path) {
     require_program("setfacl", "acl");
     require_program("setfattr", "attr");
     fs::create_dir(directory).expect("mkdir");
@@ -26,7 +26,7 @@ pub(super) fn populate(directory: &Path) {
 }
 
 /// Returns an archive of the names, the data and all attributes of a tree, except for access and change times.
-pub(super) fn archive(directory: &Path) -> Vec<u8> {
+pub(crate) fn archive(directory: &Path) -> Vec<u8> {
     let options = "--format=posix --sort=name --numeric-owner --acls --xattrs \
         --pax-option=exthdr.name=%d/%f,delete=atime,delete=ctime -cf - .";
     let output = Command::new("tar").args(options.split(' ')).current_dir(directory).output().expect("tar starts");

@@ -34,6 +34,7 @@ pub(super) struct ClientOptions {
 
 /// The configurations for one cluster.
 pub(super) struct Configs {
+    pub(super) cluster: ClusterId,
     pub(super) client: NodeConfig,
     pub(super) admin: Option<NodeConfig>,
 }
@@ -58,8 +59,7 @@ impl ClientOptions {
 impl Configs {
     /// Loads the configurations that the first part of CLUSTER:DIR names.
     pub(super) fn named(cluster: &Path) -> Result<Self, ControlError> {
-        let has_slash = cluster.as_os_str().as_encoded_bytes().contains(&b'/');
-        let path = if has_slash { cluster.to_owned() } else { Path::new(CONFIG_DIRECTORY).join(cluster) };
+        let path = path_of(cluster);
         if path.is_file() {
             return Self::load(&path, None);
         }
@@ -83,7 +83,22 @@ impl Configs {
             Some(admin_file) => Some(load_admin(admin_file)?),
             None => find(&directory_of(file), Role::Admin, "admin.toml", "").and_then(|file| load_admin(&file)).ok(),
         };
-        Ok(Self { client, admin })
+        Ok(Self { cluster, client, admin })
+    }
+}
+
+/// Returns the file or the directory that the first part of CLUSTER:DIR names.
+fn path_of(cluster: &Path) -> PathBuf {
+    let has_slash = cluster.as_os_str().as_encoded_bytes().contains(&b'/');
+    if has_slash { cluster.to_owned() } else { Path::new(CONFIG_DIRECTORY).join(cluster) }
+}
+
+/// Returns whether this machine has the configuration of a cluster with this name or path.
+pub(super) fn is_cluster(cluster: &Path) -> bool {
+    let path = path_of(cluster);
+    match path.is_file() {
+        true => path.extension().is_some_and(|extension| extension == "toml"),
+        false => is_local_cluster(&path) || client_in(&path, "").is_ok(),
     }
 }
 

@@ -6,12 +6,13 @@ use cairn_proto::ids::SnapshotId;
 use cairn_proto::printable::Printable;
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_runtime::boxed;
-use cairn_transfer::{Difference, Directory};
+use cairn_transfer::{Difference, Directory, SessionHold};
 use clap::Args;
 use serde::Serialize;
 
 use super::configs::ClientOptions;
-use super::display::{CopyView, path_text, with_progress};
+use super::display::{CopyView, Done, path_text, with_progress};
+use super::location::Location;
 use super::site::Site;
 use crate::error::ControlError;
 use crate::output;
@@ -101,12 +102,18 @@ impl DifferenceView {
 
 #[boxed(?Send)]
 pub(super) async fn diff(arguments: &DiffArguments) -> Result<(), ControlError> {
+    let location = Location::local(&arguments.directory)?;
     let differences = Site::with(arguments.options.load()?, None, async |site| {
-        let directory = Directory::open(&site.client, &arguments.directory).await?;
+        let directory = Directory::open(&site.client, location.path).await?;
         let (old, new) = (directory.snapshot(&arguments.old).await?, directory.snapshot(&arguments.new).await?);
-        Ok(cairn_transfer::diff(&directory.at(old.id), &directory.at(new.id)).await?)
+        let (old, new) = (directory.at(old.id), directory.at(new.id));
+        let hold = SessionHold::take(&[&old, &new], "part of a running comparison").await?;
+        let differences = cairn_transfer::diff(&old, &new).await;
+        hold.release().await;
+        Ok(differences?)
     })
-    .await?;
+    .await
+    .map_err(|error| ControlError::failed(format!("cannot compare the snapshots of {location}"), error))?;
     let views = Vec::from_iter(differences.into_iter().map(DifferenceView::of));
     output::write_list(&views, arguments.options.json, DifferenceView::text);
     Ok(())
@@ -115,33 +122,44 @@ pub(super) async fn diff(arguments: &DiffArguments) -> Result<(), ControlError> 
 #[boxed(?Send)]
 pub(super) async fn clone(arguments: &CloneArguments) -> Result<(), ControlError> {
     let CloneArguments { directory, name, destination, id, to, path, options } = arguments;
-    let destination = destination.as_ref().or(to.as_ref()).expect("the parser requires a destination");
-    let amount = Site::with(options.load()?, None, async |site| {
-        let whole = if let (Some(directory), Some(name)) = (directory, name) {
-            let directory = Directory::open(&site.client, directory).await?;
+    let to = Location::local(destination.as_ref().or(to.as_ref()).expect("the parser requires a destination"))?;
+    let from = directory.as_deref().map(Location::local).transpose()?;
+    let view = Site::with(options.load()?, None, async |site| {
+        let whole = if let (Some(from), Some(name)) = (&from, name) {
+            let directory = Directory::open(&site.client, from.path).await?;
             directory.at(directory.snapshot(name).await?.id)
         } else {
             site.tree_by_id(SnapshotId(id.expect("the parser requires an ID if there is no name"))).await?
         };
         let source = whole.subtree(path).await?;
-        let destination = Directory::open_or_create(&site.client, destination).await?;
-        Ok(with_progress(async |progress| cairn_transfer::clone(&source, &destination, progress).await).await?)
+        let copy = async |to: &Directory| {
+            with_progress(async |progress| cairn_transfer::clone(&source, to, progress).await).await
+        };
+        Ok(CopyView::new(name.clone(), site.fill(&to, copy).await?, None, Some(site.place(&to))))
     })
-    .await?;
-    CopyView::new(name.clone(), amount).show("cloned", options.json);
+    .await
+    .map_err(|error| {
+        let source = from.as_ref().map_or_else(|| "the snapshot".to_owned(), Location::to_string);
+        ControlError::failed(format!("cannot clone {source} to {to}"), error)
+    })?;
+    view.show(Done::Cloned, options.json);
     Ok(())
 }
 
 #[boxed(?Send)]
 pub(super) async fn roll_back(arguments: &RollbackArguments) -> Result<(), ControlError> {
-    let (preserved, amount) = Site::with(arguments.options.load()?, None, async |site| {
-        let directory = Directory::open(&site.client, &arguments.directory).await?;
+    let location = Location::local(&arguments.directory)?;
+    let view = Site::with(arguments.options.load()?, None, async |site| {
+        let directory = Directory::open(&site.client, location.path).await?;
         let (id, admin) = (directory.snapshot(&arguments.name).await?.id, site.admin());
-        Ok(with_progress(async |progress| cairn_transfer::roll_back(&directory, id, admin, progress).await).await?)
+        let (preserved, amount) =
+            with_progress(async |progress| cairn_transfer::roll_back(&directory, id, admin, progress).await).await?;
+        let mut view = CopyView::new(Some(arguments.name.clone()), amount, None, Some(site.place(&location)));
+        view.preserved = Some(preserved);
+        Ok(view)
     })
-    .await?;
-    let mut view = CopyView::new(Some(arguments.name.clone()), amount);
-    view.preserved = Some(preserved);
-    view.show("rolled back to", arguments.options.json);
+    .await
+    .map_err(|error| ControlError::failed(format!("cannot roll back {location}"), error))?;
+    view.show(Done::RolledBack, arguments.options.json);
     Ok(())
 }

@@ -5,6 +5,8 @@ mod admin;
 mod configs;
 mod display;
 mod local;
+mod location;
+mod send_input;
 mod site;
 mod transfer;
 
@@ -43,9 +45,10 @@ pub(crate) enum CopyCommand {
     /// Copy a snapshot to another cluster or to a file.
     ///
     /// Only the changes since the newest snapshot that both directories have are sent to a cluster. Run the command
-    /// again to resume an interrupted transfer.
+    /// again to resume an interrupted transfer. Changes at the destination are preserved in a snapshot and rolled back.
+    /// The snapshot stays held on both sides, as the base of the next transfer.
     ///
-    /// A directory of another cluster is written as CLUSTER:DIR. CLUSTER is the configuration file of a client, the
+    /// A directory of another cluster is written as CLUSTER:/DIR. CLUSTER is the configuration file of a client, the
     /// directory that contains this file, or the directory of a local cluster. A name without a slash stands for
     /// /etc/cairn/NAME.
     #[command(after_help = examples(&[

@@ -5,19 +5,25 @@ use std::path::Path;
 use cairn_client::api::Client;
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_client::startup::Connector;
-use cairn_proto::ids::SnapshotId;
+use cairn_proto::ids::{ClusterId, SnapshotId};
+use cairn_proto::printable::PrintableLines;
 use cairn_runtime::boxed;
-use cairn_transfer::{Manager, SnapshotAdmin, Tree};
+use cairn_transfer::{Directory, Manager, SnapshotAdmin, Tree};
 use uuid::Uuid;
 
 use super::admin::Administrator;
 use super::configs::Configs;
+use super::display::PlaceView;
+use super::location::Location;
 use crate::admin::connect::connect;
 use crate::error::ControlError;
 
 /// An open session.
 pub(super) struct Site {
     pub(super) client: Client,
+    pub(super) cluster: ClusterId,
+    /// The name in the client's certificate.
+    name: String,
     administrator: Option<Administrator>,
     manager: Manager,
 }
@@ -29,7 +35,7 @@ impl Site {
     /// had the same destination, so the leases of an interrupted transfer do not delay the next one.
     pub(super) async fn with<T>(
         configs: Configs,
-        receives_into: Option<&Path>,
+        receives_into: Option<String>,
         work: impl AsyncFnOnce(&Self) -> Result<T, ControlError>,
     ) -> Result<T, ControlError> {
         let site = Self::open(configs, receives_into).await?;
@@ -40,10 +46,10 @@ impl Site {
     }
 
     #[boxed(?Send)]
-    async fn open(configs: Configs, receives_into: Option<&Path>) -> Result<Self, ControlError> {
+    async fn open(configs: Configs, receives_into: Option<String>) -> Result<Self, ControlError> {
         let label = match receives_into {
             Some(path) => {
-                let hash = cairn_proto::block::BlockHash::of(path.as_os_str().as_encoded_bytes());
+                let hash = cairn_proto::block::BlockHash::of(path.as_bytes());
                 format!("cairnctl-receive-{}", &format!("{hash:?}")[..16])
             }
             None => format!("cairnctl-{}", Uuid::new_v4().simple()),
@@ -54,7 +60,34 @@ impl Site {
         let client = Client::connect(&connector).await?;
         let is_client_confined = client.is_in_subdirectory();
         let administrator = admin.map(|client| Administrator { client, is_client_confined });
-        Ok(Self { manager: Manager(client.clone()), administrator, client })
+        let (cluster, name) = (configs.cluster, configs.client.name);
+        Ok(Self { manager: Manager(client.clone()), administrator, client, cluster, name })
+    }
+
+    pub(super) fn place(&self, location: &Location<'_>) -> PlaceView {
+        PlaceView { cluster: self.cluster.to_string(), path: location.absolute() }
+    }
+
+    /// Returns a text that tells a directory from all others, including those of clients with other roots.
+    pub(super) fn address(&self, location: &Location<'_>) -> String {
+        let client = if self.client.is_in_subdirectory() { format!(" of {}", self.name) } else { String::new() };
+        format!("{}:{}{client}", self.cluster, location.absolute())
+    }
+
+    /// Runs `work` on a directory that is created if necessary. A refusal leaves no new directory behind.
+    pub(super) async fn fill<T>(
+        &self,
+        location: &Location<'_>,
+        work: impl AsyncFnOnce(&Directory) -> Result<T, cairn_transfer::Error>,
+    ) -> Result<T, ControlError> {
+        let directory = Directory::open_or_create(&self.client, location.path).await?;
+        let outcome = work(&directory).await;
+        if outcome.is_err()
+            && let Err(error) = directory.undo_creation().await
+        {
+            eprintln!("warning: the new directory {location} remains: {}", PrintableLines(error));
+        }
+        Ok(outcome?)
     }
 
     pub(super) fn admin(&self) -> &dyn SnapshotAdmin {

@@ -1,19 +1,19 @@
 //! `cairnctl snapshot send` and `receive`.
 
-use std::ffi::OsStr;
-use std::fs::File;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use cairn_proto::printable::ShellPath;
 use cairn_proto::protocol::snapshots::VisibleSnapshot;
 use cairn_runtime::boxed;
-use cairn_transfer::{Directory, Received};
+use cairn_transfer::{Directory, Error, Options, Received, Route};
 use clap::Args;
 
-use super::configs::{ClientOptions, Configs};
-use super::display::{CopyView, step_with, with_progress};
+use super::configs::ClientOptions;
+use super::display::{CopyView, Done, PlaceView, step_with, with_progress};
+use super::location::{Location, MAY_BE_CLUSTER};
+use super::send_input;
 use super::site::Site;
-use crate::error::{ControlError, FileContext};
+use crate::error::ControlError;
 use crate::system::backup_output::BackupOutput;
 
 /// `cairnctl snapshot send`
@@ -27,9 +27,12 @@ pub(crate) struct SendArguments {
     /// The directory that receives the snapshot. Required unless `--file` is given.
     #[arg(long, value_name = "[CLUSTER:]DIR", required_unless_present = "file", conflicts_with = "file")]
     to: Option<PathBuf>,
-    /// After the transfer, compare all files of the two snapshots, and not only those that were sent.
+    /// Compare all files of the destination with the snapshot, and not only those that were sent.
     #[arg(long, conflicts_with = "file")]
     verify: bool,
+    /// Do not keep the snapshot held on both sides as the base of the next transfer.
+    #[arg(long, conflicts_with = "file")]
+    no_hold: bool,
     /// The new file to write, or - for standard output. Required unless `--to` is given.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -43,82 +46,84 @@ pub(crate) struct SendArguments {
 /// `cairnctl snapshot receive`
 #[derive(Args)]
 pub(crate) struct ReceiveArguments {
-    /// The file that `cairnctl snapshot send` has written.
+    /// The file that `cairnctl snapshot send` has written, or - for standard input.
     file: PathBuf,
     /// The directory that receives the snapshot, given as a path from the client's root.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
+    /// Do not keep the snapshot held as the base of the next transfer.
+    #[arg(long)]
+    no_hold: bool,
     #[command(flatten)]
     options: ClientOptions,
 }
 
-/// Splits [CLUSTER:]DIR, and loads the configurations of its cluster.
-fn locate<'a>(argument: &'a Path, options: &ClientOptions) -> Result<(Configs, &'a Path), ControlError> {
-    let bytes = argument.as_os_str().as_bytes();
-    let Some(colon) = bytes.windows(2).position(|pair| pair == b":/") else { return Ok((options.load()?, argument)) };
-    let [cluster, directory] = [&bytes[..colon], &bytes[colon + 1..]].map(|part| Path::new(OsStr::from_bytes(part)));
-    Ok((Configs::named(cluster)?, directory))
+/// The directory that is sent, and its snapshot.
+struct Source {
+    directory: Directory,
+    snapshot: VisibleSnapshot,
+    place: PlaceView,
+    address: String,
 }
 
 #[boxed(?Send)]
 pub(super) async fn send(arguments: &SendArguments) -> Result<(), ControlError> {
-    let (configs, path) = locate(&arguments.directory, &arguments.options)?;
-    Site::with(configs, None, async |site| {
-        let source = Directory::open(&site.client, path).await?;
-        let snapshot = match &arguments.name {
-            Some(name) => source.snapshot(name).await?,
-            None => source.snapshots().await?.pop().ok_or_else(|| {
-                ControlError::unusable(path, "it has no snapshot: create one with `cairnctl snapshot create`")
-            })?,
+    let from = Location::parse(&arguments.directory)?;
+    let to = arguments.to.as_deref().map(Location::parse).transpose()?;
+    let file = || arguments.file.as_deref().expect("the parser requires a directory or a file");
+    let work = async |site: &Site| {
+        let directory = Directory::open(&site.client, from.path).await?;
+        let (snapshot, hold) = cairn_transfer::choose(&directory, arguments.name.as_deref()).await?;
+        let source = Source { directory, snapshot, place: site.place(&from), address: site.address(&from) };
+        let outcome = match &to {
+            Some(to) => Box::pin(send_to_cluster(source, to, arguments)).await,
+            None => send_to_file(source, file(), arguments).await,
         };
-        match (&arguments.to, &arguments.file) {
-            (Some(to), _) => send_to_cluster(&source, &snapshot, to, arguments).await,
-            (None, file) => {
-                send_to_file(&source, &snapshot, file.as_ref().expect("the parser requires a file"), arguments).await
-            }
-        }
+        hold.release().await;
+        outcome
+    };
+    let outcome = async { Site::with(from.configs(&arguments.options)?, None, work).await }.await;
+    outcome.map_err(|error| {
+        let to = to.as_ref().map_or_else(|| ShellPath(file()).to_string(), Location::to_string);
+        ControlError::failed(format!("cannot send {from} to {to}"), error)
     })
-    .await
 }
 
-#[boxed(?Send)]
-async fn send_to_cluster(
-    source: &Directory,
-    snapshot: &VisibleSnapshot,
-    to: &Path,
-    arguments: &SendArguments,
-) -> Result<(), ControlError> {
-    let (configs, path) = locate(to, &arguments.options)?;
-    let received = Site::with(configs, Some(path), async |site| {
-        let destination = Directory::open_or_create(&site.client, path).await?;
-        with_progress(async |progress| {
-            let received = cairn_transfer::send(source, snapshot, &destination, site.admin(), progress).await?;
-            if arguments.verify {
-                cairn_transfer::verify(&source.at(snapshot.id), &destination.at(received.snapshot), progress).await?;
-            }
-            Ok(received)
-        })
-        .await
+async fn send_to_cluster(source: Source, to: &Location<'_>, arguments: &SendArguments) -> Result<(), ControlError> {
+    let Source { directory, snapshot, place, address } = source;
+    let view = Site::with(to.configs(&arguments.options)?, Some(to.absolute()), async |site| {
+        if to.is_bare_name() && matches!(Directory::open(&site.client, to.path).await, Err(Error::NoDirectory { .. })) {
+            return Err(ControlError::unusable(to.path, MAY_BE_CLUSTER));
+        }
+        let options = Options {
+            holds: (!arguments.no_hold).then(|| Route { source: address, destination: site.address(to) }),
+            is_same_cluster: place.cluster == site.cluster.to_string(),
+            verifies_all: arguments.verify,
+        };
+        let copy = async |destination: &Directory| {
+            with_progress(async |progress| {
+                cairn_transfer::send_with(&directory, &snapshot, destination, site.admin(), &options, progress).await
+            })
+            .await
+        };
+        Ok(view(site.fill(to, copy).await?, Some(place), site.place(to)))
     })
     .await?;
-    view(received).show("sent", arguments.options.json);
+    view.show(Done::Sent, arguments.options.json);
     Ok(())
 }
 
 #[boxed(?Send)]
-async fn send_to_file(
-    source: &Directory,
-    snapshot: &VisibleSnapshot,
-    file: &Path,
-    arguments: &SendArguments,
-) -> Result<(), ControlError> {
+async fn send_to_file(source: Source, file: &Path, arguments: &SendArguments) -> Result<(), ControlError> {
+    let Source { directory, snapshot, place, .. } = source;
     let base = match &arguments.base {
-        Some(name) => Some(source.snapshot(name).await?),
+        Some(name) => Some(directory.snapshot(name).await?),
         None => None,
     };
     let output = BackupOutput::open(file)?;
     let written = with_progress(async |progress| {
-        let amount = cairn_transfer::send_to_file(source, snapshot, base.as_ref(), output.file(), progress).await?;
+        let amount =
+            cairn_transfer::send_to_file(&directory, &snapshot, base.as_ref(), output.file(), progress).await?;
         output.finish().await?;
         output.publish().map(|()| amount)
     });
@@ -126,39 +131,51 @@ async fn send_to_file(
         Ok(amount) => amount,
         Err(error) => return output.discard().and(Err(error)),
     };
-    let mut view = CopyView::new(Some(String::from_utf8_lossy(snapshot.name.as_bytes()).into_owned()), amount);
+    let name = String::from_utf8_lossy(snapshot.name.as_bytes()).into_owned();
+    let mut view = CopyView::new(Some(name), amount, Some(place), None);
     view.base.clone_from(&arguments.base);
+    let absolute = std::path::absolute(file).ok().filter(|_| !output.is_standard_output());
+    view.file = Some(absolute.as_deref().unwrap_or(file).to_string_lossy().into_owned());
     match output.is_standard_output() {
-        true => eprintln!("{}", view.format("wrote", arguments.options.json)),
-        false => view.show("wrote", arguments.options.json),
+        true => eprintln!("{}", view.format(Done::Wrote, arguments.options.json)),
+        false => view.show(Done::Wrote, arguments.options.json),
     }
     Ok(())
 }
 
 #[boxed(?Send)]
 pub(super) async fn receive(arguments: &ReceiveArguments) -> Result<(), ControlError> {
-    let ReceiveArguments { file: path, directory, options } = arguments;
-    let (configs, file) = (options.load()?, File::open(path).doing("open", path)?);
-    if !file.metadata().doing("read", path)?.is_file() {
-        return Err(ControlError::unusable(path, "it is not a regular file: store the data in a file first"));
-    }
-    let checking = step_with("checking", path);
-    let amount = cairn_transfer::check_file(&file)?;
-    checking.finish();
-    let received = Site::with(configs, Some(directory), async |site| {
-        let (destination, admin) = (Directory::open_or_create(&site.client, directory).await?, site.admin());
-        let receive = async |progress: &cairn_transfer::Progress| {
-            cairn_transfer::receive_file(&file, amount, &destination, admin, progress).await
-        };
-        Ok(with_progress(receive).await?)
-    })
-    .await?;
-    view(received).show("received", options.json);
+    let to = Location::local(&arguments.directory)?;
+    let view = receive_file(arguments, &to).await.map_err(|error| {
+        ControlError::failed(format!("cannot receive {} into {to}", ShellPath(&arguments.file)), error)
+    })?;
+    view.show(Done::Received, arguments.options.json);
     Ok(())
 }
 
-fn view(Received { name, base, was_present, preserved, amount, .. }: Received) -> CopyView {
-    let mut view = CopyView::new(Some(name), amount);
+async fn receive_file(arguments: &ReceiveArguments, to: &Location<'_>) -> Result<CopyView, ControlError> {
+    let (configs, checking) = (arguments.options.load()?, step_with("checking", &arguments.file));
+    let file = send_input::open(&arguments.file)?;
+    let amount = cairn_transfer::check_file(&file)?;
+    checking.finish();
+    Site::with(configs, Some(to.absolute()), async |site| {
+        let route = Route { source: "a file".to_owned(), destination: site.address(to) };
+        let options = Options { holds: (!arguments.no_hold).then_some(route), ..Options::default() };
+        let copy = async |destination: &Directory| {
+            with_progress(async |progress| {
+                cairn_transfer::receive_file_with(&file, amount, destination, site.admin(), &options, progress).await
+            })
+            .await
+        };
+        Ok(view(site.fill(to, copy).await?, None, site.place(to)))
+    })
+    .await
+}
+
+fn view(received: Received, from: Option<PlaceView>, to: PlaceView) -> CopyView {
+    let Received { name, base, was_present, preserved, amount, .. } = received;
+    let mut view = CopyView::new(Some(name), amount, from, Some(to));
+    view.up_to_date = was_present && preserved.is_none();
     (view.base, view.preserved, view.already_present) = (base, preserved, was_present);
     view
 }

@@ -20,7 +20,7 @@ fn a_missed_transfer_is_an_alert_until_a_transfer_confirms_the_copy() {
     let send = ["snapshot", "send", "/home", "monday", "--to", "/copy"];
     fs::create_dir(cluster.mount(1).join("home")).expect("mkdir");
     fs::write(cluster.mount(1).join("home/file"), "text").expect("write");
-    sync(&cluster.mount(1));
+    sync(cluster.mount(1));
     cluster.administer(&["snapshot", "create", "/home", "monday"]);
     cluster.administer(&send);
     cluster.assert_prints(&["status"], "/copy: snapshot monday arrived ");

@@ -12,6 +12,7 @@ mod kernel_caches;
 mod linearizable;
 mod local_files;
 mod locks;
+mod moved_directories;
 mod names_kept;
 mod opposing_loops;
 mod pages_and_changes;

@@ -71,7 +71,7 @@ impl FuseAdapter {
     pub(super) fn reply_attributes<R: AttributesReply>(&self, request: &Request, ino: INodeNo, reads: bool, reply: R) {
         let begun = self.begun(request);
         if let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
-            && !self.kernel.is_forgetting_names(inode(ino))
+            && !self.kernel.must_see_requests(inode(ino))
         {
             meters::count(R::OPERATION, true, begun.elapsed());
             if reads && self.core().answer_drops_pages(inode(ino)) {
@@ -85,6 +85,7 @@ impl FuseAdapter {
         let attributes = self.query(move |core| async move { core.attributes(caller.request, inode(ino)).await });
         let work = async move {
             kernel.names_forgotten(inode(ino)).await;
+            kernel.follow_moves(pid, inode(ino)).await;
             let Some(guard) = guard else { return attributes.await };
             let answer = bounded_for_unmount(pid, "attributes of the mount point", attributes).await;
             // `umount` normally sends a STATFS after this request, and the client stores its pending changes when that

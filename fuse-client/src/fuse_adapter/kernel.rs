@@ -3,6 +3,7 @@
 //! retries and waits.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
@@ -18,8 +19,10 @@ use parking_lot::RwLockReadGuard;
 use super::abilities::Agreement;
 use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
+use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
+use super::own_lookup::is_own_thread;
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::release_barrier::ReleaseBarrier;
 use cairn_client::kernel_caches::KernelCaches;
@@ -47,7 +50,10 @@ pub(super) struct Kernel {
     notifier: OnceLock<Arc<Notifier>>,
     /// The directory entries that the kernel may have cached. This field is unset if the kernel must not cache entries.
     names: OnceLock<Arc<NameTtls>>,
+    /// The mount point, which is unset until the file system is mounted.
+    mount_point: OnceLock<PathBuf>,
     pub(super) directories: DirectoryDentries,
+    pub(super) moved: MovedDirectories,
     pub(super) recent_replies: RecentReplies,
     pub(super) releases: Arc<ReleaseBarrier>,
     changes: ChangeTracker,
@@ -61,7 +67,8 @@ pub(super) struct Kernel {
 
 impl Kernel {
     /// Sets the notifier. Once the notifier is set, the kernel may cache responses.
-    pub(super) fn mounted(&self, notifier: Notifier) {
+    pub(super) fn mounted(&self, notifier: Notifier, mount_point: PathBuf) {
+        self.mount_point.get_or_init(|| mount_point);
         let first = self.notifier.set(Arc::new(notifier));
         debug_assert!(first.is_ok(), "mounted once");
     }
@@ -75,6 +82,11 @@ impl Kernel {
     /// such an ACL. The kernel drops it whenever it renews expired attributes, except if a lookup finds the inode under
     /// a new name. The attributes in the response to a lookup of such an inode must therefore have no TTL.
     pub(super) fn may_have_old_acl(&self, attributes: &Attributes) -> bool {
+        self.may_be_outdated(attributes)
+    }
+
+    /// Returns whether an inode may have changed since a previous client told the kernel about it.
+    fn may_be_outdated(&self, attributes: &Attributes) -> bool {
         self.adopted.get().is_some_and(|adopted| spans(attributes.btime, attributes.ctime, *adopted))
     }
 
@@ -96,7 +108,7 @@ impl Kernel {
     /// Returns the TTL for attributes. `ttl` is the longest TTL that the leases allow, and the caller must have
     /// computed it no earlier than `since`. READ requests that arrive after that computation are covered by the lease.
     pub(super) fn attribute_ttl(&self, inode: InodeId, ttl: Duration, since: Instant) -> Duration {
-        let may_cache = !ttl.is_zero() && self.may_cache_attributes() && !self.is_forgetting_names(inode);
+        let may_cache = !ttl.is_zero() && self.may_cache_attributes() && !self.must_see_requests(inode);
         if !may_cache {
             return Duration::ZERO;
         }
@@ -151,9 +163,33 @@ impl Kernel {
         }
     }
 
-    /// Returns whether the invalidation of entries in a directory is still in progress.
-    pub(super) fn is_forgetting_names(&self, directory: InodeId) -> bool {
-        self.names.get().is_some_and(|names| names.is_forgetting(directory))
+    /// Returns whether the client may have to delay a request for the attributes of a directory, because entries in it
+    /// are being invalidated or moved.
+    pub(super) fn must_see_requests(&self, directory: InodeId) -> bool {
+        self.names.get().is_some_and(|names| names.is_forgetting(directory)) || self.moved.awaits_request(directory)
+    }
+
+    /// Makes the kernel move the entries of the directories that a thread has found under a new parent. Call this
+    /// before sending the parent's attributes to that thread.
+    pub(super) async fn follow_moves(&self, thread: u32, parent: InodeId) {
+        let deadline = tokio::time::Instant::now() + FOLLOW_WITHIN;
+        for directory in self.moved.take_due(thread, parent, Instant::now()) {
+            if !is_own_thread(thread) && tokio::time::timeout_at(deadline, self.follow(directory)).await.is_err() {
+                tracing::debug!(%directory, "other calls kept the kernel from following a moved directory");
+            }
+        }
+    }
+
+    async fn follow(&self, directory: InodeId) {
+        let (Some(notifier), Some(mount_point)) = (self.notifier(), self.mount_point.get()) else { return };
+        while let Some(target) = self.moved.target(directory) {
+            let parent = target.parent;
+            match notifier.look_up(mount_point.clone(), target).await {
+                Err(error) if error.raw_os_error() == Some(libc::ESTALE) => tokio::time::sleep(RETRY_DELAYS[0]).await,
+                Err(error) => return tracing::debug!(%directory, %error, "cannot look up a moved directory"),
+                Ok(()) => self.moved.followed(directory, parent),
+            }
+        }
     }
 
     /// Waits until the cached entries of a directory are invalidated or have expired. Call this before sending the
@@ -223,10 +259,22 @@ impl Kernel {
     pub(super) fn name_sent(&self, parent: InodeId, name: &Name, attributes: &Attributes) {
         if attributes.kind == NodeKind::Directory {
             self.directories.insert(parent, name, attributes.inode);
+            self.moved.sent(attributes.inode, (parent, name), self.may_be_outdated(attributes));
         }
     }
 
-    fn notifier(&self) -> Option<Arc<Notifier>> {
+    /// Does the same as `name_sent` for the response to a thread's LOOKUP.
+    pub(super) fn lookup_sent(&self, (parent, name): (InodeId, &Name), attributes: &Attributes, thread: u32) {
+        self.name_sent(parent, name, attributes);
+        if attributes.kind == NodeKind::Directory
+            && self.moved.expect_retry(thread, attributes.inode, Instant::now())
+            && let Some(Err(error)) = self.notifier.get().map(|notifier| notifier.invalidate_attributes(parent))
+        {
+            tracing::error!(%error, "cannot notify the kernel of a moved directory");
+        }
+    }
+
+    pub(super) fn notifier(&self) -> Option<Arc<Notifier>> {
         self.notifier.get().cloned()
     }
 

@@ -56,7 +56,14 @@ impl Listing {
         let filesystem = self.ttls.serving().ready().await;
         let listed = filesystem.list_for_kernel(caller, self.handle, after, counting, |entry| {
             let (attr, ttl) = self.entry_reply(entry, *leases_read.lock());
-            !reply.get().add(attr.ino, entry.cookie, OsStr::from_bytes(entry.name), &ttl, &attr, Generation(0))
+            let name = OsStr::from_bytes(entry.name);
+            let fits = !reply.get().add(attr.ino, entry.cookie, name, &ttl, &attr, Generation(0));
+            if let Some(attributes) = entry.attributes.as_ref().filter(|_| fits && entry.kind == NodeKind::Directory)
+                && let Ok(name) = Name::new(entry.name.to_vec())
+            {
+                self.ttls.name_sent(self.directory, &name, attributes);
+            }
+            fits
         });
         (listed.await, reply)
     }
@@ -67,9 +74,6 @@ impl Listing {
         let Some((attributes, name)) = entry.attributes.as_ref().zip(Name::new(entry.name.to_vec()).ok()) else {
             return (no_attr(INodeNo(entry.inode.0), entry.kind), Duration::ZERO);
         };
-        if entry.kind == NodeKind::Directory {
-            self.ttls.name_sent(self.directory, &name, attributes);
-        }
         // The kernel uses the same TTL for the entry and its attributes.
         let ttl = self.ttls.entry((self.directory, &name), entry.inode, entry.ttl, leases_read);
         (file_attr(attributes), ttl)

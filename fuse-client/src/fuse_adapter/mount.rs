@@ -43,6 +43,8 @@ pub struct Mounted {
     pub(super) connection: OwnedFd,
     pub(super) kernel: Arc<Kernel>,
     pub(super) snapshots: Arc<SnapshotTree>,
+    /// The background tasks, which end when this value is dropped.
+    _tasks: tokio::task::JoinSet<()>,
 }
 
 /// Mounts the file system on an empty directory. Only a mount that `is_transferable` can be handed over.
@@ -86,14 +88,16 @@ fn serve(
     let (kernel, ended) = (adapter.kernel.clone(), adapter.ended.clone());
     let (in_flight, lock_queue) = (adapter.in_flight.clone(), adapter.lock_queue.clone());
     adapter.unmount_guard.mounted(path.to_owned());
+    let (runtime, mut tasks) = (adapter.runtime.clone(), tokio::task::JoinSet::new());
     let adapter = Guarded::new(adapter);
     let traffic = Traffic { readers: adapter.readers(), in_flight, lock_queue };
     let session = connect(adapter)?;
     let connection = session.as_fd().try_clone_to_owned()?;
     // Requests are served only after `spawn` below.
-    kernel.mounted(Notifier::new(&session)?);
+    kernel.mounted(Notifier::new(&session)?, path.to_owned());
     kernel.releases.mounted(connection.try_clone()?, traffic.readers.clone());
     traffic.lock_queue.mounted(connection.try_clone()?);
+    tasks.spawn_on(super::snapshot_entries::drop_when_tags_run_low(snapshots.clone(), kernel.clone()), &runtime);
     let (session, path) = (Some(session.spawn()?), path.to_owned());
     Ok(Mounted {
         session,
@@ -106,6 +110,7 @@ fn serve(
         connection,
         kernel,
         snapshots,
+        _tasks: tasks,
     })
 }
 

@@ -25,6 +25,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -33,6 +34,7 @@ use std::time::{Duration, Instant};
 use cairn_client::release_task::forbid_in_release;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
+use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use cairn_runtime::held_mount::is_connected;
 use rustix::io::Errno;
 use rustix::thread::{Pid, gettid};
@@ -40,6 +42,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::cpu_affinity::{Stuck, thread_waits};
 use super::lock_waiters::LockWaiters;
+use super::own_lookup::{Target, look_up};
 use super::recent_replies::TAKES_EFFECT_WITHIN;
 
 /// Codes of the kernel's `enum fuse_notify_code`.
@@ -92,6 +95,8 @@ pub struct Notifier {
     /// One permit for each idle thread in the thread pool `written`.
     free: Arc<Semaphore>,
     directories: LockWaiters,
+    /// Lets only one thread of `directories` look up an entry, because such a lookup may wait for the other threads.
+    own_lookups: Arc<Semaphore>,
 }
 
 impl Notifier {
@@ -104,7 +109,19 @@ impl Notifier {
         let pages = LockWaiters::start("notify-pages", PAGE_THREADS, session.as_fd())?;
         let written = LockWaiters::start("notify-writes", WRITE_THREADS, session.as_fd())?;
         let directories = LockWaiters::start("notify-names", DIRECTORY_THREADS, session.as_fd())?;
-        Ok(Self { device, pages, written, free: Arc::new(Semaphore::new(WRITE_THREADS)), directories })
+        let (free, own_lookups) = (Arc::new(Semaphore::new(WRITE_THREADS)), Arc::new(Semaphore::new(1)));
+        Ok(Self { device, pages, written, free, directories, own_lookups })
+    }
+
+    /// Looks up an entry through the mount, as an application would. The call may wait for any request of the mount.
+    pub(super) async fn look_up(&self, mount_point: PathBuf, target: Target) -> io::Result<()> {
+        let permit = self.own_lookups.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let (done, answer) = oneshot::channel();
+        self.directories.run(move |_, answers| {
+            let result = look_up(&mount_point, &target);
+            answers.give(move || drop((permit, done.send(result))));
+        });
+        Ok(answer.await.map_err(io::Error::other)??)
     }
 
     /// Expires these entries of a directory. The kernel looks up each entry again on its next use, and keeps the entry
@@ -121,6 +138,16 @@ impl Notifier {
             names.iter().try_for_each(|name| send(device, INVAL_ENTRY, &expire(directory, name)).map(|_| ()))
         };
         wait(&self.directories, forget).await
+    }
+
+    /// Removes the entry `.snapshots` of these directories from the kernel's cache, with all unused entries below it.
+    /// The call waits for the lock of each directory, like [`Self::expire_names`].
+    pub(super) async fn drop_snapshots(&self, directories: Vec<InodeId>) -> io::Result<()> {
+        let remove = move |device: &File| {
+            let mut bodies = directories.iter().map(|at| inval_entry(*at, SNAPSHOTS_DIRECTORY.as_bytes(), 0));
+            bodies.try_for_each(|body| send(device, INVAL_ENTRY, &body).map(drop))
+        };
+        wait(&self.directories, remove).await
     }
 
     /// Returns whether an inode is in the kernel's cache. This check changes nothing, and does not make the kernel
@@ -265,13 +292,16 @@ fn inval_inode(inode: InodeId, offset: i64, length: i64) -> Vec<u8> {
     [inode.0.to_ne_bytes(), offset.to_ne_bytes(), length.to_ne_bytes()].concat()
 }
 
-/// Encodes a `struct fuse_notify_inval_entry_out`, followed by the name.
 fn expire(directory: InodeId, name: &Name) -> Vec<u8> {
-    let name = name.as_bytes();
+    inval_entry(directory, name.as_bytes(), EXPIRE_ONLY)
+}
+
+/// Encodes a `struct fuse_notify_inval_entry_out`, followed by the name.
+fn inval_entry(directory: InodeId, name: &[u8], flags: u32) -> Vec<u8> {
     let mut body = Vec::with_capacity(17 + name.len());
     body.extend_from_slice(&directory.0.to_ne_bytes());
     body.extend_from_slice(&(name.len() as u32).to_ne_bytes());
-    body.extend_from_slice(&EXPIRE_ONLY.to_ne_bytes());
+    body.extend_from_slice(&flags.to_ne_bytes());
     body.extend_from_slice(name);
     body.push(0);
     body

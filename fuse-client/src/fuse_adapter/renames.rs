@@ -60,6 +60,11 @@ impl FuseAdapter {
 fn renamed(ttls: &CacheTtls, old: &Place, new: &Place, exchanged: bool) -> Vec<Uncovered> {
     let (kernel, old, new) = (ttls.kernel(), (old.0, &old.1), (new.0, &new.1));
     kernel.directories.renamed(old, new, exchanged);
+    for place in [old, new] {
+        if let Some(directory) = kernel.directories.get(place.0, place.1) {
+            kernel.moved.renamed(directory, place);
+        }
+    }
     let moved = kernel.take_name(old);
     let replaced = kernel.take_name(new).filter(|_| exchanged);
     let mut uncovered = Vec::new();

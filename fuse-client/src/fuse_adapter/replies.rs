@@ -29,7 +29,7 @@ pub(super) fn reply_lookup(
         Ok(attributes) => {
             let attribute_ttl = lookup_ttl(ttls.kernel(), &attributes, ttls.attributes(&attributes));
             let name_ttl = ttls.name((parent, name), Some(attributes.inode), Reader::Thread(thread));
-            ttls.name_sent(parent, name, &attributes);
+            ttls.kernel().lookup_sent((parent, name), &attributes, thread);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(&attributes), Generation(0));
         }
         Err(errno) if errno == Errno::ENOENT => {
@@ -57,7 +57,7 @@ pub(super) fn reply_cached(
         Some(attributes) => {
             let attribute_ttl = kernel.attribute_ttl(attributes.inode, cached.attribute_ttl, since);
             let attribute_ttl = lookup_ttl(kernel, attributes, attribute_ttl);
-            kernel.name_sent(parent, name, attributes);
+            kernel.lookup_sent((parent, name), attributes, thread);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(attributes), Generation(0));
         }
         None => {

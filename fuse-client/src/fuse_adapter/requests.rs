@@ -92,7 +92,8 @@ impl fuser::Filesystem for FuseAdapter {
         self.ended.store(true, Ordering::Release);
     }
 
-    fn forget(&self, _req: &Request, ino: INodeNo, _nlookup: u64) {
+    fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
+        self.kernel.moved.forgotten(inode(ino), nlookup);
         self.kernel.recent_replies.forget(inode(ino));
         self.core().kernel_forgot(inode(ino));
     }

@@ -1,0 +1,63 @@
+//! Looks up a directory entry through the client's own mount. The call waits for this client's responses, so it must
+//! run on one of the threads of [`super::lock_waiters`].
+
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::Path;
+
+use cairn_proto::ids::InodeId;
+use cairn_proto::name::Name;
+use rustix::fs::{Mode, OFlags, open, openat};
+use rustix::io::{Errno, Result};
+
+/// The type of a FUSE file handle that contains no parent (`FILEID_INO64_GEN`).
+const HANDLE_TYPE: i32 = 0x81;
+/// Opens a directory without sending a request of its own.
+const PATH_ONLY: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+
+/// An entry to look up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) parent: InodeId,
+    /// The names that lead from the mount point to the parent, if they are known.
+    pub(super) path: Option<Vec<Name>>,
+    pub(super) name: Name,
+}
+
+/// A `struct file_handle` with the two halves of an inode number and a generation.
+#[repr(C)]
+struct Handle {
+    bytes: u32,
+    kind: i32,
+    words: [u32; 3],
+}
+
+/// Looks up an entry below a mount point. ESTALE means that another call held a lock that the kernel needed.
+pub(super) fn look_up(mount_point: &Path, target: &Target) -> Result<()> {
+    // A handle works even if directories above the parent have moved, but it needs CAP_DAC_READ_SEARCH.
+    let parent = by_handle(mount_point, target.parent).or_else(|_| {
+        let names = target.path.as_ref().ok_or(Errno::NOENT)?;
+        names.iter().try_fold(open(mount_point, PATH_ONLY, Mode::empty())?, |above, name| below(&above, name))
+    })?;
+    below(&parent, &target.name).map(drop)
+}
+
+/// Returns whether a request comes from this process.
+pub(super) fn is_own_thread(thread: u32) -> bool {
+    Path::new(&format!("/proc/self/task/{thread}")).exists()
+}
+
+fn below(directory: &OwnedFd, name: &Name) -> Result<OwnedFd> {
+    openat(directory, name.as_bytes(), PATH_ONLY, Mode::empty())
+}
+
+fn by_handle(mount_point: &Path, directory: InodeId) -> Result<OwnedFd> {
+    let mount = open(mount_point, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let handle = Handle { bytes: 12, kind: HANDLE_TYPE, words: [(directory.0 >> 32) as u32, directory.0 as u32, 0] };
+    // SAFETY: The call only reads the handle, which outlives it and has the size that it states.
+    match unsafe { libc::syscall(libc::SYS_open_by_handle_at, mount.as_raw_fd(), &raw const handle, PATH_ONLY.bits()) }
+    {
+        ..0 => Err(Errno::from_io_error(&std::io::Error::last_os_error()).unwrap_or(Errno::IO)),
+        // SAFETY: The call has returned a new descriptor, which nothing else owns.
+        descriptor => Ok(unsafe { OwnedFd::from_raw_fd(descriptor as i32) }),
+    }
+}

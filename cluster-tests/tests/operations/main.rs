@@ -1,6 +1,7 @@
 //! What administrators do with a cluster of real processes: set-up, access, maintenance, monitoring and upgrades.
 
 mod authentication;
+mod backup_recipes;
 mod backups;
 mod block_locations;
 mod boot_and_shutdown;

@@ -234,8 +234,8 @@ pub(crate) enum ControlError {
         /// The cluster that the certificate belongs to.
         cluster: cairn_proto::ids::ClusterId,
     },
-    /// The snapshot that should be deleted does not exist.
-    #[error("there is no snapshot {wanted}, so nothing was deleted. `cairnctl snapshot list` shows all names and IDs")]
+    /// The snapshot that a command names does not exist.
+    #[error("there is no snapshot {wanted}, so nothing was changed. `cairnctl snapshot list` shows all names and IDs")]
     NoSnapshot {
         /// The words that identify the snapshot.
         wanted: String,

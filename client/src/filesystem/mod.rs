@@ -416,6 +416,8 @@ forward! { updates: Updates {
         -> impl Future<Output = Result<()>>;
     async fn allocate(caller: Caller, handle: &FileHandle, range: (u64, u64), mode: AllocateMode, keep_size: bool)
         -> Result<()>;
+    async fn allocate_ranges(caller: Caller, handle: &FileHandle, ranges: Vec<(u64, u64)>, mode: AllocateMode,
+        keep_size: bool) -> Result<()>;
     async fn copy_range(caller: Caller, source: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64>;
     async fn copy_from_snapshot(caller: Caller, source: (SnapshotId, InodeId, u64), to: (&FileHandle, u64), length: u64)
         -> Result<u64>;

@@ -32,5 +32,5 @@ pub use last_attributes::LastAttributes;
 pub use lease_cache::{CacheLimits, KernelCached, LeaseCache};
 pub use listing::{ListingEntries, ListingEntry, NAME_HASHES, WholeListing, by_name_hash};
 pub use local_mutation::{LocalMutation, MutationScope, NameEffect};
-pub use logged_mutation::{Circumstances, InUse, LoggedMutation, MAX_LOCALLY_MOVED_BYTES};
+pub use logged_mutation::{Circumstances, InUse, LoggedMutation, moved_bytes};
 pub use write_pace::{Turn, WritePace};

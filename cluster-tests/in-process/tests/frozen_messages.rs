@@ -21,6 +21,7 @@ use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState
 use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest, GatewayReply, GatewayRequest};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
+use cairn_proto::protocol::holds::{HoldError, HoldMode, HoldReply, HoldRequest};
 use cairn_proto::protocol::joining::{JoiningReply, JoiningRequest};
 use cairn_proto::protocol::locks::{LockKind, LockWait};
 use cairn_proto::protocol::losses::LossKind;
@@ -31,6 +32,7 @@ use cairn_proto::protocol::metadata::{
 };
 use cairn_proto::protocol::publication::{Condition, Content as PublishedContent};
 use cairn_proto::protocol::quotas::{QuotaReply, QuotaRequest};
+use cairn_proto::protocol::restores::{RestoreReply, RestoreRequest};
 use cairn_proto::protocol::snapshot_changes::Location;
 use cairn_proto::protocol::snapshots::{SnapshotReply, SnapshotRequest, SnapshotsOf};
 use cairn_proto::protocol::weights::Weighed;
@@ -109,6 +111,12 @@ fn service_messages() -> Tracer {
         ManageReply,
         GatewayRequest,
         GatewayReply,
+        HoldMode,
+        HoldError,
+        HoldRequest,
+        HoldReply,
+        RestoreRequest,
+        RestoreReply,
         MetadataRequest,
         MetadataReply,
         Encoding,
@@ -165,6 +173,8 @@ fn log_entries() -> Tracer {
         Weighed,
         DefragItem,
         CatalogChange,
+        HoldMode,
+        cairn_meta::namespace::command::RestoreChange,
         Action,
         Command,
         Content,

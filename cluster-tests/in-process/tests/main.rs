@@ -14,6 +14,7 @@ mod filesystem;
 mod frozen_messages;
 mod generated_namespace;
 mod grants;
+mod holds;
 mod house_rules;
 mod library;
 mod locks;

@@ -3,6 +3,7 @@
 
 pub mod block;
 pub mod block_tree;
+pub mod charge;
 pub mod clock;
 pub mod codec;
 pub mod extent;

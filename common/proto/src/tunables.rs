@@ -54,6 +54,8 @@ tunables! {
     session_slots: u16 = limits::SESSION_SLOTS, small 2..=4;
     /// The maximum number of access list entries in one message.
     access_entries_per_message: usize = 4096, small 1..=4;
+    /// The maximum number of holds that one message lists or releases.
+    holds_per_message: usize = 1024, small 1..=3;
 
     // The metadata server.
 
@@ -81,6 +83,11 @@ tunables! {
     defrag_step: usize = 2048, small 2..=16;
     /// The maximum number of snapshots of one directory. This limit affects the replicated state.
     snapshots_per_directory: u64 = 1024, small 4..=8;
+    /// The maximum number of holds of one certificate. This limit affects the replicated state.
+    holds_per_holder: u64 = 4096, small 8..=16;
+    /// The maximum number of snapshots of one directory that a client holds. They fit beside the most that a schedule
+    /// keeps. This limit affects the replicated state.
+    held_snapshots_per_directory: u64 = 16, small 3..=4;
     /// A search for the snapshots that contain an inode gives up after reading this many records. Old versions then go
     /// to the history that all snapshots share. This limit affects the replicated state.
     coverage_records: usize = 1024, small 4..=24;
@@ -92,12 +99,28 @@ tunables! {
     coverage_records_per_command: usize = 16_384, small 16..=64;
     /// The maximum number of old versions that one command examines after a snapshot was deleted.
     history_release_batch: u32 = 1000, small 1..=8;
-    /// A scan in a snapshot reads the old versions of this many keys at once.
+    /// The copy of an extent to one history counts as this many removals, because the extent may have inline data.
+    /// This limit affects the replicated state from feature level 7 on.
+    old_version_cost: usize = 4, small 1..=2;
+    /// A scan in a snapshot reads the old versions of at most this many keys at once.
     history_page_keys: usize = 128, small 1..=3;
+    /// A scan in a snapshot steps over this many old versions of a key. If there are more, it seeks past them.
+    stepped_versions: usize = 8, small 0..=2;
+    /// The leader remembers for at least this many inodes whether a snapshot contains them, and for at most twice as
+    /// many, at about 70 bytes each.
+    subtree_answers: usize = 131_072, small 1..=8;
+    /// The maximum number of extents that one copy out of a snapshot shares from feature level 7 on.
+    snapshot_copy_extents: usize = 1024, small 2..=8;
     /// A page of the differences between two snapshots ends after about this many old versions.
     change_page_records: usize = 2048, small 1..=8;
-    /// One command carries a change of usage up this many directories. Later commands carry it further. This limit
+    /// If the cluster has any quota, nothing can grow in a directory that lies more than this many levels below the
+    /// root. This limit affects the replicated state.
+    quota_depth: usize = 16_384, small 32..=64;
+    /// A file can get a name under other quotas than its own only if it then has at most this many names. This limit
     /// affects the replicated state.
+    quota_links: usize = 128, small 2..=4;
+    /// Without quotas, one command carries a change of usage up this many directories. Later commands carry it further.
+    /// This limit affects the replicated state.
     usage_levels: usize = 64, small 1..=3;
     /// The maximum number of inodes that one command counts after an upgrade.
     usage_batch: u32 = 1000, small 1..=8;
@@ -195,6 +218,9 @@ tunables! {
     /// The maximum number of pending operations in the operation log. Further callers wait until some of the pending
     /// operations have been committed.
     log_operations: usize = 8192, small 2..=16;
+    /// The most bytes that the pending operations may add to a quota, through moved files, the targets of symbolic links
+    /// and inherited ACLs. The leader decides about an operation that would add more.
+    log_added_bytes: u64 = 16 << 20, small 512..=16_384;
     /// The operation log is sent immediately once this many operations are pending.
     log_operations_due: usize = 2048, small 1..=8;
     /// The maximum size of a batch of operations, in bytes. An operation that would exceed this size goes into the next
@@ -215,6 +241,10 @@ tunables! {
     snapshot_tags: u16 = u16::MAX - 1, small 2..=4;
     /// The maximum number of inodes in snapshots for which the client remembers the kinds of extended attributes.
     snapshot_inodes: usize = 65_536, small 1..=8;
+    /// A copy of a snapshot reads, writes and checks up to this many ranges of a file together.
+    copy_page_ranges: usize = 512, small 1..=8;
+    /// A copy of a snapshot changes two ranges with one request if at most this many extents lie between them.
+    bridged_extents: usize = 16, small 0..=3;
 }
 
 const _: () = Tunables::PRODUCTION.check();

@@ -8,6 +8,7 @@ use cairn_net::identity::Identity;
 use cairn_net::membership::{KnownServers, keep_renewed};
 use cairn_net::transport::quic::QuicTransport;
 use cairn_proto::clock::SystemClock;
+use cairn_proto::protocol::{Role, Service};
 use cairn_runtime::config::IdentityFiles;
 
 use super::client::AdminClient;
@@ -17,6 +18,15 @@ use crate::error::ControlError;
 /// first request.
 pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Result<AdminClient, ControlError> {
     let identity = Identity::load(files)?;
+    let role = identity.peer().role;
+    if !Service::Admin.admits(role) {
+        let owner = if role == Role::Mount { "a client" } else { "a chunk server" };
+        let reason = format!(
+            "it is the certificate of {owner}, but this command needs an administrator's. Specify a file such as \
+             NAME-admin.toml with --config, or run the command on the administrator's machine"
+        );
+        return Err(ControlError::unusable(&files.certificate, reason));
+    }
     let transport = Arc::new(QuicTransport::new(&identity)?);
     let metadata = KnownServers::kept_beside(&files.certificate, metadata);
     let known = metadata.clone();

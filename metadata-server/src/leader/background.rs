@@ -93,7 +93,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(Conversion)
         .with(Defragmenter::default())
         .with(BackupExpiry::default())
-        .with(Scheduler::default())
+        .with(Scheduler::new(&term))
         .with(HistoryRelease)
         .with(UsageCount)
         .with(LeaseWithdrawal)

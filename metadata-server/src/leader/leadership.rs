@@ -30,6 +30,7 @@ use super::sessions::release_checks::ReleaseChecks;
 use super::sessions::reserve::WriteReserve;
 use super::sessions::transitions::Transitions;
 use super::sessions::turn_queues::TurnQueues;
+use super::snapshots::progress::ScheduleProgress;
 use super::workers::status::WorkerStatuses;
 use crate::lease::LeaseTable;
 use crate::namespace::cluster::{self, ClusterRecord};
@@ -81,6 +82,8 @@ pub(crate) struct Leader {
     pub(crate) conversion: ConversionProgress,
     /// The progress of defragmentation.
     pub(crate) defrag: DefragProgress,
+    /// The progress of the snapshot schedules.
+    pub(crate) schedules: ScheduleProgress,
     /// Counts the replicas of blocks.
     pub(crate) replica_counter: ReplicaCounter,
     /// A task holds this lock while it changes the owners of partitions, or while it needs the owners to stay
@@ -118,6 +121,7 @@ impl Leader {
             backups: Backups::default(),
             conversion: ConversionProgress::default(),
             defrag: DefragProgress::default(),
+            schedules: ScheduleProgress::default(),
             replica_counter: ReplicaCounter::new(cluster.replicas),
             cluster,
             table_changes: Mutex::new(()),

@@ -19,13 +19,16 @@ use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::NamedKey;
 use cairn_proto::protocol::catalog::AccessKey;
 use cairn_proto::protocol::chunk_control::Registration;
+use cairn_proto::protocol::holds::{HoldError, HoldId, Holder, NewHolds};
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::metadata::{Mutation, MutationResult, Stamp, TakenFor};
-use cairn_proto::protocol::quotas::Quota;
+use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_proto::protocol::revocation::Revocation;
 use cairn_proto::protocol::snapshots::Schedule;
 use cairn_proto::protocol::weights::Weighed;
 use serde::{Deserialize, Serialize};
+
+use super::records::DirectorySettings;
 
 /// One command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -277,7 +280,7 @@ pub enum Action {
     Defragment(Defragmented),
     /// Creates a snapshot of a directory. Outcome: `Snapshot`.
     CreateSnapshot(NewSnapshot),
-    /// Deletes a snapshot, if it exists. Outcome: `Done`.
+    /// Deletes a snapshot, if it exists. Outcome: `Done`, or `Held`.
     DeleteSnapshot {
         /// The snapshot.
         snapshot: SnapshotId,
@@ -358,6 +361,61 @@ pub enum Action {
         /// The session's epoch so far.
         epoch: SessionEpoch,
     },
+    /// Places holds on snapshots. Outcome: `Holds`, or `Fenced` if the session is not an open session of the holder.
+    PlaceHolds {
+        /// The owner of the holds.
+        holder: Holder,
+        /// The session of the client that has sent the request, or `None` for an administrator.
+        session: Option<SessionId>,
+        /// The holds.
+        new: NewHolds,
+    },
+    /// Releases those of the holds that exist. Outcome: `Done`.
+    ReleaseHolds {
+        /// The holds.
+        holds: Vec<HoldId>,
+    },
+    /// Sets how often a directory should receive snapshots. Outcome: `Done`, or `Fenced` if there is no such directory.
+    ExpectTransfers {
+        /// The directory.
+        directory: InodeId,
+        /// The longest time between two transfers, in seconds. `None` means that no transfer is expected.
+        within_s: Option<u64>,
+    },
+    /// Takes ranges out of the defragmentation queue until their snapshots are deleted. Outcome: `Done`.
+    DeferDefrag {
+        /// The ranges.
+        ranges: Vec<SharedRange>,
+    },
+    /// Returns some of the ranges that have waited for a snapshot to the defragmentation queue. Outcome: `Done`.
+    ResumeDefrag {
+        /// The deleted snapshot.
+        snapshot: SnapshotId,
+    },
+    /// Works like `Mutate` for a `Mutation::CopyFromSnapshot` whose extents the leader has found. It needs feature
+    /// level 7. Outcome: as for `Mutate`.
+    CopyFromSnapshot {
+        /// The session, slot and sequence number that identify the mutation.
+        stamp: Stamp,
+        /// The mutation to apply.
+        mutation: Mutation,
+        /// The inodes with a mutation fence.
+        pinned: Vec<InodeId>,
+        /// The extents to share.
+        source: SourceExtents,
+    },
+    /// Performs a step of a restore. Outcome: `Done`, or `Fenced` if the session has ended or the directory is out of
+    /// its reach.
+    ChangeRestore(RestoreChange),
+}
+
+/// The extents in the first part of a range that is copied out of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceExtents {
+    /// The offsets of all extents that overlap the part, in ascending order.
+    pub offsets: Vec<u64>,
+    /// The end of the part, which lies within the range and within the file.
+    pub end: u64,
 }
 
 /// The right that a client receives in addition to its grant when it joins with a token.
@@ -414,6 +472,36 @@ pub enum CatalogChange {
     },
 }
 
+/// A step of a rollback, or of a transfer into a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestoreChange {
+    /// Exempts a session from quotas, as `RestoreRequest::Begin` describes.
+    Begin {
+        /// The session.
+        session: SessionId,
+        /// The directory that is restored.
+        directory: InodeId,
+        /// The granted directory of the session.
+        granted: InodeId,
+        /// How far the usage of the directory will rise at most.
+        growth: Usage,
+    },
+    /// Ends the exemption of a session.
+    End {
+        /// The session.
+        session: SessionId,
+    },
+    /// Gives a directory the quota, the schedule and the replication factor, each unless it has its own.
+    AddSettings {
+        /// The directory.
+        directory: InodeId,
+        /// The granted directory of the sender, which must lie strictly above.
+        granted: InodeId,
+        /// The settings.
+        settings: DirectorySettings,
+    },
+}
+
 /// A snapshot that is to be created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSnapshot {
@@ -464,6 +552,19 @@ pub struct Rewrite {
     pub digest: BlockHash,
     /// The new block.
     pub block: BlockId,
+}
+
+/// A queued file range that cannot be merged because a snapshot shares it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedRange {
+    /// The file.
+    pub file: InodeId,
+    /// The offset at which the range starts.
+    pub from: u64,
+    /// The time at which the range was last queued.
+    pub mark: u64,
+    /// The newest snapshot that shares the range.
+    pub snapshot: SnapshotId,
 }
 
 /// The result of one step of defragmentation.
@@ -554,4 +655,8 @@ pub enum Outcome {
     Snapshot(Result<SnapshotId, FsError>),
     /// The result of a [`CatalogChange`].
     Catalog(Result<(), FsError>),
+    /// The snapshot was not deleted, because it has a hold.
+    Held,
+    /// Whether holds were placed. After an error, nothing has changed.
+    Holds(Result<(), HoldError>),
 }

@@ -61,6 +61,19 @@ pub enum Feature {
     /// Single leases may be revoked, and a session may be resumed. The state records the claims that decide whether
     /// the changes that a client has buffered may still be stored.
     Claims,
+    /// Snapshots may have holds, and a snapshot with a hold cannot be deleted.
+    Holds,
+    /// File ranges that a snapshot shares wait outside the defragmentation queue.
+    DeferredDefrag,
+    /// The state records the directories that receive snapshots, and when they last did.
+    BackupRecords,
+    /// Extended attributes count towards quotas, and a quota is checked against exact totals.
+    StrictQuotas,
+    /// A session that restores a snapshot may exceed quotas until it has finished.
+    Restores,
+    /// The leader finds the extents for a copy out of a snapshot, and old versions count towards the limits of all
+    /// commands that remove extents in steps. The size of a history includes extended attributes.
+    BoundedSnapshotWork,
 }
 
 impl Feature {
@@ -78,7 +91,13 @@ impl Feature {
             | Self::Snapshots
             | Self::Quotas
             | Self::Objects => 6,
-            Self::Claims => 7,
+            Self::Claims
+            | Self::Holds
+            | Self::DeferredDefrag
+            | Self::BackupRecords
+            | Self::StrictQuotas
+            | Self::Restores
+            | Self::BoundedSnapshotWork => 7,
         }
     }
 }

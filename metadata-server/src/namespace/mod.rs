@@ -21,6 +21,7 @@ mod fault;
 pub mod feature_level;
 mod file_map;
 pub mod folder_pools;
+pub mod holds;
 pub mod invariants;
 pub mod inventory_position;
 mod kept_blocks;
@@ -36,6 +37,7 @@ mod read;
 mod records;
 mod removal;
 pub mod restored;
+pub mod restores;
 pub mod snapshots;
 mod state;
 #[cfg(test)]
@@ -88,6 +90,10 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
             mutation,
             &Conditions { fenced: pinned, keep_open: keep_open.as_deref(), taken_for },
         ),
+        Action::CopyFromSnapshot { stamp, mutation, pinned, source } => {
+            state.source_extents = Some(std::rc::Rc::new(source.clone()));
+            ops::mutate(state, stamp, mutation, &Conditions { fenced: pinned, keep_open: None, taken_for: &[] })
+        }
         Action::RegisterChunkServer(registration) => ops::register(state, registration),
         Action::InstallRows { base, rows } => ops::install_rows(state, *base, rows),
         Action::RecordDamage { damaged } => ops::record_damage(state, damaged).map(|()| Outcome::Done),
@@ -118,10 +124,15 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::ConvertFiles { files, stored } => ops::convert_files(state, files, stored).map(|()| Outcome::Done),
         Action::RemovePool { pool } => ops::remove_pool(state, *pool).map(|()| Outcome::Done),
         Action::SetDefrag { enabled } => ops::set_defrag(state, *enabled).map(|()| Outcome::Done),
+        Action::DeferDefrag { ranges } => defrag::deferred::defer(state, ranges).map(|()| Outcome::Done),
+        Action::ResumeDefrag { snapshot } => defrag::deferred::resume(state, *snapshot).map(|()| Outcome::Done),
+        Action::ExpectTransfers { directory, within_s } => ops::expect_transfers(state, *directory, *within_s),
         Action::ScanForDefrag => ops::scan_for_defrag(state).map(|()| Outcome::Done),
         Action::Defragment(step) => ops::defragment(state, step).map(|()| Outcome::Done),
         Action::CreateSnapshot(new) => ops::create_snapshot(state, new),
-        Action::DeleteSnapshot { snapshot } => ops::delete_snapshot(state, *snapshot).map(|()| Outcome::Done),
+        Action::DeleteSnapshot { snapshot } => ops::delete_snapshot(state, *snapshot),
+        Action::PlaceHolds { holder, session, new } => ops::place_holds(state, holder, *session, new),
+        Action::ReleaseHolds { holds } => ops::release_holds(state, holds).map(|()| Outcome::Done),
         Action::RenameSnapshot { snapshot, name, uuid } => ops::rename_snapshot(state, *snapshot, name, *uuid),
         Action::ReleaseHistory { limit } => ops::release_history(state, *limit as usize).map(|()| Outcome::Done),
         Action::SetSnapshotSchedule { directory, schedule } => {
@@ -130,6 +141,7 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::SetQuota { directory, quota, manager } => ops::set_quota(state, *directory, *quota, *manager),
         Action::CountUsage { limit } => ops::count_usage(state, *limit as usize).map(|()| Outcome::Done),
         Action::AppointManager { certificate } => ops::appoint_manager(state, certificate),
+        Action::ChangeRestore(change) => ops::change_restore(state, change),
         Action::ChangeCatalog(change) => ops::change_catalog(state, change),
         Action::AllocateMetadataNode => ops::allocate_metadata_node(state).map(Outcome::MetadataNode),
         Action::RaiseFeatureLevel { level } => ops::raise_feature_level(state, *level).map(|()| Outcome::Done),

@@ -2,11 +2,15 @@
 //! All changes pass through this type, so that versioned records always carry the commit sequence, and so that their
 //! old versions are preserved for snapshots.
 
+use std::rc::Rc;
+
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{CommitSequence, InodeId};
 use cairn_proto::name_rules;
+use cairn_proto::tunables::tunables;
 
 use super::affected_inodes::AffectedInodes;
+use super::command::SourceExtents;
 use super::fault::{Fault, corrupt};
 use super::feature_level::{Feature, Features};
 use super::keys::{self, Counter};
@@ -33,6 +37,8 @@ pub(crate) struct State<'t, 'base> {
     pub(crate) charges: Charges,
     /// Whether the current operation is part of a batch, which means that a client has already acknowledged it.
     pub(crate) is_in_batch: bool,
+    /// The extents that the leader has found for the command's copy out of a snapshot.
+    pub(crate) source_extents: Option<Rc<SourceExtents>>,
     /// The cached result of [`Self::usage_stage`].
     usage_stage: Option<Stage>,
     /// The cluster record, cached on first use.
@@ -60,6 +66,7 @@ impl<'t, 'base> State<'t, 'base> {
             affected: AffectedInodes::default(),
             charges: Charges::default(),
             is_in_batch: false,
+            source_extents: None,
             usage_stage: None,
             cluster: None,
             newest_backup: None,
@@ -98,6 +105,7 @@ impl<'t, 'base> State<'t, 'base> {
             affected: AffectedInodes::default(),
             charges: Charges::default(),
             is_in_batch: self.is_in_batch,
+            source_extents: self.source_extents.clone(),
             usage_stage: self.usage_stage,
             cluster: self.cluster,
             newest_backup: self.newest_backup,
@@ -159,6 +167,11 @@ impl<'t, 'base> State<'t, 'base> {
         self.tx
     }
 
+    /// Returns the changes of usage together with the view.
+    pub(crate) fn charges_and_view(&mut self) -> (&mut Charges, &dyn ReadView) {
+        (&mut self.charges, &*self.tx)
+    }
+
     pub(crate) fn put<R: Record>(&mut self, key: Vec<u8>, record: &R) {
         self.tx.put(key, records::encode(record));
     }
@@ -198,11 +211,11 @@ impl<'t, 'base> State<'t, 'base> {
         Ok(())
     }
 
-    /// Stores an inode, and charges any change of its allocated size or its directory.
+    /// Stores an inode, and charges any change of its size or its directory.
     pub(crate) fn put_inode(&mut self, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
         self.affected.changed.insert(id);
         if inode.charged_to.is_some() {
-            self.charges.replace(read::inode(self.tx, id)?.as_ref(), Some(inode));
+            self.charges.replace(self.tx, id, read::inode(self.tx, id)?.as_ref(), Some(inode))?;
         }
         self.put_versioned(keys::inode(id), inode)
     }
@@ -223,7 +236,7 @@ impl<'t, 'base> State<'t, 'base> {
 
     pub(crate) fn delete_inode(&mut self, id: InodeId, inode: &Inode) -> Result<(), StorageError> {
         self.affected.changed.insert(id);
-        self.charges.replace(Some(inode), None);
+        self.charges.replace(self.tx, id, Some(inode), None)?;
         self.delete_versioned(keys::inode(id))
     }
 
@@ -235,7 +248,8 @@ impl<'t, 'base> State<'t, 'base> {
 
     /// Returns the cost of removing one extent of a file, in the unit of `removals_left`. Each old version counts too.
     pub(crate) fn removal_cost(&mut self, id: InodeId) -> Result<usize, StorageError> {
-        Ok(1 + self.coverage(id)?.len())
+        let is_weighed = self.features()?.has(Feature::BoundedSnapshotWork);
+        Ok(1 + self.coverage(id)?.len() * if is_weighed { tunables().old_version_cost } else { 1 })
     }
 
     /// Records for snapshots that an inode loses a name in the directory `from`, and may get one in `to`.

@@ -27,6 +27,8 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
         | Outcome::BadSequence
         | Outcome::OutsideFence { .. }
         | Outcome::Snapshot(Err(_))
+        | Outcome::Held
+        | Outcome::Holds(Err(_))
         | Outcome::Catalog(Err(_))
         | Outcome::TableInstalled { installed: false, .. } => "refused",
         Outcome::Done
@@ -37,6 +39,7 @@ fn outcome_word(outcome: &Outcome) -> &'static str {
         | Outcome::MetadataNode(_)
         | Outcome::Backup(_)
         | Outcome::Snapshot(Ok(_))
+        | Outcome::Holds(Ok(()))
         | Outcome::Catalog(Ok(()))
         | Outcome::Condemned { .. } => "ok",
     }
@@ -48,9 +51,10 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::Initialize { .. } => "initialize",
         Action::OpenSession { .. } | Action::OpenSessionOf { .. } => "open_session",
         Action::EndSession { .. } | Action::ExpireSession { .. } => "end_session",
+        Action::ChangeRestore(_) => "change_restore",
         Action::ResumeSession { .. } => "resume_session",
         Action::RevokeLeases { .. } => "revoke_leases",
-        Action::Mutate { mutation, .. } => mutation_word(mutation),
+        Action::Mutate { mutation, .. } | Action::CopyFromSnapshot { mutation, .. } => mutation_word(mutation),
         Action::RegisterChunkServer(_) => "register_chunk_server",
         Action::InstallRows { .. } => "install_rows",
         Action::RecordDamage { .. } => "record_damage",
@@ -79,10 +83,15 @@ pub(super) fn operation(action: &Action) -> &'static str {
         Action::WalkFolders => "walk_folders",
         Action::ConvertFiles { .. } => "convert_files",
         Action::SetDefrag { .. } => "set_defrag",
+        Action::DeferDefrag { .. } => "defer_defrag",
+        Action::ResumeDefrag { .. } => "resume_defrag",
+        Action::ExpectTransfers { .. } => "expect_transfers",
         Action::ScanForDefrag => "scan_for_defrag",
         Action::Defragment(_) => "defragment",
         Action::CreateSnapshot(_) => "create_snapshot",
         Action::DeleteSnapshot { .. } => "delete_snapshot",
+        Action::PlaceHolds { .. } => "place_holds",
+        Action::ReleaseHolds { .. } => "release_holds",
         Action::RenameSnapshot { .. } => "rename_snapshot",
         Action::ReleaseHistory { .. } => "release_history",
         Action::SetSnapshotSchedule { .. } => "set_snapshot_schedule",

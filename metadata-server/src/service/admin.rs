@@ -12,6 +12,7 @@ use cairn_proto::protocol::quotas::QuotaRequest;
 use cairn_proto::protocol::snapshots::SnapshotRequest;
 use cairn_proto::protocol::{Role, ServiceError};
 
+use super::expected_transfers::expect_transfers;
 use super::{
     access_report, block_report, folder_replicas, gateways, identities, lease_report, lock_report, management,
     quota_admin, snapshot_admin, status, tokens,
@@ -23,6 +24,7 @@ use crate::leader::defrag;
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::{availability, drain, early_repair};
 use crate::leader::sessions::session_end;
+use crate::leader::snapshots::health;
 use crate::namespace::command::{Action, Appointment, Outcome};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{self, access, cluster};
@@ -143,6 +145,20 @@ pub(super) async fn handle(
         }
         AdminRequest::Losses => Ok(AdminReply::Losses(leader.losses.list(context.clock.monotonic()))),
         AdminRequest::Workers => Ok(AdminReply::Workers(leader.workers.list(context.clock.monotonic()))),
+        AdminRequest::FailingWorkers => {
+            Ok(AdminReply::FailingWorkers(leader.workers.failing(context.clock.monotonic())))
+        }
+        AdminRequest::SnapshotHealth => Ok(AdminReply::SnapshotHealth(health::report(context, &leader).await?)),
+        AdminRequest::DirectoryHealth { directory } => {
+            Ok(AdminReply::DirectoryHealth(Box::new(health::report_on(context, &leader, directory).await?)))
+        }
+        AdminRequest::ExpectTransfers { path, within_s } => {
+            let health = expect_transfers(context, &leader, incoming.request, peer, (path, within_s)).await?;
+            Ok(AdminReply::DirectoryHealth(Box::new(health)))
+        }
+        AdminRequest::SharedRanges => {
+            Ok(AdminReply::SharedRanges(defrag::status::count_shared(context, &leader).await?))
+        }
         AdminRequest::Defrag { enable } => {
             if let Some(enabled) = enable {
                 context.require(Feature::Defragmentation)?;
@@ -278,6 +294,8 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::AccessStatus
         | AdminRequest::RepairOutlook
         | AdminRequest::Losses
+        | AdminRequest::SnapshotHealth
+        | AdminRequest::FailingWorkers
         | AdminRequest::Snapshot(SnapshotRequest::Summary)
         | AdminRequest::Quota(QuotaRequest::Summary)
         | AdminRequest::Catalog(CatalogRequest::Summary)

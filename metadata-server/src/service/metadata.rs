@@ -18,6 +18,7 @@ use super::checks;
 use super::compat;
 use super::folder_replicas;
 use super::gateways;
+use super::holds;
 use super::lock_releases::await_releases;
 use super::lock_wait;
 use super::loss_reports;
@@ -26,6 +27,7 @@ use super::moved_directories;
 use super::mutations::{self, MutationRequest};
 use super::operation_log;
 use super::queries::{self, QueryRequest};
+use super::restores;
 use super::resumption;
 use super::scope;
 use super::sessions::{self, KeepAlive};
@@ -36,10 +38,8 @@ use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
 use crate::leader::sessions::mutation_fence::Patience;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::snapshots::changes;
 use crate::namespace::usage::reports;
 use crate::raft::callers::CallerReport;
-use crate::storage::ReadView;
 
 /// The maximum duration of a long poll, in milliseconds.
 const MAX_POLL_MS: u32 = 30_000;
@@ -251,20 +251,16 @@ async fn answer(
                 .map_err(broken)
         }
         MetadataRequest::Snapshots { session, directory, of_ancestors, name } => {
-            snapshot_reads::list(context, (session, grant), directory, of_ancestors, name).await
+            snapshot_reads::list(context, leader.clone(), (session, grant), directory, of_ancestors, name).await
         }
         MetadataRequest::QueryAt { session, snapshot, query } => {
             snapshot_reads::query(context, leader.clone(), (session, grant), snapshot, query).await
         }
         MetadataRequest::SnapshotChanges { session, comparison, from } => {
-            let read = move |view: &dyn ReadView| changes::page(view, grant.folder, comparison, from).map_err(broken);
-            read_for(context, session, read).await.map(MetadataReply::Changes)
+            snapshot_reads::compare(context, leader.clone(), (session, grant), comparison, from).await
         }
         MetadataRequest::Locate { session, snapshot, top, inodes } => {
-            let read = move |view: &dyn ReadView| {
-                changes::locate(view, grant.folder, (snapshot, top), &inodes).map_err(broken)
-            };
-            read_for(context, session, read).await.map(MetadataReply::Located)
+            snapshot_reads::locate(context, leader.clone(), (session, grant), (snapshot, top), inodes).await
         }
         MetadataRequest::Usage { session, inode } => {
             let usage = read_for(context, session, move |view| reports::of_inode(view, inode).map_err(broken)).await?;
@@ -273,8 +269,15 @@ async fn answer(
         MetadataRequest::Manage { request: message, .. } => {
             management::handle(context, leader, peer, incoming, message).await.map(MetadataReply::Managed)
         }
+        MetadataRequest::SnapshotHolds { session, request: message } => {
+            let reply = holds::serve(context, leader.clone(), request, (peer, session, grant), message).await;
+            reply.map(MetadataReply::SnapshotHolds)
+        }
         MetadataRequest::Gateway { request: message, .. } => {
             gateways::serve(context, peer, request, message).await.map(MetadataReply::Gateway)
+        }
+        MetadataRequest::Restore { session, request: message } => {
+            restores::handle(context, (peer, grant), request, session, message).await.map(MetadataReply::Restore)
         }
         MetadataRequest::ResumeSession { session, epoch } => {
             resumption::resume(context, leader, request, session, epoch).await

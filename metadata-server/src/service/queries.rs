@@ -14,7 +14,7 @@ use cairn_runtime::telemetry::metric_names as names;
 use tokio::time::Instant;
 
 use crate::errors::unavailable;
-use crate::leader::context::{Context, broken, require_session};
+use crate::leader::context::{Context, broken, read_state, require_session};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::{MutationFence, Patience, still_held};
 use crate::namespace::{self, cluster};
@@ -51,7 +51,15 @@ pub(super) async fn answer(
         grants.take(&subject(sent.query).into_iter().collect());
         let view = context.fresh_view().await?;
         require_session(&*view, sent.session)?;
-        match read(context, &mut grants, view).map_err(broken)? {
+        let (view, listed) = match *sent.query {
+            // The scan for the names also reads the values, which can take long.
+            Query::Xattrs { inode } => {
+                read_state(move || namespace::answer(&*view, &Query::Xattrs { inode }).map(|names| (view, Some(names))))
+                    .await?
+            }
+            _ => (view, None),
+        };
+        match read(context, &mut grants, view, listed).map_err(broken)? {
             Read::Answer { answer, view } => {
                 let sequence = cluster::commit_sequence(&*view).map_err(broken)?;
                 let grant = grants.finish(&answer);
@@ -98,10 +106,17 @@ enum Read {
     },
 }
 
-fn read(context: &Context, grants: &mut LeaseGrants<'_>, mut view: View) -> Result<Read, StorageError> {
+/// `known` is the response if it has been read from this view already. It must concern only the query's own inode.
+fn read(
+    context: &Context,
+    grants: &mut LeaseGrants<'_>,
+    mut view: View,
+    known: Option<Answer>,
+) -> Result<Read, StorageError> {
     let QueryRequest { session, query, lease } = *grants.sent;
-    let mut answer = namespace::answer(&*view, &first_query(query, lease))?;
-    if lease {
+    let may_name_others = known.is_none();
+    let mut answer = known.map_or_else(|| namespace::answer(&*view, &first_query(query, lease)), Ok)?;
+    if lease && may_name_others {
         // Some inodes, such as the inode that a lookup finds, are known only from the result of the read. Leases must
         // be granted before reading, so the leader grants leases on these inodes and then repeats the read.
         let mut found = returned_inodes(query, &answer);

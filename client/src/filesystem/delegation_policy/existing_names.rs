@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::DelegationPolicy;
 use crate::cluster::ClientError;
 use crate::filesystem::access_pattern::AccessPattern;
-use crate::lease::{DelegatedInodes, ListingEntry, MAX_LOCALLY_MOVED_BYTES};
+use crate::lease::{DelegatedInodes, ListingEntry, moved_bytes};
 
 /// For this long after a successful request for leases, the client may send the next request immediately. It does not
 /// wait for a new burst of removals or renames. The next request may also ask for more leases.
@@ -164,8 +164,9 @@ impl DelegationPolicy {
             (known(parent, name), to.and_then(|(parent, name)| known(parent, name)))
         };
         let Some(named) = named else { return false };
-        let needs_leader = (named.kind == NodeKind::Directory || named.allocated > MAX_LOCALLY_MOVED_BYTES)
-            && to.is_some_and(|(to, _)| to != parent);
+        let is_too_large = moved_bytes(&named).is_none_or(|bytes| bytes > tunables().log_added_bytes);
+        let needs_leader =
+            (named.kind == NodeKind::Directory || is_too_large) && to.is_some_and(|(to, _)| to != parent);
         let has_others = [Some(named), replaced].into_iter().flatten();
         if needs_leader || has_others.clone().any(|known| known.kind != NodeKind::Directory && known.links > 1) {
             return false;

@@ -118,6 +118,8 @@ impl Backend for MemoryBackend {
         let bytes = self.cluster.block(&block);
         assert_eq!(bytes.len(), block_bytes as usize);
         let range = covering_groups(block_bytes, offset, length).expect("a range within the block");
+        self.cluster.gets.fetch_add(1, Ordering::SeqCst);
+        self.cluster.got_bytes.fetch_add((range.end - range.start).into(), Ordering::SeqCst);
         Ok(VerifiedRange { offset: range.start, bytes: bytes.slice(range.start as usize..range.end as usize) })
     }
 

@@ -84,8 +84,16 @@ pub struct MemoryCluster {
     pub no_leases: AtomicBool,
     /// Requests that `cairn/2` does not have fail, as they do with a leader of release 0.2.0.
     pub speaks_only_v2: AtomicBool,
+    /// Requests about restores fail, as they do with a leader of release 0.3.0.
+    pub lacks_restores: AtomicBool,
+    /// The disk space that programs are shown as used.
+    pub used_disk_bytes: AtomicU64,
     /// Blocks that were put.
     pub puts: AtomicU32,
+    /// The number of reads of blocks.
+    pub gets: AtomicU64,
+    /// The bytes that these reads have returned.
+    pub got_bytes: AtomicU64,
     /// The number of blocks that clients have reported as never committed.
     pub discards: AtomicU32,
     /// Answers have no more entries of a directory than this. At first a few, so that those make several pages.
@@ -123,7 +131,11 @@ impl MemoryCluster {
             put_ms: AtomicU32::new(0),
             no_leases: AtomicBool::new(false),
             speaks_only_v2: AtomicBool::new(false),
+            lacks_restores: AtomicBool::new(false),
+            used_disk_bytes: AtomicU64::new(0),
             puts: AtomicU32::new(0),
+            gets: AtomicU64::new(0),
+            got_bytes: AtomicU64::new(0),
             discards: AtomicU32::new(0),
             listed_at_once: AtomicU32::new(3),
             extents_at_once: AtomicU32::new(3),

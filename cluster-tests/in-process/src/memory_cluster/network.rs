@@ -80,6 +80,9 @@ impl Network {
         if needs > speaks && cluster.speaks_only_v2.load(Ordering::SeqCst) {
             return Err(TransportError::TooOld { address, speaks, needs });
         }
+        if matches!(message, MetadataRequest::Restore { .. }) && cluster.lacks_restores.load(Ordering::SeqCst) {
+            return Err(TransportError::TooOld { address, speaks: WireVersion::V3, needs });
+        }
         let session = message.session();
         cluster.delay().await;
         if cluster.traffic.loses(session) || self.is_dead.load(Ordering::SeqCst) {
@@ -238,7 +241,8 @@ impl MemoryCluster {
             }
             // No chunk server reports a disk.
             MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } => {
-                (statfs.total_bytes, statfs.free_bytes) = (DISK_BYTES, DISK_BYTES);
+                (statfs.total_bytes, statfs.free_bytes) =
+                    (DISK_BYTES, DISK_BYTES - self.used_disk_bytes.load(Ordering::SeqCst));
             }
             MetadataReply::Reclaimed { held, .. } if !has_leases => held.clear(),
             MetadataReply::Mutated { result, effects } if !has_leases => {

@@ -19,6 +19,7 @@ mod logged_mutations;
 mod neighbours;
 mod objects;
 mod opens;
+mod quota_bound;
 mod quotas;
 mod removed_directories;
 mod slow_kernel;

@@ -160,6 +160,12 @@ impl Model {
             MetadataRequest::SnapshotChanges { .. } | MetadataRequest::Locate { .. } => {
                 only_if(self.is_root()).max(Gone)
             }
+            MetadataRequest::Restore { request, .. } => match request {
+                cairn_proto::protocol::restores::RestoreRequest::Begin { directory, .. } => {
+                    only_if(self.is_root()).max(self.changing(*directory, |_| true))
+                }
+                other => unreachable!("the trials do not send {other:?}"),
+            },
             MetadataRequest::Usage { inode, .. } => self.about(*inode, |_| true),
             // No certificate in these trials is a manager or a gateway.
             MetadataRequest::Manage { .. } | MetadataRequest::Gateway { .. } => only_if(false),
@@ -168,6 +174,7 @@ impl Model {
             | MetadataRequest::CloseSession { .. }
             | MetadataRequest::ResumeSession { .. }
             | MetadataRequest::Holdings { .. }
+            | MetadataRequest::SnapshotHolds { .. }
             | MetadataRequest::ReportLosses { .. }
             | MetadataRequest::Reclaim { .. }
             | MetadataRequest::ReturnLeases { .. }

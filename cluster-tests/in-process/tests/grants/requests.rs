@@ -9,6 +9,7 @@ use cairn_proto::extent::{Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{Generation, InodeId, LeaseGeneration, SessionEpoch, SessionId, SnapshotId, TableEpoch};
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::catalog::GatewayRequest;
+use cairn_proto::protocol::holds::HoldRequest;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use cairn_proto::protocol::losses::LossReport;
 use cairn_proto::protocol::management::ManageRequest;
@@ -18,7 +19,8 @@ use cairn_proto::protocol::metadata::{
 };
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
-use cairn_proto::protocol::quotas::Quota;
+use cairn_proto::protocol::quotas::{Quota, Usage};
+use cairn_proto::protocol::restores::RestoreRequest;
 use cairn_proto::protocol::snapshot_changes::{ChangeCursor, Comparison};
 use cairn_proto::protocol::write_reserve::ReserveReport;
 use serde::de::DeserializeOwned;
@@ -233,7 +235,9 @@ pub(super) fn requests(Site { directory, file }: Site, stamp: Stamp) -> Vec<Meta
         MetadataRequest::Gateway { session, request: GatewayRequest::Fetch { keys: None, buckets: None } },
         MetadataRequest::MutateInTurn { stamp, mutation: Mutation::AcquireExclusive { inode: file }, covered: vec![] },
         MetadataRequest::Holdings { session, after: None },
+        MetadataRequest::SnapshotHolds { session, request: HoldRequest::List { directory: None, after: None } },
         MetadataRequest::ReportLosses { session, report },
+        MetadataRequest::Restore { session, request: RestoreRequest::Begin { directory, growth: Usage::default() } },
         MetadataRequest::ResumeSession { session, epoch },
         MetadataRequest::CloseSession { session, epoch: SessionEpoch(epoch.0 + 1) },
     ]

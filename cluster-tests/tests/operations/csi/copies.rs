@@ -67,6 +67,11 @@ fn snapshots_are_created_listed_and_deleted_as_the_specification_requires() {
     assert_eq!(code(client.delete_snapshot(&elsewhere)), Code::FailedPrecondition);
     check_listings(client, &all, &two);
 
+    driver.cluster.administer(&["snapshot", "hold", "/k8s/volumes/one", "first", "--tag", "audit"]);
+    let in_use = client.delete_snapshot(&all[0]).expect_err("the snapshot is held");
+    assert!(in_use.code() == Code::FailedPrecondition && in_use.message().contains("audit"), "{in_use}");
+    driver.cluster.administer(&["snapshot", "release", "/k8s/volumes/one", "first"]);
+
     assert_eq!([&*all[0], &*all[0], "unknown"].map(|id| code(client.delete_snapshot(id))), [Code::Ok; 3]);
     assert_eq!(code(client.delete_snapshot("")), Code::InvalidArgument);
     assert_eq!(list(client, ListSnapshotsRequest::default()).expect("a page").0, all[1..]);

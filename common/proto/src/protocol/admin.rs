@@ -32,9 +32,10 @@ use crate::protocol::redundancy::Redundancy;
 use crate::protocol::repair::RepairOutlook;
 use crate::protocol::revocation::Revocation;
 use crate::protocol::slow_disks::SlowDisk;
+use crate::protocol::snapshot_health::{DirectoryHealth, SnapshotHealth};
 use crate::protocol::snapshots::{SnapshotDirectory, SnapshotReply, SnapshotRequest, SnapshotStatus, SnapshotSummary};
 use crate::protocol::weights::{Weighed, WeightStatus};
-use crate::protocol::workers::WorkerStatus;
+use crate::protocol::workers::{FailingWorker, WorkerStatus};
 use crate::protocol::write_reserve::ReserveStatus;
 use crate::protocol::{Role, Service};
 
@@ -284,6 +285,24 @@ pub enum AdminRequest {
     // The following variants were added in cairn/4.
     /// Lists the losses that clients have recently reported to this leader (leader only).
     Losses,
+    /// Reports the overdue schedules, and the directories that receive snapshots (leader only).
+    SnapshotHealth,
+    /// Reports the same for one directory (leader only).
+    DirectoryHealth {
+        /// The directory.
+        directory: InodeId,
+    },
+    /// Sets how often a directory should receive snapshots, and returns its new state (leader only).
+    ExpectTransfers {
+        /// The path of the directory.
+        path: Vec<u8>,
+        /// The longest time between two transfers, in seconds. `None` means that no transfer is expected.
+        within_s: Option<u64>,
+    },
+    /// Lists the background workers that keep failing (leader only).
+    FailingWorkers,
+    /// Counts the file ranges that are not defragmented because snapshots share them (leader only).
+    SharedRanges,
 }
 
 crate::requests! {
@@ -331,6 +350,10 @@ crate::requests! {
     V3 CreateManagerToken -> JoinToken: { Token(token) => *token }
     V3 ManagerTokens -> Vec<TokenId>: { ManagerTokens(tokens) => tokens }
     V4 Losses -> Vec<RecordedLoss>: { Losses(losses) => losses }
+    V4 SnapshotHealth -> SnapshotHealth: { SnapshotHealth(health) => health }
+    V4 DirectoryHealth | ExpectTransfers -> DirectoryHealth: { DirectoryHealth(health) => *health }
+    V4 FailingWorkers -> Vec<FailingWorker>: { FailingWorkers(workers) => workers }
+    V4 SharedRanges -> u64: { SharedRanges(count) => count }
 }
 
 crate::requests! {
@@ -340,6 +363,7 @@ crate::requests! {
     V3 List -> (SnapshotDirectory, Vec<SnapshotStatus>): { Snapshots(directory, snapshots) => (directory, snapshots) }
     V3 Directories -> Vec<SnapshotDirectory>: { Directories(page) => page }
     V3 Summary -> SnapshotSummary: { Summary(summary) => summary }
+    V4 Holds -> super::holds::HoldReply: { Holds(reply) => reply }
 }
 
 crate::requests! {
@@ -710,4 +734,12 @@ pub enum AdminReply {
     // The following variants were added in cairn/4.
     /// The recent losses, newest first.
     Losses(Vec<RecordedLoss>),
+    /// The state of the schedules, and of the directories that receive snapshots.
+    SnapshotHealth(SnapshotHealth),
+    /// The same for one directory.
+    DirectoryHealth(Box<DirectoryHealth>),
+    /// The workers that keep failing.
+    FailingWorkers(Vec<FailingWorker>),
+    /// The number of ranges that snapshots share, at most `MAX_COUNTED`.
+    SharedRanges(u64),
 }

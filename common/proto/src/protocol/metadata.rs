@@ -25,11 +25,13 @@ use crate::name::Name;
 use crate::partition_table::{PartitionTable, WholeTable};
 use crate::protocol::access::KnownGrant;
 use crate::protocol::catalog::{GatewayReply, GatewayRequest};
+use crate::protocol::holds::{HoldReply, HoldRequest};
 use crate::protocol::locks::{LockRequest, LockWait};
 use crate::protocol::losses::{LossReceipt, LossReport};
 use crate::protocol::management::{ManageReply, ManageRequest};
 use crate::protocol::programs::Program;
 use crate::protocol::quotas::InodeUsage;
+use crate::protocol::restores::{RestoreReply, RestoreRequest};
 use crate::protocol::resumption::{Holding, Resumed};
 use crate::protocol::snapshot_changes::{ChangeCursor, ChangePage, Comparison, Location};
 use crate::protocol::snapshots::VisibleSnapshot;
@@ -346,6 +348,20 @@ pub enum MetadataRequest {
         /// The losses.
         report: LossReport,
     },
+    /// Places, releases or lists the holds of the client's certificate on snapshots.
+    SnapshotHolds {
+        /// The session.
+        session: SessionId,
+        /// The request.
+        request: HoldRequest,
+    },
+    /// Prepares or completes a rollback, or a transfer into a directory.
+    Restore {
+        /// The session.
+        session: SessionId,
+        /// The request.
+        request: RestoreRequest,
+    },
 }
 
 crate::requests! {
@@ -390,7 +406,9 @@ crate::requests! {
     V3 Manage[request: ManageRequest] -> Result<ManageReply, FsError>: { Managed(reply) => reply }
     V3 Gateway[request: GatewayRequest] -> Result<GatewayReply, FsError>: { Gateway(reply) => reply }
     V4 ResumeSession -> Resumed: { Resumed(resumed) => resumed }
+    V4 SnapshotHolds[request: HoldRequest] -> HoldReply: { SnapshotHolds(reply) => reply }
     V4 Holdings -> Vec<Holding>: { Holdings(page) => page }
+    V4 Restore[request: RestoreRequest] -> Result<RestoreReply, FsError>: { Restore(reply) => reply }
     V4 ReportLosses -> LossReceipt: { Losses(receipt) => receipt }
 }
 
@@ -533,6 +551,10 @@ pub enum MetadataReply {
     /// exclusive lease. The leader keeps the request's place for a short time. The client repeats the request under the
     /// same request ID when it receives the event with the [`wake_ticket`] of that ID, or after one attempt timeout.
     Busy,
+    /// The outcome of a request about holds on snapshots.
+    SnapshotHolds(HoldReply),
+    /// The outcome of a request about a restore.
+    Restore(Result<RestoreReply, FsError>),
 }
 
 impl MetadataRequest {
@@ -585,7 +607,9 @@ impl MetadataRequest {
             | Self::Describe { session, .. }
             | Self::ResumeSession { session, .. }
             | Self::Holdings { session, .. }
+            | Self::SnapshotHolds { session, .. }
             | Self::ReportLosses { session, .. }
+            | Self::Restore { session, .. }
             | Self::StillSending { session } => Some(*session),
             Self::Mutate { stamp, .. } | Self::MutateFor { stamp, .. } | Self::MutateInTurn { stamp, .. } => {
                 Some(stamp.session)

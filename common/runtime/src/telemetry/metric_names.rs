@@ -63,6 +63,12 @@ metrics! {
     SNAPSHOT_HISTORY_RECORDS = "cairn_snapshot_history_records", Gauge, Count, "Old versions of metadata records that are stored for snapshots.";
     SNAPSHOT_HISTORY_BYTES = "cairn_snapshot_history_bytes", Gauge, Bytes, "File data that these old versions reference, before replication.";
     SNAPSHOT_SEARCHES_ABANDONED = "cairn_snapshot_searches_abandoned_total", Counter, Count, "Searches for the snapshots of a file that reached a limit, so that all snapshots retain its old versions.";
+    SNAPSHOT_SCHEDULES_OVERDUE = "cairn_snapshot_schedules_overdue", Gauge, Count, "Snapshot schedules that the leader has not carried out in time.";
+    SNAPSHOT_TRANSFERS_OVERDUE = "cairn_snapshot_transfers_overdue", Gauge, Count, "Directories into which no transfer of a snapshot has succeeded within the expected time.";
+    SNAPSHOT_RECEIVED_AGE_SECONDS = "cairn_snapshot_received_age_seconds", Gauge, Seconds, "Time since the newest snapshot arrived in the most urgent receiving directory.";
+    SNAPSHOT_TRANSFER_AGE_SECONDS = "cairn_snapshot_transfer_age_seconds", Gauge, Seconds, "Time since the last successful transfer into the most urgent receiving directory.";
+    WORKERS_FAILING = "cairn_workers_failing", Gauge, Count, "Background workers of the leader that keep failing.";
+    WORKER_RUNS = "cairn_worker_runs_total", Counter, Count, "Completed runs of the leader's background workers.";
     SESSIONS = "cairn_sessions", Gauge, Count, "Open client sessions.";
     SESSIONS_EXPIRED = "cairn_sessions_expired_total", Counter, Count, "Sessions that expired because the client was unresponsive.";
     LEASES = "cairn_leases", Gauge, Count, "Shared leases that the leader has recorded, one per session and inode.";

@@ -1,7 +1,7 @@
 //! The leader's caches for authorization: the grant of each client certificate, the certificate that owns each session,
 //! and the inodes that are inside granted directories. Every request needs this information.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 
 use cairn_proto::ids::{InodeId, SessionId};
@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::errors::forbidden;
 use crate::leader::context::{Context, broken};
+use crate::namespace::snapshots::SubtreeCache;
 use crate::namespace::{access, ancestry, cluster};
 use crate::storage::{ReadView, StorageError};
 
@@ -34,13 +35,16 @@ pub(crate) struct Access {
 #[derive(Default)]
 pub(crate) struct Locations {
     within: Mutex<Within>,
+    /// The locations of inodes in snapshots.
+    pub(crate) in_snapshots: SubtreeCache,
 }
 
-/// The inodes that are known to be inside a granted directory. The set is valid until any inode is moved.
+/// Whether inodes are inside granted directories. The answers are valid until any inode is moved. A file that is outside
+/// has no answer, because a new hard link could bring it inside.
 #[derive(Default)]
 struct Within {
     moves: u64,
-    known: HashSet<(InodeId, InodeId)>,
+    known: HashMap<(InodeId, InodeId), bool>,
 }
 
 impl Access {
@@ -156,23 +160,25 @@ impl Locations {
         {
             let mut within = self.within.lock();
             if within.moves != moves {
-                *within = Within { moves, known: HashSet::new() };
+                *within = Within { moves, known: HashMap::new() };
             }
-            if within.known.contains(&(ancestor, inode)) {
-                return Ok(true);
+            if let Some(lies) = within.known.get(&(ancestor, inode)) {
+                return Ok(*lies);
             }
         }
-        let is_known = |directory| {
+        let cached = |at| {
             let within = self.within.lock();
-            within.moves == moves && within.known.contains(&(ancestor, directory))
+            within.known.get(&(ancestor, at)).copied().filter(|_| within.moves == moves)
         };
-        let lies = ancestry::lies_within(view, inode, ancestor, &is_known)?;
+        let mut visited = BTreeMap::from([(ancestor, true)]);
+        let lies = ancestry::is_in_cached_subtree(view, inode, &mut visited, &cached)?;
+        visited.extend(lies.then_some((inode, true)));
         let mut within = self.within.lock();
-        if lies && within.moves == moves {
-            if within.known.len() >= MAX_CACHED_INODES {
+        if within.moves == moves {
+            if within.known.len() + visited.len() > MAX_CACHED_INODES {
                 within.known.clear();
             }
-            within.known.insert((ancestor, inode));
+            within.known.extend(visited.into_iter().map(|(at, lies)| ((ancestor, at), lies)));
         }
         Ok(lies)
     }

@@ -10,8 +10,10 @@ mod files;
 mod locks;
 mod names;
 mod pools;
+mod restores;
 mod sessions;
 mod snapshots;
+mod transfers;
 mod usage;
 
 use std::ops::ControlFlow;
@@ -34,12 +36,14 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     files::check(view, &mut findings)?;
     sessions::check(view, &mut findings)?;
     claims::check(view, &mut findings)?;
+    restores::check(view, &mut findings)?;
     locks::check(view, &mut findings)?;
     cluster_state::check(view, &mut findings)?;
     block_gc::check(view, &mut findings)?;
     backups::check(view, &mut findings)?;
     pools::check(view, &mut findings)?;
     snapshots::check(view, &mut findings)?;
+    transfers::check(view, &mut findings)?;
     usage::check(view, &mut findings)?;
     catalog::check(view, &mut findings)?;
     Ok(findings.violations)

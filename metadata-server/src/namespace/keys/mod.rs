@@ -5,10 +5,20 @@
 //! Cluster-wide tables use volume 0. Table 0x00 belongs to the storage engine.
 
 mod claims;
+mod deferred_defrag;
+mod holds;
+mod restores;
 mod snapshots;
+mod transfers;
+mod usage;
 
 pub(crate) use claims::*;
+pub(crate) use deferred_defrag::*;
+pub(crate) use holds::*;
+pub(crate) use restores::*;
 pub(crate) use snapshots::*;
+pub(crate) use transfers::*;
+pub(crate) use usage::*;
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{
@@ -155,17 +165,31 @@ pub(crate) enum Table {
     Quota = 0x61,
     /// `{directory}`: the directories that may not have reported all of their usage to their parents yet.
     UnreportedUsage = 0x62,
+    /// The progress of counting what feature level 7 adds to the usage.
+    UsageRecount = 0x63,
+    /// Cluster-wide: `{session}` → the session's exemption from quotas.
+    Restore = 0x68,
+    /// `{directory}` → the last settings of a removed directory. These records exist only in `History`.
+    RemovedDirectory = 0x69,
     /// Cluster-wide: `{name}` → access key of the S3 gateways.
     AccessKey = 0x70,
     /// Cluster-wide: `{name}` → bucket.
     Bucket = 0x71,
     /// `{directory}` → the name of the directory's bucket.
     BucketByDirectory = 0x72,
+    /// `{snapshot u64}{holder}{session}{tag}` → hold.
+    Hold = 0x80,
+    /// `{holder}{session}{snapshot u64}{tag}` → the directory of the snapshot: the index of `Hold` by its holders.
+    HoldByHolder = 0x81,
+    /// `{directory}` → the transfers of snapshots into the directory, and when the next one is expected.
+    Transfers = 0x88,
+    /// `{snapshot u64}{inode}{offset}`: the file ranges whose defragmentation waits until the snapshot is deleted.
+    DeferredDefrag = 0x89,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 57] = [
+    pub(crate) const ALL: [Self; 64] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -220,9 +244,16 @@ impl Table {
         Self::Usage,
         Self::Quota,
         Self::UnreportedUsage,
+        Self::UsageRecount,
+        Self::Restore,
+        Self::RemovedDirectory,
         Self::AccessKey,
         Self::Bucket,
         Self::BucketByDirectory,
+        Self::Transfers,
+        Self::DeferredDefrag,
+        Self::Hold,
+        Self::HoldByHolder,
     ];
 }
 
@@ -291,6 +322,8 @@ pub(crate) enum Counter {
     Buckets = 28,
     /// A counter that increases whenever a bucket is added or removed.
     BucketChanges = 29,
+    /// The old versions of extended attributes that end at or after this command count in the size of a history.
+    XattrsCountedFrom = 46,
 }
 
 fn key(table: Table, volume: VolumeId, fields: &[&[u8]]) -> Vec<u8> {
@@ -338,6 +371,7 @@ pub(crate) fn counter(counter: Counter) -> Vec<u8> {
         | Counter::Moves
         | Counter::NewestSnapshot
         | Counter::AbandonedSearches
+        | Counter::XattrsCountedFrom
         | Counter::UsageStage
         | Counter::UsageCursor
         | Counter::Quotas

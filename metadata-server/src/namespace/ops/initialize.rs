@@ -5,7 +5,7 @@ use cairn_proto::ids::{ClusterId, DataVersion, InodeId, MetadataNodeId};
 use cairn_proto::name_rules;
 use cairn_proto::protocol::metadata::NodeKind;
 
-use super::{defrag, names, usage};
+use super::{defrag, names, recount, usage};
 use crate::namespace::feature_level::{self, FIRST_FEATURE_LEVEL, Feature, Features};
 use crate::namespace::keys::Counter;
 use crate::namespace::records::{Cluster, FIRST_COOKIE, Inode};
@@ -56,6 +56,7 @@ pub(super) fn new_inode(kind: NodeKind, mode: u32, uid: u32, gid: u32, time: Tim
         parent: InodeId(0),
         next_cookie: if kind == NodeKind::Directory { FIRST_COOKIE } else { 0 },
         charged_to: None,
+        xattr_bytes: 0,
     }
 }
 
@@ -81,6 +82,9 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
         }
         if enables(Feature::Quotas) {
             usage::begin_count(state)?;
+        }
+        if enables(Feature::StrictQuotas) {
+            recount::begin(state)?;
         }
         if enables(Feature::KeyRecords) {
             state.next(Counter::Revocations, 0)?;

@@ -8,6 +8,7 @@ use cairn_proto::ids::{
 };
 use cairn_proto::protocol::Role;
 use cairn_proto::protocol::access_list::NamedKey;
+use cairn_proto::protocol::holds::{HoldId, Holder};
 use cairn_proto::protocol::locks::{LockKind, LockOwner};
 use cairn_proto::protocol::weights::Weighed;
 
@@ -57,6 +58,7 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::open(inode, session), "16 00000001 0102030405060708 1112131415161718");
     assert_golden(&keys::session_open(session, inode), "17 00000001 1112131415161718 0102030405060708");
     assert_golden(&keys::orphan(inode), "18 00000001 0102030405060708");
+    assert_golden(&keys::usage_recount(), "63 00000001");
     assert_golden(&keys::garbage(inode), "19 00000001 0102030405060708");
     assert_golden(&keys::exclusive(inode), "1a 00000001 0102030405060708");
     let owner = |kind| LockOwner { kind, id: 0x3132_3334_3536_3738 };
@@ -101,9 +103,18 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::former_directory(directory, inode), &format!("2c {of} 0102030405060708"));
     assert_golden(&keys::history_release(directory, SnapshotId(3)), &format!("2e {of} 0000000000000003"));
     assert_golden(&keys::snapshot_schedule(directory), &format!("2f {of}"));
+    let holder = Holder { is_administrator: true, name: "a".into() };
+    let hold = HoldId { snapshot: SnapshotId(3), holder, session: Some(session), tag: "b".into() };
+    assert_golden(&keys::hold(&hold), "80 00000001 0000000000000003 01 00000001 61 1112131415161718 62");
+    assert_golden(&keys::hold_by_holder(&hold), "81 00000001 01 00000001 61 1112131415161718 0000000000000003 62");
+    assert_golden(&keys::transfers(directory), &format!("88 {of}"));
+    let deferred = keys::deferred_range(SnapshotId(2), inode, 3);
+    assert_golden(&deferred, &format!("89 {of} 0102030405060708 0000000000000003"));
     assert_golden(&keys::usage(directory), &format!("60 {of}"));
     assert_golden(&keys::quota(directory), &format!("61 {of}"));
     assert_golden(&keys::unreported_usage(directory), &format!("62 {of}"));
+    assert_golden(&keys::restore(session), "68 00000000 1112131415161718");
+    assert_golden(&keys::removed_directory(directory), &format!("69 {of}"));
     assert_golden(&keys::access_key("a"), "70 00000000 61");
     assert_golden(&keys::bucket("a"), "71 00000000 61");
     assert_golden(&keys::bucket_by_directory(directory), &format!("72 {of}"));

@@ -100,6 +100,7 @@ fn inode(kind: NodeKind) -> Inode {
         parent: InodeId(0),
         next_cookie: 0,
         charged_to: None,
+        xattr_bytes: 0,
     }
 }
 
@@ -306,6 +307,21 @@ proptest! {
 }
 
 #[test]
+fn the_record_of_transfers_is_what_it_was() {
+    use records::{Expectation, Transfers};
+    let head = "01 0000000000000001 0000000000000002 00000003 0000000000000004 00000005 0000000000000006";
+    for (expectation, tail) in [
+        (Expectation::Automatic, "00"),
+        (Expectation::Off, "01"),
+        (Expectation::Within { seconds: 7, since: time(8, 9) }, "02 0000000000000007 0000000000000008 00000009"),
+    ] {
+        let newest = cairn_proto::ids::SnapshotId(6);
+        let record = Transfers { count: 1, first: time(2, 3), last: time(4, 5), newest, expectation };
+        plain(&record, &format!("{head} {tail}"));
+    }
+}
+
+#[test]
 fn the_records_of_snapshots_are_what_they_were() {
     let (directory, uuid, created) = (InodeId(2), SnapshotUuid(3), time(4, 5));
     plain(
@@ -318,6 +334,7 @@ fn the_records_of_snapshots_are_what_they_were() {
     plain(&Release { last_end: SEQUENCE, from: b"a".to_vec().into() }, "01 0000000000000707 61");
     let schedule = Schedule { every_s: 1, keep_last: 2, hourly: 3, daily: 4, weekly: 5, monthly: 6 };
     plain(&schedule, "01 0000000000000001 00000002 00000003 00000004 00000005 00000006");
+    plain(&records::StoredHold { since: created, description: "a".into() }, "01 0000000000000004 00000005 00000001 61");
     versioned(&VersionedName, "");
     assert_eq!(records::sequence_of(&records::encode_versioned(SEQUENCE, &VersionedName)).unwrap(), SEQUENCE);
     assert_eq!(records::sequence_of(&records::encode(&Marker)).unwrap(), CommitSequence(0));
@@ -328,12 +345,20 @@ fn the_records_of_quotas_are_what_they_were() {
     let charged = Inode { charged_to: Some(InodeId(7)), ..inode(NodeKind::Fifo) };
     assert_eq!(charged.version(), 3);
     versioned(&charged, &format!("04 {INODE} 00 0000000000000007"));
-    let (total, reported) = (Amount { bytes: 1 << 64, inodes: 2 }, Amount { bytes: 3, inodes: 4 });
+    let (total, reported) = (Amount { bytes: 1 << 64, inodes: 2, links: 0 }, Amount { bytes: 3, inodes: 4, links: 0 });
     let row = UsageRow { total, reported, is_removed: true, ..UsageRow::new(InodeId(5)) };
     let amounts = "00000000000000010000000000000000 0000000000000002 00000000000000000000000000000003 0000000000000004";
     plain(&row, &format!("01 0000000000000005 {amounts} 01"));
     let row = UsageRow { is_removed: false, quota: Quota { bytes: Some(6), inodes: Some(7) }, ..row };
     plain(&row, &format!("01 0000000000000005 {amounts} 06 0000000000000006 0000000000000007"));
+    let linked = Amount { bytes: 3, inodes: 4, links: 9 };
+    let amount = "00000000000000000000000000000003 0000000000000004 0000000000000009";
+    let row = UsageRow { total: linked, reported: linked, ..UsageRow::new(InodeId(5)) };
+    plain(&row, &format!("02 0000000000000005 {amount} {amount} 00"));
+    let with_xattrs = Inode { xattr_bytes: 8, ..charged };
+    assert_eq!(with_xattrs.version(), 4);
+    versioned(&with_xattrs, &format!("04 {INODE} 00 0000000000000007 0000000000000008"));
+    plain(&records::Recount { salt: 6, next: vec![0x14, 0] }, "01 0000000000000006 1400");
     let grant = Some(Grant { folder: InodeId(7), read_only: false, users: (0, 9) });
     let manager = Granted { grant, at: time(5, 6), is_manager: true, is_gateway: false };
     plain(&manager, "02 0000000000000005 00000006 01 0000000000000007 00 00000000 00000009 01");

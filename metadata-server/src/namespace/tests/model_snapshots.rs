@@ -50,9 +50,14 @@ impl Copies {
         }
     }
 
+    /// Returns one of the snapshots.
+    pub(super) fn pick(&self, pick: usize) -> Option<SnapshotId> {
+        self.0.keys().nth(pick % self.0.len().max(1)).copied()
+    }
+
     /// Forgets one of the snapshots, and returns the command that deletes it.
     pub(super) fn delete(&mut self, pick: usize) -> Option<Action> {
-        let snapshot = *self.0.keys().nth(pick % self.0.len().max(1))?;
+        let snapshot = self.pick(pick)?;
         self.0.remove(&snapshot);
         Some(Action::DeleteSnapshot { snapshot })
     }

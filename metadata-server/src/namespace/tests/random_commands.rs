@@ -173,6 +173,15 @@ impl Run {
                     self.apply(tx, delete);
                 }
             }
+            Step::Hold { pick, raises_level } => {
+                let Some(snapshot) = self.snapshots.pick(usize::from(*pick)) else { return };
+                if *raises_level {
+                    self.apply(tx, Action::RaiseFeatureLevel { level: Feature::Holds.level() });
+                }
+                for (action, expected) in super::holds::refused_deletion(tx, snapshot) {
+                    assert_eq!(self.apply(tx, action), expected);
+                }
+            }
             Step::ReleaseHistory { limit } => drop(self.apply(tx, Action::ReleaseHistory { limit: u32::from(*limit) })),
             Step::EndEntry => {}
         }

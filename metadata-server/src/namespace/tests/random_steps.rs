@@ -30,6 +30,7 @@ pub(super) enum Step {
     Defragment,
     Snapshot { directory: u16 },
     DeleteSnapshot { pick: u8 },
+    Hold { pick: u8, raises_level: bool },
     ReleaseHistory { limit: u8 },
     EndEntry,
 }
@@ -79,6 +80,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         12 => Just(Step::Defragment),
         1 => any::<u16>().prop_map(|directory| Step::Snapshot { directory }),
         1 => any::<u8>().prop_map(|pick| Step::DeleteSnapshot { pick }),
+        1 => (any::<u8>(), prop::bool::weighted(0.1)).prop_map(|(pick, raises_level)| Step::Hold { pick, raises_level }),
         2 => (1..30u8).prop_map(|limit| Step::ReleaseHistory { limit }),
         5 => Just(Step::EndEntry),
     ]

@@ -91,7 +91,7 @@ impl<'c> Check<'c> {
     /// Requires the permission to read a file in a snapshot. A file that the client cannot see there is replaced by
     /// [`NO_INODE`]. This also applies to an unrestricted grant, because a snapshot is incomplete outside its directory.
     pub(super) fn require_in_snapshot(&self, snapshot: SnapshotId, file: &mut InodeId) -> Result<(), Refusal> {
-        match SnapshotView::open(self.view, snapshot)? {
+        match SnapshotView::open(self.view, snapshot)?.map(|view| view.with_cache(&self.locations.in_snapshots)) {
             Some(view) if view.is_visible(*file, self.grant.folder)? => {
                 let anywhere = Grant { folder: InodeId::ROOT, ..self.grant };
                 Check::new(&view, self.locations, anywhere, self.session).require(file, Need::Read).map(drop)

@@ -11,6 +11,7 @@ use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
 use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, Publication};
+use cairn_proto::protocol::restores::RestoreRequest;
 
 use super::check::{Check, NO_INODE, Refusal};
 use crate::namespace::access;
@@ -39,6 +40,8 @@ impl Check<'_> {
             MetadataRequest::Snapshots { directory, .. } => self.require(directory, Need::Search).map(drop),
             // The present state says nothing about a snapshot. The query is checked when the snapshot is read.
             MetadataRequest::QueryAt { .. } => Ok(()),
+            // The same applies to a hold. Even a read-only client may place one.
+            MetadataRequest::SnapshotHolds { .. } => Ok(()),
             // These requests show names and attributes without regard to permissions.
             MetadataRequest::SnapshotChanges { .. } | MetadataRequest::Locate { .. } => {
                 self.ensure(self.grant.has_root(), "has no root privileges and cannot compare snapshots")
@@ -51,6 +54,19 @@ impl Check<'_> {
                 GatewayRequest::Fetch { .. } => Ok(()),
                 GatewayRequest::AddBucket { .. } => self.ensure_writable(),
             },
+            MetadataRequest::Restore { request, .. } => {
+                self.ensure_writable()?;
+                self.ensure(self.grant.has_root(), "has no root privileges and cannot restore snapshots")?;
+                match request {
+                    RestoreRequest::Survey(directory)
+                    | RestoreRequest::Begin { directory, .. }
+                    | RestoreRequest::CopySettings { copy: directory, .. } => {
+                        self.require(directory, Need::Reach).map(drop)
+                    }
+                    // What a snapshot shows is checked when the snapshot is read.
+                    RestoreRequest::End | RestoreRequest::Attachments { .. } => Ok(()),
+                }
+            }
             MetadataRequest::AwaitLock { lock, .. } => self.lock(lock),
             MetadataRequest::Discard { .. } => self.ensure_writable(),
             MetadataRequest::KeepAlive { reserve, .. } => {

@@ -13,5 +13,6 @@ mod maintenance;
 mod resumption;
 mod revocation;
 mod sessions;
+mod snapshot_health;
 mod status;
 mod support;

@@ -88,7 +88,8 @@ pub(super) fn drop_name(
             opens::keep(state, id, openers)?;
         }
         if !opens::is_open(state.view(), id)? {
-            return delete(state, id, inode, parent);
+            // The usage must lose what the stored record has added, and that record still has its link.
+            return delete(state, id, Inode { links: 1, ..inode }, parent);
         }
         state.put(keys::orphan(id), &Orphan { may_be_named: false });
     }

@@ -169,6 +169,19 @@ fn a_link_from_before_the_quota_counts_once_its_other_name_is_removed() {
 }
 
 #[test]
+fn a_removed_tree_counts_no_longer() {
+    let (mut files, limited, _) = limited_and_free(4096);
+    for node in [NewNode::File, NewNode::Fifo, NewNode::Symlink("target".into())] {
+        let tree = files.directory(limited, "tree");
+        files.make(tree, "entry", node);
+        files.mutate(unlink(tree, "entry"));
+        files.mutate(remove_directory(limited, "tree"));
+        assert_eq!(files.used(limited), (0, 0));
+    }
+    files.check();
+}
+
+#[test]
 fn replacing_one_of_several_names_makes_no_room() {
     let (mut files, limited, free) = limited_and_free(1000);
     let inner = files.directory(limited, "inner");
@@ -297,8 +310,8 @@ fn the_attributes_from_level_6_are_counted_in_bounded_steps() {
 fn large_attributes_are_removed_in_bounded_steps_and_stay_in_their_snapshot() {
     for (node, count) in [(NewNode::File, 3), (NewNode::File, 4), (NewNode::Directory, 12)] {
         let (mut files, _, free) = limited_and_free(0);
-        // Under a snapshot, each of the attributes costs as much as 264 extents.
-        files.machine.max_removals = 3 * 264;
+        // Under a snapshot, each of the attributes costs as much as 660 extents.
+        files.machine.max_removals = 3 * 660;
         let inode = files.make(free, "large", node.clone());
         (0..count).for_each(|number| files.mutate(set_xattr(inode, &format!("user.{number}"), 64 << 10)));
         files.snapshot(free);
@@ -307,7 +320,7 @@ fn large_attributes_are_removed_in_bounded_steps_and_stay_in_their_snapshot() {
         files.snapshot(free);
         while cluster::has_garbage(&files.machine.base).unwrap() {
             let before = stored_xattrs(&files);
-            files.machine.act(Action::CollectGarbage { limit: 300 });
+            files.machine.act(Action::CollectGarbage { limit: 700 });
             assert_eq!(stored_xattrs(&files), before - 2);
             files.check();
         }

@@ -2,6 +2,7 @@
 //! log, requests leases, and caches the responses.
 
 mod mutation_properties;
+mod room_requests;
 mod suspended_entries;
 
 use std::pin::{Pin, pin};
@@ -21,6 +22,7 @@ use cairn_proto::typed;
 use cairn_runtime::boxed;
 
 use self::mutation_properties::{AfterTimeout, Follows, MutationProperties, Shortcut, Visible, WritesBack};
+use self::room_requests::RoomRequests;
 use self::suspended_entries::{Before, SuspendedEntries};
 use super::cache::MetadataCache;
 use super::delegations::Delegations;
@@ -38,10 +40,17 @@ component! {
         shared: Arc<Shared>,
         cache: Arc<MetadataCache>,
         delegations: Arc<Delegations>,
+    } with {
+        room_requests: Arc<RoomRequests> = Arc::default(),
     }
 }
 
 impl Router {
+    /// Returns the calls that wait for the release of closed files.
+    pub(super) fn room_requests(&self) -> Arc<RoomRequests> {
+        self.room_requests.clone()
+    }
+
     /// Performs a linearizable read, and caches the parts of the response that are covered by leases.
     #[boxed]
     pub(super) async fn query(&self, request: RequestId, query: Query) -> Result<QueryResult, ClientError> {
@@ -133,8 +142,27 @@ impl Router {
     /// `expected_dentries` are the directories that the mutation's file names refer to in the kernel's cache. If a name
     /// now refers to a different inode, the mutation changes nothing and fails with `Stale`. The kernel then looks up
     /// the names again.
+    ///
+    /// If a quota refuses the mutation, the client releases its closed files and tries once more.
     #[boxed]
     pub(super) async fn route(
+        &self,
+        request: RequestId,
+        mutation: &Mutation,
+        expected_dentries: Vec<TakenFor>,
+        acquire: Pin<&mut (dyn Future<Output = bool> + Send)>,
+    ) -> Result<MutationResult, ClientError> {
+        let result = self.route_once(request, mutation, expected_dentries.clone(), acquire).await;
+        if !matches!(result, Err(ClientError::Fs(FsError::QuotaExceeded))) || is_release() {
+            return result;
+        }
+        self.room_requests.ask().await;
+        self.delegations.store_whole_log().await?;
+        self.route_once(request, mutation, expected_dentries, pin!(std::future::ready(false))).await
+    }
+
+    #[boxed]
+    async fn route_once(
         &self,
         request: RequestId,
         mutation: &Mutation,

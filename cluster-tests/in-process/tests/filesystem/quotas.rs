@@ -170,6 +170,23 @@ async fn every_call_that_adds_to_a_full_directory_fails_until_a_file_is_removed(
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_room_of_a_file_that_was_closed_and_removed_can_be_used_at_once() {
+    let cluster = MemoryCluster::start().await;
+    let (client, other) = (client(&cluster).await, client(&cluster).await);
+    let top = make_directory(&client, ROOT, "q", 0o755).await;
+    store_all(&client).await;
+    set_quota(&cluster, "/q", Some(PIECE * 3 / 2), None).await;
+    for remover in [&client, &client, &other, &client] {
+        let (_, number) = create_in(&client, top, "file", 0o644).await;
+        let handle = client.handle(number).expect("a handle");
+        client.allocate(caller(), &handle, (0, PIECE as u64), AllocateMode::Fill, false).await.expect("fallocate");
+        drop(handle);
+        client.release(number);
+        remover.unlink(caller(), top, name("file")).await.expect("unlink");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_does_not_keep_asking_for_leases_that_are_denied() {
     let Full { cluster, client, directory, handle, .. } = Full::new(None).await;
     let before = cluster.requests();

@@ -8,6 +8,8 @@ mod ledger;
 mod limits;
 mod shortage;
 
+use std::time::Duration;
+
 use cairn_client::api::Client;
 use cairn_proto::protocol::quotas::Usage;
 use cairn_proto::protocol::restores::{RestoreRequest, Survey};
@@ -19,23 +21,23 @@ pub(crate) use self::incoming::{Incoming, Listing};
 use self::ledger::Ledger;
 use self::limits::Limits;
 use crate::directory::Directory;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::producer::Data;
 use crate::tree::Tree;
 
 /// The part of the allowance that covers the ACLs which new inodes inherit until they are finished.
 const INHERITED_BYTES: u64 = 1 << 20;
+/// A file that has just been closed and removed counts until its client has reported the close, which takes less than
+/// this.
+const CLOSE_DELAY: Duration = Duration::from_secs(3);
 
 /// Checks that a copy of a tree fits into an empty directory. A clone only adds, so it needs no exemption.
 #[boxed]
 pub(crate) async fn check_clone(source: &Tree, destination: &Directory) -> Result<()> {
-    let limits = Limits::above(destination).await?;
-    if limits.is_empty() {
+    if Limits::above(destination).await?.is_empty() {
         return Ok(());
     }
-    let mut check = Check::new(destination, limits, survey(destination).await?);
-    check.add(None, &mut Incoming::Trees { old: None, new: source }).await?;
-    check.conclude().await.map(drop)
+    check_quotas(destination, None, source, None).await.map(drop)
 }
 
 /// The permission to change a directory. It includes an exemption from quotas if the cluster offers one.
@@ -45,7 +47,7 @@ impl Room {
     /// Checks a rollback. `present` is a fresh snapshot of the directory.
     #[boxed]
     pub(crate) async fn for_rollback(directory: &Directory, present: &Tree, wanted: &Tree) -> Result<Self> {
-        let (survey, growth) = check_quotas(directory, present, wanted, None).await?;
+        let (survey, growth) = check_quotas(directory, Some(present), wanted, None).await?;
         Self::take(directory, survey, growth).await
     }
 
@@ -58,7 +60,7 @@ impl Room {
         mut incoming: Incoming<'_>,
         bytes: u64,
     ) -> Result<Self> {
-        let (survey, growth) = check_quotas(directory, present, base, Some(&mut incoming)).await?;
+        let (survey, growth) = check_quotas(directory, Some(present), base, Some(&mut incoming)).await?;
         disks::check(directory, &mut incoming, bytes).await?;
         Self::take(directory, survey, growth).await
     }
@@ -88,10 +90,29 @@ async fn survey(directory: &Directory) -> Result<Survey> {
     }
 }
 
-/// Also returns how far the usage of the directory rises at most, or zero if no quota is involved.
+/// Checks the change from `present`, or from an empty directory, to `wanted`, and then the incoming changes. Also
+/// returns how far the usage of the directory rises at most, or zero if no quota is involved.
 async fn check_quotas(
     directory: &Directory,
-    present: &Tree,
+    present: Option<&Tree>,
+    wanted: &Tree,
+    mut incoming: Option<&mut Incoming<'_>>,
+) -> Result<(Survey, Usage)> {
+    let before = directory.client.usage(directory.inode).await?;
+    let outcome = check_once(directory, present, wanted, incoming.as_deref_mut()).await;
+    if !matches!(outcome, Err(Error::NoRoom { .. })) {
+        return outcome;
+    }
+    tokio::time::sleep(CLOSE_DELAY).await;
+    if directory.client.usage(directory.inode).await? == before {
+        return outcome;
+    }
+    check_once(directory, present, wanted, incoming).await
+}
+
+async fn check_once(
+    directory: &Directory,
+    present: Option<&Tree>,
     wanted: &Tree,
     incoming: Option<&mut Incoming<'_>>,
 ) -> Result<(Survey, Usage)> {
@@ -100,7 +121,7 @@ async fn check_quotas(
         return Ok((survey, Usage::default()));
     }
     let mut check = Check::new(directory, limits, survey);
-    check.add(Some(present), &mut Incoming::Trees { old: Some(present), new: wanted }).await?;
+    check.add(present, &mut Incoming::Trees { old: present, new: wanted }).await?;
     if let Some(incoming) = incoming {
         check.add(Some(wanted), incoming).await?;
     }

@@ -387,10 +387,15 @@ async fn run(seed: u64) -> usize {
         scene.limit(command[3], limits[0], limits[1]).await;
         refusals += 1;
     }
+    // Removed files count until the clients have reported their last close.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     for (path, (directory, before, limits, predicted)) in quotas.into_iter().filter(|_| variant != Variant::HardLinks) {
         let Some(after) = scene.used(directory).await else { continue };
         for (unit, after) in [after.bytes, after.inodes].into_iter().enumerate() {
-            assert!(after <= limits[unit].unwrap_or(u64::MAX).max(before[unit]), "{path} has {after}");
+            assert!(
+                after <= limits[unit].unwrap_or(u64::MAX).max(before[unit]),
+                "{path}: {after}, {before:?}, {limits:?}"
+            );
             if variant == Variant::Exact && predicted[unit].is_some() {
                 assert!(predicted[unit] == Some(after) && after > before[unit], "{path}: {predicted:?}, {after}");
             }

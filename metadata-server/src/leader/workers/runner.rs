@@ -40,7 +40,8 @@ impl<'t, T: Sync> Runner<'t, T> {
                 let result = worker.run(term).await;
                 let now = clock.monotonic();
                 let took = now.saturating_sub(begun);
-                status.lock().end(now, took, result.as_ref().err());
+                let failure = result.as_ref().err().map(|failure| (failure.message.as_str(), failure.is_expected));
+                status.lock().end(now, took, failure);
                 metrics::counter!(names::WORKER_RUNS).increment(1);
                 let delay = match result {
                     Ok(Next::Idle) => W::INTERVAL,

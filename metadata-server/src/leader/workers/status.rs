@@ -6,8 +6,6 @@ use std::time::Duration;
 use cairn_proto::protocol::workers::{FailingWorker, WorkerError, WorkerRun, WorkerState, WorkerStatus};
 use parking_lot::Mutex;
 
-use super::worker::Failure;
-
 /// A worker is reported once all of its runs have failed for this long.
 const FAILING_AFTER: Duration = Duration::from_secs(60);
 /// The same for failures that the worker expects, which usually end without help.
@@ -60,16 +58,16 @@ impl Record {
         self.state = WorkerState::Running;
     }
 
-    /// Records the end of a run, and its error if it failed.
-    pub(super) fn end(&mut self, now: Duration, took: Duration, failure: Option<&Failure>) {
+    /// Records the end of a run, and its error if it failed. The flag tells whether the worker expected the error.
+    pub(super) fn end(&mut self, now: Duration, took: Duration, failure: Option<(&str, bool)>) {
         self.state = if failure.is_some() { WorkerState::Retrying } else { WorkerState::Waiting };
         self.runs += 1;
         self.last_run = Some((now, took));
         let since = self.streak.take().map_or(now, |(since, _)| since);
-        if let Some(failure) = failure {
+        if let Some((message, is_expected)) = failure {
             self.errors += 1;
-            self.last_error = Some((now, failure.message.clone()));
-            self.streak = Some((since, if failure.is_expected { EXPECTED_FAILING_AFTER } else { FAILING_AFTER }));
+            self.last_error = Some((now, message.to_owned()));
+            self.streak = Some((since, if is_expected { EXPECTED_FAILING_AFTER } else { FAILING_AFTER }));
         }
     }
 

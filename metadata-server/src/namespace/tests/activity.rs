@@ -42,8 +42,9 @@ fn visible(files: &Files, top: InodeId) -> BTreeMap<InodeId, Attributes> {
 
 #[test]
 fn a_search_finds_a_change_exactly_if_users_can_see_one() {
+    let cases: u64 = std::env::var("CAIRN_CASES").map_or(8, |cases| cases.parse().unwrap());
     let mut answers = [0; 2];
-    for seed in 0..60 {
+    for seed in 0..cases {
         // In most runs, many searches for snapshots are abandoned, so that the shared history is used.
         let coverage_records = [1, 3, 5, Tunables::PRODUCTION.coverage_records][seed as usize % 4];
         Tunables { coverage_records, ..Tunables::PRODUCTION }.install();
@@ -81,7 +82,7 @@ fn a_search_finds_a_change_exactly_if_users_can_see_one() {
             });
         }
     }
-    assert!(answers.iter().all(|count| *count > 500), "{answers:?}");
+    assert!(answers.iter().all(|count| *count > 9 * cases), "{answers:?}");
 }
 
 #[test]

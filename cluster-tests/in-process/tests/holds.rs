@@ -9,6 +9,7 @@ use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
 use cairn_in_process::memory_cluster::{MemoryCluster, impatient, make_directory, mount_under, mount_with};
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
+use cairn_proto::limits::SESSION_TIMEOUT;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
 use cairn_proto::protocol::holds::{Hold, HoldError, HoldMode, HoldReply, HoldRequest, NewHolds};
@@ -127,7 +128,7 @@ async fn a_held_snapshot_is_refused_to_everyone_until_the_hold_ends() {
     assert!(to_manager.contains(&reason), "{to_manager}");
 
     reader.kill();
-    sleep(Duration::from_secs(300)).await;
+    sleep(SESSION_TIMEOUT + Duration::from_secs(30)).await;
     assert_eq!(delete().await, Ok(()));
     assert!(matches!(manager.snapshots(directory).await.as_deref(), Ok([])));
 }

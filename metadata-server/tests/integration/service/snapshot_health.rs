@@ -15,7 +15,7 @@ use cairn_proto::protocol::snapshots::{Schedule, SnapshotRequest, SnapshotStatus
 use cairn_proto::typed;
 use tokio::time::sleep;
 
-use super::support::{Client, Cluster, Mount, commit_inline, name};
+use super::support::{Client, Cluster, Mount, commit_inline, name, quick};
 
 async fn start() -> (Cluster, Client, Arc<Mount>) {
     let (cluster, [mount]) = Cluster::with_mounts(1, ServiceTimings::default(), ["m1"]).await;
@@ -73,7 +73,7 @@ async fn a_full_directory_is_overdue_until_it_has_room_and_an_idle_one_never_is(
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_report_is_bounded_and_only_administrators_change_expectations() {
+async fn the_report_is_bounded() {
     let (_cluster, admin, mount) = start().await;
     let _alive = mount.beat();
     let expect = |path: &str, within_s| typed!(AdminRequest::ExpectTransfers { path: path.into(), within_s });
@@ -99,8 +99,21 @@ async fn the_report_is_bounded_and_only_administrators_change_expectations() {
     );
     assert!(health.received.len() == MAX_LISTED && health.received.iter().all(|one| one.is_overdue()));
     assert!(admin.admin(expect("/0", Some(0)).message).await.is_err());
-    assert!(mount.client.admin(expect("/0", None).message).await.is_err());
-    assert!(mount.client.admin(AdminRequest::SnapshotHealth).await.is_err());
+}
+
+/// This test uses real connections, because the transport decides which roles may use a service.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_cannot_read_the_report_and_only_administrators_change_expectations() {
+    let mut cluster = Cluster::start(1, quick()).await;
+    cluster.raise_to(Feature::BackupRecords.level()).await;
+    let expect = AdminRequest::ExpectTransfers { path: b"/".to_vec(), within_s: None };
+    for (role, name, is_allowed) in [(Role::Mount, "m1", false), (Role::Admin, "admin", true)] {
+        let client = cluster.client(role, name);
+        for request in [AdminRequest::SnapshotHealth, AdminRequest::FailingWorkers, expect.clone()] {
+            assert_eq!(client.admin(request).await.is_ok(), is_allowed, "{name}");
+        }
+    }
+    cluster.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

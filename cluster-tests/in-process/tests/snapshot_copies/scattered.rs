@@ -228,7 +228,8 @@ async fn a_rollback_rewrites_only_small_gaps() {
 async fn random_scattered_changes_are_copied_exactly() {
     for seed in 0..12 {
         eprintln!("seed {seed}");
-        Tunables::small(seed).install();
+        // A rollback needs room for its own snapshots.
+        Tunables { snapshots_per_directory: 16, ..Tunables::small(seed) }.install();
         let mut rng = StdRng::seed_from_u64(seed);
         let mut random = |count: usize, longest: u64| {
             let modes = [None, None, None, PUNCH, PUNCH, Some(AllocateMode::Zero), Some(AllocateMode::Fill)];

@@ -24,7 +24,10 @@ pub enum Error {
         id: u32,
     },
     /// A path does not lead to a directory.
-    #[error("there is no directory {path:?}; paths start at the client's root, and symlinks are not followed")]
+    #[error(
+        "there is no directory {path:?}; paths start at the client's root, symlinks are not followed, and the parent \
+        of a new destination must exist"
+    )]
     NoDirectory {
         /// The path.
         path: String,

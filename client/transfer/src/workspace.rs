@@ -79,8 +79,15 @@ impl<'a> Workspace<'a> {
 
     async fn create(&self, name: &str, mark: Mark) -> Result<(String, Tree)> {
         let name = self.directory.unused_name(name).await?;
-        let id = self.admin.create(self.directory.inode, &name, mark.uuid()).await?;
-        Ok((name, self.directory.at(id)))
+        let uuid = mark.uuid();
+        let error = match self.admin.create(self.directory.inode, &name, uuid).await {
+            Ok(id) => return Ok((name, self.directory.at(id))),
+            Err(error) => error,
+        };
+        // Another operation may just have chosen the same name.
+        let existing = self.directory.own_snapshots().await.unwrap_or_default();
+        let is_taken = existing.iter().any(|one| one.name.as_bytes() == name.as_bytes() && one.uuid != uuid);
+        Err(if is_taken { Error::Superseded } else { error })
     }
 
     /// Takes a temporary snapshot.

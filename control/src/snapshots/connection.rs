@@ -13,6 +13,7 @@ use cairn_proto::typed;
 use cairn_runtime::config;
 use clap::Args;
 
+use super::copies::interruption;
 use super::requests::Leader;
 use super::session::Session;
 use super::view::{DirectoryView, SnapshotView};
@@ -69,10 +70,10 @@ impl Selection {
             Cluster::Administered(client) => Connection::Administrator(Leader::find(client).await?),
             Cluster::Joined(session) => Connection::Client(session),
         };
-        let outcome = work(&mut connection).await;
-        if let Cluster::Joined(session) = &cluster {
-            session.close().await;
-        }
+        let work = Box::pin(work(&mut connection));
+        let Cluster::Joined(session) = &cluster else { return work.await };
+        let outcome = interruption::guard(&session.0, work).await;
+        session.close().await;
         outcome
     }
 

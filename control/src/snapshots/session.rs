@@ -29,7 +29,7 @@ const LIST: &str = "list snapshots";
 type Places = BTreeMap<InodeId, (InodeId, Name)>;
 
 /// An open session of a client.
-pub(super) struct Session(Client);
+pub(super) struct Session(pub(super) Client);
 
 impl Session {
     #[boxed(?Send)]

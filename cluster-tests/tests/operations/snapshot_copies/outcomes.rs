@@ -3,8 +3,10 @@
 use std::fs;
 use std::io::Write;
 use std::process::Stdio;
+use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape};
+use cairn_cluster_tests::harness::{DevCluster, Shape, wait_for};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::trees::{archive, populate};
@@ -22,7 +24,8 @@ fn sending_back_restores_the_files_and_names_the_destination() {
     cluster.administer(&words("create /home receiving-dock"));
     let sent = cluster.json(&words("send home --to ./vault/"));
     assert_eq!(json!([sent["source_path"], sent["path"], sent["same_cluster"]]), json!(["/home", "/vault", true]));
-    cluster.assert_refused(&words("delete /home receiving-dock"), "sent to");
+    cluster.assert_refused(&words("delete /home receiving-dock"), "is held by");
+    cluster.assert_prints(&words("holds /home"), "sent to");
 
     fs::remove_dir_all(home.join("docs")).expect("rm -r");
     let (back, id) = (words("send /vault --to /home --verify"), sent["cluster"].as_str().expect("the cluster"));
@@ -83,4 +86,20 @@ fn a_send_file_is_received_from_a_pipe() {
         assert!(!is_received || archive(&copy) == archive(&cluster.mount(1).join("home")));
     }
     assert_eq!(cluster.json(&words("holds")), json!([]));
+}
+
+#[test]
+fn an_interrupted_command_ends_its_session() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    populate(&cluster.mount(1).join("home"));
+    cluster.administer(&words("create /home one"));
+    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        // Nothing reads the pipe, so the command blocks.
+        let mut command = cluster.command(&words("send /home --file -"));
+        let mut sender = command.stdout(Stdio::piped()).spawn().expect("cairnctl starts");
+        wait_for("the hold", Duration::from_secs(120), || cluster.json(&words("holds")).get(0).map(drop));
+        kill_process(Pid::from_child(&sender), signal).expect("kill");
+        assert_eq!(sender.wait().expect("wait").code(), Some(code));
+        assert_eq!(cluster.json(&words("holds")), json!([]));
+    }
 }

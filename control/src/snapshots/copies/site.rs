@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::admin::Administrator;
 use super::configs::Configs;
 use super::display::PlaceView;
+use super::interruption;
 use super::location::Location;
 use crate::admin::connect::connect;
 use crate::error::ControlError;
@@ -39,7 +40,7 @@ impl Site {
         work: impl AsyncFnOnce(&Self) -> Result<T, ControlError>,
     ) -> Result<T, ControlError> {
         let site = Self::open(configs, receives_into).await?;
-        let outcome = work(&site).await;
+        let outcome = interruption::guard(&site.client, Box::pin(work(&site))).await;
         // An operation that has succeeded has already made its changes durable.
         let _ = site.client.close().await;
         outcome

@@ -220,6 +220,10 @@ fn a_manager_uses_the_snapshot_commands_with_its_client_certificate() {
     ] {
         check(config, line, succeeds, part);
     }
+    fs::create_dir(cluster.mount(1).join("elsewhere")).expect("mkdir");
+    sync(cluster.mount(1));
+    cluster.administer(&["grant", "add", "reader", "--folder", "/elsewhere", "--read-only"]);
+    check(&reader, "snapshot holds", true, " (removed, or outside the grant), by reader since ");
     cluster.assert_prints(&["snapshot", "release", "--holder", "reader"], " of /tenant/a/b, by reader since ");
     check(&manager, "snapshot delete /a/b own", true, "deleted snapshot own");
     assert_eq!(names(&cluster, "/tenant/a/b", false), ["administrator"]);

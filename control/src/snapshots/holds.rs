@@ -86,8 +86,10 @@ struct HoldView {
     snapshot: String,
     /// The directory of the snapshot.
     inode: u64,
-    /// The path of the directory, or null if the directory has been removed.
+    /// The path of the directory, or null if the directory has been removed or lies outside the client's grant.
     path: Option<String>,
+    #[serde(skip)]
+    is_for_client: bool,
     holder: String,
     /// Whether the holder is an administrator.
     administrator: bool,
@@ -100,13 +102,14 @@ struct HoldView {
 }
 
 impl HoldView {
-    fn of(Hold { id, directory, name, description, since }: Hold, path: Option<&[u8]>) -> Self {
+    fn of(Hold { id, directory, name, description, since }: Hold, path: Option<&[u8]>, is_for_client: bool) -> Self {
         let HoldId { snapshot, holder, session, tag } = id;
         Self {
             snapshot_id: snapshot.0,
             snapshot: name,
             inode: directory.0,
             path: path.map(output::directory_text),
+            is_for_client,
             holder: holder.name,
             administrator: holder.is_administrator,
             tag,
@@ -118,7 +121,11 @@ impl HoldView {
 
     fn text(&self) -> String {
         let Self { snapshot_id, snapshot, holder, tag, description, .. } = self;
-        let directory = self.path.clone().unwrap_or_else(|| format!("removed directory {}", self.inode));
+        let directory = match &self.path {
+            Some(path) => path.clone(),
+            None if self.is_for_client => format!("directory {} (removed, or outside the grant)", self.inode),
+            None => format!("removed directory {}", self.inode),
+        };
         let since = Timestamp { seconds: self.since_s, nanos: 0 };
         let kind = self.session.map_or_else(|| format!("tag \"{tag}\""), |id| format!("until session {id} ends"));
         let purpose = if description.is_empty() { String::new() } else { format!(": {description}") };
@@ -200,9 +207,10 @@ pub(super) async fn release(arguments: &ReleaseArguments) -> Result<(), ControlE
 async fn views_of(connection: &mut Connection<'_>, holds: Vec<Hold>) -> Result<Vec<HoldView>, ControlError> {
     let directories = Vec::from_iter(BTreeSet::from_iter(holds.iter().map(|hold| hold.directory)));
     let paths = BTreeMap::from_iter(directories.iter().copied().zip(connection.paths(&directories).await?));
+    let is_for_client = matches!(connection, Connection::Client(_));
     let view = |hold: Hold| {
         let path = paths[&hold.directory].as_deref();
-        HoldView::of(hold, path)
+        HoldView::of(hold, path, is_for_client)
     };
     let mut views = Vec::from_iter(holds.into_iter().map(view));
     views.sort_by(|a, b| (a.path.is_none(), &a.path).cmp(&(b.path.is_none(), &b.path)));

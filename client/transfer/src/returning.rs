@@ -40,15 +40,20 @@ pub struct Incomplete {
 
 impl Display for Incomplete {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let parts = [
-            (self.snapshots, "its snapshots (`cairnctl snapshot list` shows their IDs for `snapshot clone --id`)"),
-            (self.grants, "its grants (repeat `cairnctl grant add`)"),
-            (self.bucket, "its bucket (add it again with `cairnctl s3 bucket add`)"),
-        ];
-        let missing = Vec::from_iter(parts.into_iter().filter_map(|(is_missing, text)| is_missing.then_some(text)));
+        let missing = lost_parts(self.snapshots, self.grants, self.bucket);
         let path = self.path.to_string_lossy();
         write!(f, "{} has returned as a new directory, without {}", Printable(&path), missing.join(" and "))
     }
+}
+
+/// Names what stays with the old inode number of a directory, each with its remedy.
+pub(crate) fn lost_parts(snapshots: bool, grants: bool, bucket: bool) -> Vec<&'static str> {
+    let parts = [
+        (snapshots, "its snapshots (`cairnctl snapshot list` shows their IDs for `snapshot clone --id`)"),
+        (grants, "its grants (repeat `cairnctl grant add`)"),
+        (bucket, "its bucket (add it again with `cairnctl s3 bucket add`)"),
+    ];
+    Vec::from_iter(parts.into_iter().filter_map(|(is_lost, text)| is_lost.then_some(text)))
 }
 
 /// The directories that a rollback has created, by the numbers of their originals.
@@ -94,7 +99,7 @@ impl Returning {
     }
 }
 
-async fn attachments(tree: Tree, directories: Vec<InodeId>) -> Result<Vec<Attachments>> {
+pub(crate) async fn attachments(tree: Tree, directories: Vec<InodeId>) -> Result<Vec<Attachments>> {
     let request = typed!(RestoreRequest::Attachments { snapshot: tree.snapshot, directories });
     match tree.client.restore("read the settings of directories", request).await {
         Err(error) if error.is_unsupported() || error == ClientError::Fs(FsError::NotSupported) => Ok(Vec::new()),
@@ -102,7 +107,7 @@ async fn attachments(tree: Tree, directories: Vec<InodeId>) -> Result<Vec<Attach
     }
 }
 
-fn path_of(mut inode: InodeId, places: &HashMap<InodeId, Place>) -> PathBuf {
+pub(crate) fn path_of(mut inode: InodeId, places: &HashMap<InodeId, Place>) -> PathBuf {
     let mut names = Vec::new();
     while let Some(place) = places.get(&inode) {
         names.push(OsStr::from_bytes(place.name.as_bytes()));

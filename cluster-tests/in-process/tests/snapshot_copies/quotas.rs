@@ -280,9 +280,28 @@ async fn a_directory_returns_with_its_quota_and_its_schedule() {
     assert_settings().await;
     assert!(warnings[0].starts_with("ann has returned as a new directory, without its snapshots"), "{warnings:?}");
 
-    let (before_rollback, _) = roll_back(scene.snapshots[0].id).await;
+    let (before_rollback, warnings) = roll_back(scene.snapshots[0].id).await;
+    assert!(warnings[0].starts_with("ann has been removed, which affects its quota"), "{warnings:?}");
     roll_back(before_rollback).await;
     assert_settings().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_directory_passes_its_quota_on() {
+    for way in WAYS {
+        let mut scene = Scene::new(way).await;
+        let top = scene.source.inode();
+        scene.site.mkdir(top, "ann", 0o755).await;
+        scene.record().await;
+        scene.user.remove_directory(top, name("ann")).await.expect("rmdir");
+        scene.site.mkdir(top, "ann", 0o700).await;
+        scene.record().await;
+        scene.start_from(1).await;
+        scene.limit("/top/tree/ann", Some(PAGE), None).await;
+        assert_eq!(scene.attempt().await, None);
+        let ann = scene.site.directory("/top/tree/ann").await.inode();
+        assert_eq!(scene.user.usage(ann).await.expect("usage").quota.bytes, Some(PAGE), "{way:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

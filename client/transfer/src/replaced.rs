@@ -1,0 +1,113 @@
+//! A rollback or a transfer can remove a directory and create another one at its path. This module passes the settings
+//! of a removed directory on to its successor, and reports what is lost.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use cairn_client::api::{Resolved, View};
+use cairn_proto::ids::InodeId;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_proto::protocol::restores::{Attachments, RestoreRequest};
+use cairn_proto::tunables::tunables;
+use cairn_proto::typed;
+use cairn_runtime::boxed;
+
+use crate::change::{Action, Change, Place, Sink};
+use crate::error::{Error, Result};
+use crate::returning::{attachments, lost_parts, path_of};
+use crate::tree::Tree;
+use crate::window::for_all;
+
+/// The directories that some changes have removed. The numbers are those in the changes.
+#[derive(Default)]
+pub(crate) struct Replaced {
+    places: HashMap<InodeId, Place>,
+    removed: Vec<InodeId>,
+}
+
+struct Watching<'a> {
+    seen: &'a mut Replaced,
+    sink: &'a mut dyn Sink,
+}
+
+#[async_trait]
+impl Sink for Watching<'_> {
+    async fn push(&mut self, change: Change) -> Result<()> {
+        match &change.action {
+            Action::Identify(place) => {
+                self.seen.places.insert(change.inode, place.clone());
+            }
+            Action::Remove { kind: NodeKind::Directory, is_kept: false, .. } => self.seen.removed.push(change.inode),
+            _ => {}
+        }
+        self.sink.push(change).await
+    }
+}
+
+impl Replaced {
+    /// Wraps the sink that applies the changes.
+    pub(crate) fn watching<'a>(&'a mut self, sink: &'a mut dyn Sink) -> impl Sink + 'a {
+        Watching { seen: self, sink }
+    }
+
+    /// Completes changes that have been applied to the state `start`, and returns a warning for each directory that
+    /// has lost something. `top` is the number of the top directory in the changes. Does nothing below feature level 7.
+    #[boxed]
+    pub(crate) async fn carry_over(self, start: &Tree, top: InodeId) -> Result<Vec<String>> {
+        let Self { mut places, removed } = self;
+        let mut open = Vec::new();
+        for mut inode in removed.iter().copied() {
+            while let Some(place) = places.remove(&inode) {
+                let parent = place.parent;
+                open.push((inode, place));
+                inode = parent;
+            }
+        }
+        // `places` now gets the numbers of the destination, one level of directories at a time.
+        let mut numbers = HashMap::from([(top, start.top)]);
+        places.clear();
+        while !open.is_empty() {
+            let ready = Vec::from_iter(open.extract_if(.., |(_, place)| numbers.contains_key(&place.parent)));
+            if ready.is_empty() {
+                return Err(Error::INCONSISTENT);
+            }
+            let found = for_all(ready, |(inode, Place { parent, name }): (InodeId, Place)| {
+                let (start, parent) = (start.clone(), numbers[&parent]);
+                async move {
+                    let found = start.lookup(parent, name.clone()).await?.ok_or(Error::INCONSISTENT)?;
+                    Ok((inode, found.inode, Place { parent, name }))
+                }
+            })
+            .await?;
+            for (inode, number, place) in found {
+                numbers.insert(inode, number);
+                places.insert(number, place);
+            }
+        }
+        let removed = Vec::from_iter(removed.iter().filter_map(|inode| numbers.get(inode).copied()));
+        let pages: Vec<Vec<InodeId>> = removed.chunks(tunables().leases_per_message).map(<[InodeId]>::to_vec).collect();
+        let found = for_all(pages, |page| attachments(start.clone(), page)).await?.concat();
+        let warnings = for_all(found, |one| pass_on(start.clone(), one, path_of(one.directory, &places))).await?;
+        let mut warnings = Vec::from_iter(warnings.into_iter().flatten());
+        warnings.sort();
+        Ok(warnings)
+    }
+}
+
+async fn pass_on(start: Tree, found: Attachments, path: PathBuf) -> Result<Option<String>> {
+    let Attachments { directory: original, settings, snapshots, grants, bucket } = found;
+    let shown = Printable(&path.to_string_lossy()).to_string();
+    let mut lost = lost_parts(snapshots, grants, bucket);
+    let Resolved::Directory(copy) = start.client.resolve(View::Cached, start.top, &path).await? else {
+        lost.extend(settings.then_some("its quota, schedule or replication factor"));
+        return Ok(Some(format!("{shown} has been removed, which affects {}", lost.join(" and "))));
+    };
+    if settings {
+        let request = typed!(RestoreRequest::CopySettings { snapshot: start.snapshot, original, copy });
+        start.client.restore("keep the settings of a directory", request).await.map_err(Error::of_read)?;
+    }
+    let warning = format!("{shown} has been replaced by another directory, without {}", lost.join(" and "));
+    Ok((!lost.is_empty()).then_some(warning))
+}

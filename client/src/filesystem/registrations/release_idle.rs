@@ -33,13 +33,16 @@ pub(crate) async fn run(registrations: Weak<Registrations>) {
 async fn release_periodically(registrations: Weak<Registrations>) {
     let mut took = Duration::ZERO;
     loop {
-        tokio::time::sleep((took * SCAN_INTERVAL_RATIO.0).clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL_RATIO.1)).await;
+        let interval = (took * SCAN_INTERVAL_RATIO.0).clamp(MIN_SCAN_INTERVAL, SCAN_INTERVAL_RATIO.1);
+        let Some(requests) = registrations.upgrade().map(|strong| strong.router.room_requests()) else { return };
+        let refused_calls = requests.next(interval).await;
         let Some(registrations) = registrations.upgrade() else { return };
         if *registrations.shared.paused.borrow() {
             continue;
         }
         let began = Instant::now();
-        release_idle(&registrations, false).await;
+        release_idle(&registrations, !refused_calls.is_empty()).await;
+        drop(refused_calls);
         return_surplus(&registrations);
         registrations.cache.drop_unused_attributes();
         took = began.elapsed();

@@ -158,7 +158,8 @@ pub(crate) async fn run(command: &GrantCommand) -> Result<(), ControlError> {
             client.request("change the grant", &message).await?;
             let (name, folder) = (&arguments.certificate, arguments.folder.display().to_string());
             output::line(format!(
-                "{name} now authorizes access to {}; its clients will start new sessions",
+                "{name} now authorizes {} to {}; its clients will start new sessions",
+                if arguments.read_only { "read-only access" } else { "access" },
                 Printable(&folder)
             ));
             if arguments.manage {

@@ -22,8 +22,10 @@ pub(crate) fn connect(files: &IdentityFiles, metadata: Vec<SocketAddr>) -> Resul
     if !Service::Admin.admits(role) {
         let owner = if role == Role::Mount { "a client" } else { "a chunk server" };
         let reason = format!(
-            "it is the certificate of {owner}, but this command needs an administrator's. Specify a file such as \
-             NAME-admin.toml with --config, or run the command on the administrator's machine"
+            "it is the certificate of {owner} (role {}), which is refused because this command needs an \
+             administrator's. Specify a file such as NAME-admin.toml with --config, or run the command on the \
+             administrator's machine",
+            role.as_str()
         );
         return Err(ControlError::unusable(&files.certificate, reason));
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnFiles, Shape, names, program, repository, run, wait_for, wait_until, write_config, write_synced,
+    DevCluster, OwnFiles, Shape, names, program, repository, run, wait_until, write_config, write_synced,
 };
 use rustix::io::Errno;
 
@@ -64,17 +64,18 @@ impl Site {
         run(shell.arg(&self.configs).arg(self.cluster.mount(1)).env("PATH", path).env("CAIRN_TOKEN", token))
     }
 
-    /// Changes a file, and returns the name of the first scheduled snapshot that has the change.
-    fn work(&self, text: &str) -> String {
+    /// Changes a file, and waits for a scheduled snapshot that has the change.
+    fn work(&self, text: &str) {
         let (home, file) = (self.home(), Path::new("ann/diary"));
-        write_synced(home.join(file), text.as_bytes());
-        wait_for("a scheduled snapshot", BOUND, || {
-            let snapshots = fs::read_dir(home.join(".snapshots")).ok()?;
-            let mut snapshots = snapshots.flatten().map(|snapshot| snapshot.path());
-            let found =
-                snapshots.find(|snapshot| fs::read(snapshot.join(file)).is_ok_and(|it| it == text.as_bytes()))?;
-            Some(found.file_name()?.to_str()?.to_owned())
-        })
+        write_synced(home.join(file), text);
+        wait_until("a scheduled snapshot", BOUND, || {
+            let mut snapshots = fs::read_dir(home.join(".snapshots")).into_iter().flatten().flatten();
+            snapshots.any(|snapshot| fs::read(snapshot.path().join(file)).is_ok_and(|read| read == text.as_bytes()))
+        });
+    }
+
+    fn newest_snapshot(&self) -> String {
+        names(&self.home().join(".snapshots")).pop().expect("a snapshot")
     }
 
     fn status_mentions(&self, finding: &str) -> bool {
@@ -111,11 +112,11 @@ fn follow(heading: &str, (main, offsite): (&Site, &Site), snapshot: &str) -> Str
     printed
 }
 
-/// Works until the schedule would have deleted every earlier snapshot. Returns the name of the last one.
-fn work_for_a_day(main: &Site, day: &str) -> String {
-    write_synced(main.home().join("ann").join(day), day.as_bytes());
+/// Works until the schedule would have deleted every earlier snapshot.
+fn work_for_a_day(main: &Site, day: &str) {
+    write_synced(main.home().join("ann").join(day), day);
     main.work(&format!("{day} morning"));
-    main.work(&format!("{day} evening"))
+    main.work(&format!("{day} evening"));
 }
 
 /// Follows a recipe that ends with a pull, and checks that only the changes were sent.
@@ -143,10 +144,10 @@ fn every_file_is_recovered_after_a_week_of_pulls() {
     main.cluster.administer(&["quota", "set", "/home", "--bytes", "9M"]);
 
     follow("Set up the pulls", sites, "");
-    let mut newest = work_for_a_day(&main, "night 1");
+    work_for_a_day(&main, "night 1");
     follow("Pull every night", sites, "");
     for night in 2..=7 {
-        newest = work_for_a_day(&main, &format!("night {night}"));
+        work_for_a_day(&main, &format!("night {night}"));
         if night == 4 {
             offsite.cluster.administer(&["snapshot", "expect", "/home", "--within", "1s"]);
             wait_until("the report of a missed pull", BOUND, || offsite.status_mentions("transfer-overdue"));
@@ -160,14 +161,14 @@ fn every_file_is_recovered_after_a_week_of_pulls() {
 
     let thesis = archive(&home.join("ann/thesis"));
     fs::remove_dir_all(home.join("ann/thesis")).expect("rm");
-    follow("Recover some files", sites, &newest);
+    follow("Recover some files", sites, &offsite.newest_snapshot());
     assert!(archive(&home.join("ann/thesis")) == thesis);
-    let newest = work_for_a_day(&main, "night 8");
+    work_for_a_day(&main, "night 8");
     pull("Resume the pulls", sites);
 
     let everything = archive(&home);
     fs::remove_dir_all(home.join("ann")).expect("rm");
-    follow("Recover a whole directory", sites, &newest);
+    follow("Recover a whole directory", sites, &offsite.newest_snapshot());
     assert!(archive(&home) == everything);
     main.assert_quota_holds();
     work_for_a_day(&main, "night 9");

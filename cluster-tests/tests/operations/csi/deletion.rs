@@ -1,6 +1,7 @@
 //! `DeleteVolume` removes all of its volume and nothing else.
 
 use std::fs::{self, Permissions};
+use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::Command;
 
@@ -20,7 +21,10 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     ["kept/file", "nested/file"].into_iter().for_each(|path| fs::write(at(path), "data").expect("write"));
     fs::create_dir_all(at("doomed/a/b/c")).expect("mkdir");
     symlink("../kept", at("doomed/link")).expect("symlink");
-    fs::hard_link(at("kept/file"), at("doomed/a/b/c/file")).expect("link");
+    let refused = fs::hard_link(at("kept/file"), at("doomed/a/b/c/file")).expect_err("the volumes have two quotas");
+    assert_eq!(refused.kind(), ErrorKind::CrossesDevices);
+    fs::write(at("../linked"), "data").expect("write");
+    fs::hard_link(at("../linked"), at("doomed/a/b/c/file")).expect("link");
     fs::rename(at("nested"), at("doomed/a/nested")).expect("rename");
     for (path, mode) in [("doomed/a/b/c", 0o555), ("doomed/a/b", 0), ("doomed", 0o500)] {
         fs::set_permissions(at(path), Permissions::from_mode(mode)).expect("chmod");
@@ -48,6 +52,7 @@ fn deleting_a_volume_removes_read_only_directories_and_spares_everything_else() 
     let mut expected = vec![".creating-mine", ".deleting-1", "copy", "kept", "manual", "moved", "nested"];
     driver.wait_for_volumes(&expected);
     assert_eq!(["kept/file", "nested/file"].map(|path| fs::read_to_string(at(path)).expect("read")), ["data"; 2]);
+    assert_eq!(fs::read_to_string(at("../linked")).expect("read"), "data");
     assert_eq!((names(&at("manual")).len(), create("nested")), (0, nested));
 
     // A new volume with the old name is not affected by a repeated call for the old one.

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_cluster_tests::harness::{DevCluster, OwnMount, sync, wait_for, wait_until, write_config};
 use cairn_cluster_tests::oracle::listing;
 use cairn_net::identity::Validity;
 use cairn_net::transport::request;
+use cairn_proto::charge::VOLUME_XATTR;
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::metadata::{MetadataReply, MetadataRequest};
 use cairn_proto::protocol::{Role, Service};
@@ -112,17 +113,32 @@ pub(super) fn check_backup(cluster: &DevCluster, stored: &[String]) {
     assert_eq!(cluster.json(&["certificate", "revoked"])[0]["name"], "stolen");
 }
 
+/// Returns the length of the names and values of the extended attributes that count towards quotas.
+fn attribute_bytes(path: &Path) -> u64 {
+    let (mut names, mut value) = (vec![0_u8; 1 << 16], vec![0_u8; 1 << 16]);
+    let length = rustix::fs::llistxattr(path, &mut names[..]).expect("listxattr");
+    let mut bytes = 0;
+    for name in names[..length].split(|byte| *byte == 0) {
+        if !name.is_empty() && name != VOLUME_XATTR.as_bytes() {
+            bytes += name.len() + rustix::fs::lgetxattr(path, name, &mut value[..]).expect("getxattr");
+        }
+    }
+    bytes as u64
+}
+
 /// After the upgrade, `du` agrees with a walk over the files that the release has stored.
 pub(super) fn check_usage(cluster: &DevCluster) {
     let (mut bytes_of, mut directories) = (BTreeMap::new(), vec![cluster.mount(1)]);
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).expect("list").map(|entry| entry.expect("an entry")) {
             let metadata = entry.metadata().expect("stat");
-            bytes_of.insert(metadata.ino(), if metadata.is_dir() { 0 } else { metadata.blocks() * 512 });
+            let data = if metadata.is_file() { metadata.blocks() * 512 } else { 0 };
+            let target = if metadata.is_symlink() { metadata.len() } else { 0 };
+            bytes_of.insert(metadata.ino(), data + target + attribute_bytes(&entry.path()));
             directories.extend(metadata.is_dir().then(|| entry.path()));
         }
     }
-    let walked = json!([bytes_of.values().sum::<u64>(), bytes_of.len()]);
+    let walked = json!([bytes_of.values().sum::<u64>() + attribute_bytes(&cluster.mount(1)), bytes_of.len()]);
     // Unlinked files count until the sessions that had them open have ended.
     wait_until(&format!("`du` to show {walked}"), BOUND, || {
         let usage = cluster.json(&["du", "/"]);

@@ -24,6 +24,7 @@ mod producer;
 mod progress;
 mod ranges;
 mod receive;
+mod replaced;
 mod returning;
 mod rights;
 mod room;

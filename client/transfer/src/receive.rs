@@ -18,6 +18,7 @@ use crate::marks::{BASE, BEFORE_RECEIVE, Mark, RESULT, START, is_empty_base, may
 use crate::metadata::Metadata;
 use crate::producer::{Data, produce};
 use crate::progress::Amount;
+use crate::replaced::Replaced;
 use crate::rights::require_owners;
 use crate::room::{Incoming, Room};
 use crate::route::Options;
@@ -200,8 +201,12 @@ impl Transfer<'_, '_> {
             return Ok((start, undone));
         }
         let mut recorder = self.workspace.begin(self.header.top, &start)?;
-        let pushed = self.feed.feed(self.base, &attempts, &mut progress.counting(&mut recorder)).await;
-        self.workspace.verify(recorder.finish(pushed).await?, RESULT).await
+        let mut replaced = Replaced::default();
+        let pushed =
+            self.feed.feed(self.base, &attempts, &mut replaced.watching(&mut progress.counting(&mut recorder))).await;
+        let record = recorder.finish(pushed).await?;
+        replaced.carry_over(&start, self.header.top).await?.into_iter().for_each(|warning| progress.warn(warning));
+        self.workspace.verify(record, RESULT).await
     }
 }
 

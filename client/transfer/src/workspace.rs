@@ -20,6 +20,7 @@ use crate::error::{Error, Result};
 use crate::marks::{EMPTY, END, Mark, is_empty_base};
 use crate::producer::{Data, produce};
 use crate::progress::{Amount, Progress, Stage};
+use crate::replaced::Replaced;
 use crate::returning::Returning;
 use crate::rights::require_writable;
 use crate::send_file::{Reader, Writer};
@@ -132,17 +133,18 @@ impl<'a> Workspace<'a> {
     /// Returns the directory from `present` to `wanted`. Returns a verified temporary snapshot of the result.
     #[boxed]
     pub(crate) async fn roll_back(&mut self, present: &Tree, wanted: &Tree, name: &str) -> Result<(Tree, Amount)> {
-        let (progress, mut returning) = (self.progress, Returning::default());
+        let (progress, mut returning, mut replaced) = (self.progress, Returning::default(), Replaced::default());
         let mut recorder = self.begin(wanted.top, present)?;
         progress.begin(Stage::RollingBack, None);
         let pushed = produce(
             Some(present),
             wanted,
             Data::Shared,
-            &mut returning.watching(&mut progress.counting(&mut recorder)),
+            &mut replaced.watching(&mut returning.watching(&mut progress.counting(&mut recorder))),
         )
         .await;
         let record = recorder.finish(pushed).await?;
+        replaced.carry_over(present, wanted.top).await?.into_iter().for_each(|warning| progress.warn(warning));
         for incomplete in returning.restore(self.directory, wanted).await? {
             progress.warn(incomplete.to_string());
         }

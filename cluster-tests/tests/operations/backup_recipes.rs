@@ -135,7 +135,7 @@ fn every_file_is_recovered_after_a_week_of_pulls() {
     fs::create_dir(&home).expect("mkdir");
     populate(&home.join("ann"));
     fs::create_dir(home.join("ann/thesis")).expect("mkdir");
-    write_synced(home.join("ann/thesis/text"), &[7; 100_000]);
+    write_synced(home.join("ann/thesis/text"), [7; 100_000]);
     // The files use about 5.4 MiB, so no quota has room for a second copy.
     main.cluster.administer(&["quota", "set", "/home/ann", "--bytes", "8M"]);
     for site in [&main, &offsite] {

@@ -74,6 +74,11 @@ pub enum Feature {
     /// The leader finds the extents for a copy out of a snapshot, and old versions count towards the limits of all
     /// commands that remove extents in steps. The size of a history includes extended attributes.
     BoundedSnapshotWork,
+    /// The state machine enforces the rules for names that a mount obeys, and a directory stops being implicit when
+    /// anybody changes it or attaches a setting to it.
+    ProtectedNames,
+    /// Buckets may allow anonymous reads and have lifecycle rules, and access keys may have restrictions.
+    BucketSettings,
 }
 
 impl Feature {
@@ -97,7 +102,9 @@ impl Feature {
             | Self::BackupRecords
             | Self::StrictQuotas
             | Self::Restores
-            | Self::BoundedSnapshotWork => 7,
+            | Self::BoundedSnapshotWork
+            | Self::ProtectedNames
+            | Self::BucketSettings => 7,
         }
     }
 }

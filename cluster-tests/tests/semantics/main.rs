@@ -9,6 +9,7 @@ mod ext4_conformance;
 mod history;
 mod io_exerciser;
 mod kernel_caches;
+mod late_lookups;
 mod linearizable;
 mod local_files;
 mod locks;

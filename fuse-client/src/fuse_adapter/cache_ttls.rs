@@ -92,17 +92,19 @@ impl CacheTtls {
 
     /// Returns the TTL for the entry of an inode that has just been created or linked.
     pub(super) fn new_name(&self, place: (InodeId, &Name), inode: InodeId) -> Duration {
-        let ttl = self.name(place, Some(inode), Reader::HoldsDirectory);
+        let moment = self.kernel.moment();
+        let ttl = self.core().name_ttl(place.0, place.1, Some(inode));
+        let ttl = self.kernel.name_ttl(moment, place, Some(inode), Reader::HoldsDirectory, ttl);
         if ttl.is_zero() {
             self.kernel.name_replaced(place);
         }
         ttl
     }
 
-    /// Returns the TTL for a directory entry that is about to be sent.
-    pub(super) fn name(&self, place: (InodeId, &Name), stands_for: Option<InodeId>, reader: Reader) -> Duration {
+    /// Returns the TTL for the entry in the response to a thread's LOOKUP.
+    pub(super) fn found_name(&self, place: (InodeId, &Name), found: Option<&Attributes>, thread: u32) -> Duration {
         let moment = self.kernel.moment();
-        let ttl = self.core().name_ttl(place.0, place.1, stands_for);
-        self.kernel.name_ttl(moment, place, stands_for, reader, ttl)
+        let ttl = self.core().name_ttl(place.0, place.1, found.map(|found| found.inode));
+        self.kernel.lookup_name_ttl(moment, place, found, thread, ttl)
     }
 }

@@ -24,6 +24,7 @@ use fuser::{
 
 use super::FuseAdapter;
 use super::adoption::{may_be_done_already, may_be_written_already};
+use super::late_lookups::request_arrived;
 use super::readers::Readers;
 use super::snapshot_reads::lock_in_snapshot;
 use super::virtual_xattrs::is_virtual;
@@ -47,6 +48,7 @@ impl Guarded {
 
     /// Starts handling a request. If the reply object is dropped, the kernel receives EIO.
     fn begin(&self, operation: &'static str, request: &Request, answer: impl FnOnce(&FuseAdapter)) {
+        request_arrived(request.pid(), operation);
         self.readers.at_work(|| {
             if may_be_done_already(request, operation) {
                 tracing::warn!(operation, "the previous client died during this change; responding with EIO");

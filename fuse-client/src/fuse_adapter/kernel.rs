@@ -19,6 +19,7 @@ use parking_lot::RwLockReadGuard;
 use super::abilities::Agreement;
 use super::attribute_changes::{ChangeInProgress, ChangeTracker};
 use super::directory_dentries::DirectoryDentries;
+use super::late_lookups::{PageLocks, Step};
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
@@ -54,6 +55,7 @@ pub(super) struct Kernel {
     mount_point: OnceLock<PathBuf>,
     pub(super) directories: DirectoryDentries,
     pub(super) moved: MovedDirectories,
+    pub(super) page_locks: PageLocks,
     pub(super) recent_replies: RecentReplies,
     pub(super) releases: Arc<ReleaseBarrier>,
     changes: ChangeTracker,
@@ -161,6 +163,23 @@ impl Kernel {
             }
             _ => Duration::ZERO,
         }
+    }
+
+    /// Works like `name_ttl` for the response to a thread's LOOKUP. `found` is None if the name does not exist.
+    pub(super) fn lookup_name_ttl(
+        &self,
+        moment: Moment,
+        place: (InodeId, &Name),
+        found: Option<&Attributes>,
+        thread: u32,
+        ttl: Duration,
+    ) -> Duration {
+        let file = found.filter(|found| found.kind == NodeKind::File);
+        if file.is_some() { Step::FoundFile } else { Step::FoundOther }.record(thread);
+        if file.is_some_and(|file| self.page_locks.may_be_held(file.inode)) {
+            return Duration::ZERO;
+        }
+        self.name_ttl(moment, place, found.map(|found| found.inode), Reader::Thread(thread), ttl)
     }
 
     /// Returns whether the client may have to delay a request for the attributes of a directory, because entries in it

@@ -17,6 +17,7 @@ pub mod guarded;
 pub mod handover;
 mod in_flight;
 mod kernel;
+mod late_lookups;
 mod listing;
 mod listing_reply;
 mod locations;

@@ -37,13 +37,13 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use cairn_runtime::held_mount::is_connected;
 use rustix::io::Errno;
-use rustix::thread::{Pid, gettid};
+use rustix::thread::gettid;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::cpu_affinity::{Stuck, thread_waits};
+use super::cpu_affinity::thread_waits;
+use super::late_lookups::wait_until_applied;
 use super::lock_waiters::LockWaiters;
 use super::own_lookup::{Target, look_up};
-use super::recent_replies::TAKES_EFFECT_WITHIN;
 
 /// Codes of the kernel's `enum fuse_notify_code`.
 const INVAL_INODE: i32 = 2;
@@ -134,7 +134,7 @@ impl Notifier {
     /// Fails if the notification cannot be written. The kernel may then still have the entries cached.
     pub async fn expire_names(&self, directory: InodeId, names: Vec<Name>, readers: Vec<u32>) -> io::Result<()> {
         let forget = move |device: &File| {
-            readers.into_iter().for_each(wait_until_read);
+            readers.into_iter().for_each(wait_until_applied);
             names.iter().try_for_each(|name| send(device, INVAL_ENTRY, &expire(directory, name)).map(|_| ()))
         };
         wait(&self.directories, forget).await
@@ -305,17 +305,6 @@ fn inval_entry(directory: InodeId, name: &[u8], flags: u32) -> Vec<u8> {
     body.extend_from_slice(name);
     body.push(0);
     body
-}
-
-/// Waits until the kernel has processed the response to an application thread's request. The kernel does so as soon as
-/// that thread runs. This function waits only while the thread is runnable but has not been scheduled, and only for a
-/// limited time.
-fn wait_until_read(thread: u32) {
-    let Some(stuck) = Pid::from_raw(thread.cast_signed()).and_then(Stuck::observe) else { return };
-    let begun = Instant::now();
-    while begun.elapsed() < TAKES_EFFECT_WITHIN && stuck.is_still() {
-        std::thread::sleep(POLL_INTERVAL);
-    }
 }
 
 fn send(device: &File, code: i32, body: &[u8]) -> io::Result<InvalidateResult> {

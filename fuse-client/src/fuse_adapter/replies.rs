@@ -13,7 +13,7 @@ use fuser::{
 use super::cache_ttls::CacheTtls;
 use super::convert::{file_attr, no_attr};
 use super::kernel::Kernel;
-use super::name_ttls::{Moment, Reader};
+use super::name_ttls::Moment;
 use cairn_client::filesystem::cache::CachedName;
 
 /// Replies to a LOOKUP. The kernel may also cache that the name does not exist.
@@ -28,12 +28,12 @@ pub(super) fn reply_lookup(
     match result {
         Ok(attributes) => {
             let attribute_ttl = lookup_ttl(ttls.kernel(), &attributes, ttls.attributes(&attributes));
-            let name_ttl = ttls.name((parent, name), Some(attributes.inode), Reader::Thread(thread));
+            let name_ttl = ttls.found_name((parent, name), Some(&attributes), thread);
             ttls.kernel().lookup_sent((parent, name), &attributes, thread);
             reply.entry_with_ttls(&attribute_ttl, &name_ttl, &file_attr(&attributes), Generation(0));
         }
         Err(errno) if errno == Errno::ENOENT => {
-            let name_ttl = ttls.name((parent, name), None, Reader::Thread(thread));
+            let name_ttl = ttls.found_name((parent, name), None, thread);
             ttls.absence_sent(parent, name);
             reply_absent(reply, name_ttl);
         }
@@ -51,8 +51,7 @@ pub(super) fn reply_cached(
     (since, moment, thread): (Instant, Moment, u32),
 ) {
     let _answering = kernel.answering();
-    let stands_for = cached.attributes.as_ref().map(|attributes| attributes.inode);
-    let name_ttl = kernel.name_ttl(moment, (parent, name), stands_for, Reader::Thread(thread), cached.name_ttl);
+    let name_ttl = kernel.lookup_name_ttl(moment, (parent, name), cached.attributes.as_ref(), thread, cached.name_ttl);
     match &cached.attributes {
         Some(attributes) => {
             let attribute_ttl = kernel.attribute_ttl(attributes.inode, cached.attribute_ttl, since);

@@ -374,9 +374,10 @@ impl fuser::Filesystem for FuseAdapter {
             async move { filesystem.read(request, &*filesystem.handle(fh.0)?, offset, size).await }
         });
         let pending = self.kernel.releases.begin_read(fh.0);
+        let page_lock = fills_pages.then(|| self.kernel.page_locks.begin(inode(ino)));
         self.run("read", request, work, move |result| {
             reply_data(reply, result);
-            drop(pending);
+            drop((pending, page_lock));
         });
     }
 
@@ -418,8 +419,9 @@ impl fuser::Filesystem for FuseAdapter {
             return reply_written(reply, finish("write", caller.request, begun, result));
         }
         let (data, task) = (Bytes::copy_from_slice(data), CallerTask::of(req.pid()));
+        let page_lock = (!write.past_pages).then(|| self.kernel.page_locks.begin(write.inode));
         let work = async move {
-            let _change = change;
+            let _pending = (change, page_lock);
             let (filesystem, inode, stores_mapping) = (serving.ready().await, write.inode, write.stores_mapping);
             let written = filesystem.write_for_kernel(caller, write, data).await?;
             if !stores_mapping {

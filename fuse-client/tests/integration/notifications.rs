@@ -147,6 +147,40 @@ fn answers_that_bring_names_late_have_been_read_when_the_notifier_says_so() {
     }
 }
 
+/// The response to a revalidation has a new size, so the kernel waits for a locked page before it renews the entry.
+#[test]
+fn a_revalidation_that_waits_for_a_page_is_not_overtaken() {
+    let mounted = Mounted::new();
+    mounted.shared.put("goes", 10, b"1");
+    let file = File::open(mounted.path("goes")).unwrap();
+    mounted.shared.hold("read");
+    std::thread::scope(|scope| {
+        scope.spawn(|| file.read_at(&mut [0], 0));
+        mounted.shared.wait_until_held();
+        mounted.shared.put("goes", 10, b"12");
+        forget(&mounted, &["goes"]);
+        let ((started, thread), mount) = (mpsc::channel(), &mounted);
+        scope.spawn(move || {
+            started.send(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned()).unwrap();
+            fs::metadata(mount.path("goes"))
+        });
+        let (thread, begun) = (thread.recv().unwrap(), Instant::now());
+        while !fs::read_to_string(format!("/proc/{thread}/stat")).unwrap().contains(") D ") && begun.elapsed() < SOON {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        mounted.shared.remove("goes");
+        scope.spawn(move || {
+            let names = vec![Name::new(b"goes".to_vec()).unwrap()];
+            futures::executor::block_on(mount.notifier.expire_names(InodeId::ROOT, names, vec![thread])).unwrap();
+        });
+        std::thread::sleep(Duration::from_millis(20));
+        mounted.shared.release();
+    });
+    let lookups = mounted.shared.asked("lookup");
+    assert_eq!(size(&mounted, "goes"), None);
+    assert!(mounted.shared.asked("lookup") > lookups, "the kernel has used the removed entry");
+}
+
 /// The kernel believes what a create brings, whatever it was told before it has read it.
 #[test]
 fn a_create_that_is_answered_late_has_been_read_when_the_notifier_says_so() {

@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use rustix::thread::{Pid, gettid};
 
 pub use self::placement::Placement;
-use self::placement::ThreadState;
-pub(super) use self::placement::{Stuck, thread_waits};
+pub(super) use self::placement::thread_waits;
+use self::placement::{Stuck, ThreadState};
 use self::yielding::Yielding;
 use super::caller_task::sees_callers;
 

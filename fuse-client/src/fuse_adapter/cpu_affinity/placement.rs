@@ -114,14 +114,14 @@ pub(in crate::fuse_adapter) fn thread_waits(thread: u32) -> bool {
 
 /// A runnable thread, with its scheduler statistics at the time when it was observed.
 #[derive(Debug)]
-pub(in crate::fuse_adapter) struct Stuck {
+pub(super) struct Stuck {
     thread: Pid,
     ran: Option<String>,
 }
 
 impl Stuck {
     /// Observes a thread. Returns None if it is not runnable.
-    pub(in crate::fuse_adapter) fn observe(thread: Pid) -> Option<Self> {
+    pub(super) fn observe(thread: Pid) -> Option<Self> {
         let number = thread.as_raw_nonzero().get();
         // The file contains the CPU time, the run-queue time and the number of time slices. None of these values
         // changes while the thread waits for a CPU.
@@ -130,7 +130,7 @@ impl Stuck {
     }
 
     /// Returns whether the thread is still runnable and has not run since it was observed.
-    pub(in crate::fuse_adapter) fn is_still(&self) -> bool {
+    pub(super) fn is_still(&self) -> bool {
         Self::observe(self.thread).is_some_and(|now| now.ran == self.ran)
     }
 }

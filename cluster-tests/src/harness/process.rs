@@ -19,18 +19,27 @@ const DEATH: Duration = Duration::from_secs(60);
 /// How long to wait for the other threads of a client after its first thread has ended.
 const LAST_THREAD: Duration = Duration::from_secs(2);
 
-/// Whether a process runs; a zombie does not.
+/// Returns whether a process is still running. The main thread of a killed process can exit before the other threads,
+/// which may take one more request until they exit too. Threads that are blocked in the kernel take none.
 pub fn is_alive(pid: i32) -> bool {
-    let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
+    let Some(state) = state(Path::new(&format!("/proc/{pid}"))) else { return false };
+    !matches!(state, 'Z' | 'X') || thread_states(pid).contains(&'R')
+}
+
+/// Returns the state of the process or thread that has this directory in /proc.
+fn state(directory: &Path) -> Option<char> {
     // The state follows the command's name, which is in parentheses and may hold any character.
-    !stat.rsplit_once(')').is_some_and(|(_, rest)| matches!(rest.trim_start().as_bytes().first(), Some(b'Z' | b'X')))
+    fs::read_to_string(directory.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next()
+}
+
+fn thread_states(pid: i32) -> Vec<char> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|thread| state(&thread.path())).collect()
 }
 
 /// Returns whether a process has ended, or has a stopped thread and no running thread.
 fn has_stopped(pid: i32) -> bool {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
-    let states: Vec<char> = stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next()).collect();
+    let states = thread_states(pid);
     !is_alive(pid) || (states.contains(&'T') && !states.contains(&'R'))
 }
 

@@ -226,6 +226,9 @@ tunables! {
     /// The maximum size of a batch of operations, in bytes. An operation that would exceed this size goes into the next
     /// batch.
     batch_bytes: usize = 512 << 10, small 1024..=8192;
+    /// An unlink counts as this many operations of a batch. Under a snapshot it copies the whole file's records, and
+    /// other clients wait while the batch is applied.
+    unlink_cost: usize = 4, small 1..=2;
     /// The client sends a recall acknowledgment immediately if fewer than this many immediate acknowledgments are in
     /// flight. Otherwise it waits briefly, and sends the waiting acknowledgments together.
     undelayed_acknowledgments: usize = 8, small 0..=2;

@@ -445,12 +445,13 @@ impl Drop for Sending<'_> {
 
 /// Returns how many of these operations fit into one batch.
 pub(super) fn batch_length<'o>(operations: impl Iterator<Item = &'o LoggedOperation>) -> usize {
-    let mut bytes = 0;
+    let (mut bytes, mut work) = (0, 0);
     let fits = |(index, operation): &(usize, &LoggedOperation)| {
         bytes += size(&operation.mutation);
-        *index == 0 || bytes <= tunables().batch_bytes
+        work += if matches!(operation.mutation, Mutation::Unlink { .. }) { tunables().unlink_cost } else { 1 };
+        *index == 0 || (bytes <= tunables().batch_bytes && work <= tunables().operations_per_batch)
     };
-    operations.take(tunables().operations_per_batch).enumerate().take_while(fits).count()
+    operations.enumerate().take_while(fits).count()
 }
 
 /// Returns the approximate size of an operation in a message, in bytes.
@@ -491,12 +492,13 @@ mod tests {
     #[test]
     fn one_batch_goes_out_at_a_time_and_in_order() {
         let log = OperationLog::new(JournalLink::default());
-        for _ in 0..tunables().operations_per_batch + 1 {
+        let per_batch = tunables().operations_per_batch / tunables().unlink_cost;
+        for _ in 0..=per_batch {
             log.lock().append(unlink(&[7]));
         }
         assert_eq!(log.lock().append(unlink(&[7, 8])).1, [InodeId(8)]);
         let Next::Send(mut first) = log.next(1) else { panic!("nobody sends") };
-        assert_eq!(first.batch.len(), tunables().operations_per_batch);
+        assert_eq!(first.batch.len(), per_batch);
         assert!(first.newest().iter().all(|is_newest| !is_newest));
         assert!(matches!(log.next(1), Next::Wait));
         assert!(first.stored().is_empty(), "later ones touch the inode");
@@ -505,6 +507,13 @@ mod tests {
         let Next::Send(mut rest) = log.next(newest) else { panic!("nobody sends") };
         assert_eq!(rest.stored(), [InodeId(7), InodeId(8)]);
         assert_eq!(log.lock().newest_of(InodeId(7)), None);
+    }
+
+    #[test]
+    fn a_batch_takes_more_of_other_operations_than_of_unlinks() {
+        let mutation = Mutation::RemoveDirectory { parent: InodeId(1), name: Name::new(&b"name"[..]).unwrap() };
+        let operation = LoggedOperation { mutation, ..unlink(&[]).operation };
+        assert_eq!(batch_length(std::iter::repeat(&operation)), tunables().operations_per_batch);
     }
 
     #[test]

@@ -125,6 +125,8 @@ pub(crate) fn record_departure(
     if old.is_empty() {
         return Ok(false);
     }
+    // The attributes that a deleted inode leaves behind are copied later, but their versions end now.
+    begin_to_count_xattrs(tx, searches.now)?;
     let new = to.map(|to| searches.coverage(tx, to)).transpose()?.unwrap_or_default();
     let mut is_recorded = false;
     for (directory, stay) in &*old {

@@ -325,6 +325,7 @@ fn large_attributes_are_removed_in_bounded_steps_and_stay_in_their_snapshot() {
             files.check();
         }
         assert_eq!(stored_xattrs(&files), 0);
+        assert!(files.history().data_bytes >= (count as u64) << 16);
         files.check();
     }
 }

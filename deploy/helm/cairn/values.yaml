@@ -1,6 +1,7 @@
-# docs/kubernetes.md explains these values.
+# docs/kubernetes.md explains these values, and values.schema.json checks them.
 
-# The image that deploy/image builds. The default tag is the chart's version.
+# The image that deploy/image builds. Set the tag that it prints, which names the build. The default tag is
+# the chart's version.
 image:
   repository: localhost/cairn
   tag: ""
@@ -27,6 +28,7 @@ storageClass:
   name: cairn
   isDefault: false
   reclaimPolicy: Delete
+  # mode, uid, gid and inodes. Put the mode in quotes, as in "0770".
   parameters: {}
   mountOptions: []
 
@@ -36,6 +38,7 @@ controller:
     requests: {cpu: 10m, memory: 64Mi}
   nodeSelector: {}
   tolerations: []
+  priorityClassName: system-cluster-critical
 
 sidecars:
   # Required: the Kubernetes project's image registry, or your mirror of it. The names below are relative to it.
@@ -44,6 +47,9 @@ sidecars:
   resizer: sig-storage/csi-resizer:v1.14.0
   # This one runs only if the Kubernetes cluster has the VolumeSnapshot API.
   snapshotter: sig-storage/csi-snapshotter:v8.3.0
+  # The resources of each sidecar.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
 
 node:
   # A port on the node's loopback address, for the probes.
@@ -64,8 +70,15 @@ mounts:
 servers:
   enabled: false
   # The replication factor of a new cluster. The default is 3, or the number of chunk servers if that is smaller.
+  # Below 3, the disruption budget lets no chunk server be evicted.
   replicas: 0
   tolerations: []
+  # The kubelet never evicts a pod of this class when its node runs short of space or memory.
+  priorityClassName: system-cluster-critical
+  # The pod in which administrators run cairnctl, and the installation job.
+  admin:
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
   meta:
     # One server runs on each node with these labels.
     nodeSelector: {cairn/meta: "true"}
@@ -78,5 +91,10 @@ servers:
     nodeSelector: {cairn/chunk: "true"}
     count: 0
     directory: /var/lib/cairn/chunk
+    # The share of the directory's file system that stays free. With auto, it is 20% if the kubelet or the images use
+    # that file system, because the kubelet evicts pods below 15%. It is 0 on a dedicated disk.
+    keepFreePercent: auto
+    # The most that each server stores, or 0 for no further limit.
+    capacityBytes: 0
     resources:
       requests: {cpu: 100m, memory: 512Mi}

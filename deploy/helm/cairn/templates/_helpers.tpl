@@ -12,8 +12,33 @@ labels:
   {{- include "cairn.labels" . | nindent 2 }}
 {{- end }}
 
+{{/* A value as text. Helm reads the numbers of a values file as floating-point numbers, and would print 1e+06. */}}
+{{- define "cairn.text" -}}
+{{- if and (kindIs "float64" .) (eq (float64 (int64 .)) (float64 .)) }}{{ int64 . }}{{ else }}{{ . }}{{ end }}
+{{- end }}
+
+{{/* A map in JSON with all its values as text, which Kubernetes requires of labels and parameters. */}}
+{{- define "cairn.textMap" -}}
+{{- $map := dict }}
+{{- range $key, $value := . | default dict }}
+  {{- if not (kindIs "invalid" $value) }}{{ $_ := set $map $key (include "cairn.text" $value) }}{{ end }}
+{{- end }}
+{{- toJson $map }}
+{{- end }}
+
+{{/*
+`helm upgrade --reuse-values` ignores values.yaml, so the values that chart 0.3.0 lacks have their defaults here too.
+*/}}
+{{- define "cairn.smallResources" -}}
+resources: {{ toJson (dig "resources" (dict "requests" (dict "cpu" "10m" "memory" "32Mi")) (. | default dict)) }}
+{{- end }}
+
+{{- define "cairn.priority" -}}
+priorityClassName: {{ dig "priorityClassName" "system-cluster-critical" . | default "" | quote }}
+{{- end }}
+
 {{- define "cairn.image" -}}
-image: {{ printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+image: {{ printf "%s:%s" .Values.image.repository (include "cairn.text" (.Values.image.tag | default .Chart.AppVersion)) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
@@ -54,28 +79,9 @@ readinessProbe:
 {{- define "cairn.tokenVolume" -}}
 - name: token
   secret:
-    secretName: {{ (first .).Values.tokenSecret | default (printf "%s-token" (first .).Release.Name) }}
+    secretName: {{ (first .).Values.tokenSecret | default (printf "%s-token" (first .).Release.Name) | quote }}
     defaultMode: 0400
     items: [{key: {{ last . }}, path: token}]
-{{- end }}
-
-{{/* The number of servers of one kind. The argument is an entry of `servers`. */}}
-{{- define "cairn.serverCount" -}}
-{{- $count := int .count }}
-{{- if not $count }}
-  {{- $selector := .nodeSelector }}
-  {{- range $node := (lookup "v1" "Node" "" "").items }}
-    {{- $matches := true }}
-    {{- range $key, $value := $selector }}
-      {{- $matches = and $matches (eq (get ($node.metadata.labels | default dict) $key) (toString $value)) }}
-    {{- end }}
-    {{- if $matches }}{{ $count = add1 $count }}{{ end }}
-  {{- end }}
-{{- end }}
-{{- if not $count }}
-  {{- fail (printf "no node has the labels %s. Label the servers' nodes, or set servers.meta.count and servers.chunk.count" (toJson .nodeSelector)) }}
-{{- end }}
-{{- $count }}
 {{- end }}
 
 {{- define "cairn.hasSnapshots" -}}

@@ -16,7 +16,8 @@ spec:
     spec:
       serviceAccountName: {{ .Release.Name }}-controller
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.controller.nodeSelector }}
+      {{- include "cairn.priority" .Values.controller | nindent 6 }}
+      nodeSelector: {{ include "cairn.textMap" .Values.controller.nodeSelector }}
       tolerations: {{ toJson .Values.controller.tolerations }}
       containers:
         - name: driver
@@ -36,7 +37,7 @@ spec:
           {{- include "cairn.probes" (printf "port: %s" (splitList ":" .Values.controller.metricsAddress | last)) | nindent 10 }}
           resources: {{ toJson .Values.controller.resources }}
           volumeMounts:
-            - {name: socket, mountPath: /csi}
+            - {name: endpoint, mountPath: /csi}
             - {name: state, mountPath: /var/lib/cairn-csi}
             - {name: token, mountPath: /run/cairn-token, readOnly: true}
         {{- range $name := compact (list "provisioner" "resizer" (ternary "snapshotter" "" (eq (include "cairn.hasSnapshots" .) "true"))) }}
@@ -53,11 +54,14 @@ spec:
           {{- include "cairn.unprivileged" $ | nindent 10 }}
           # The socket belongs to root.
             runAsUser: 0
+          {{- include "cairn.smallResources" $.Values.sidecars | nindent 10 }}
           volumeMounts:
-            - {name: socket, mountPath: /csi}
+            - {name: endpoint, mountPath: /csi}
         {{- end }}
       volumes:
-        - {name: socket, emptyDir: {}}
+        # With an emptyDir, `kubectl drain` would refuse to evict this pod.
+        - name: endpoint
+          hostPath: {path: {{ print .Values.stateDirectory "/controller-socket" | quote }}, type: DirectoryOrCreate}
         - name: state
-          hostPath: {path: {{ .Values.stateDirectory }}/controller, type: DirectoryOrCreate}
+          hostPath: {path: {{ print .Values.stateDirectory "/controller" | quote }}, type: DirectoryOrCreate}
         {{- include "cairn.tokenVolume" (list . "controller") | nindent 8 }}

@@ -1,7 +1,7 @@
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
-  name: {{ .Values.driverName }}
+  name: {{ .Values.driverName | quote }}
 spec:
   attachRequired: false
   podInfoOnMount: false
@@ -13,16 +13,16 @@ spec:
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
-  name: {{ .name }}
+  name: {{ include "cairn.text" .name | quote }}
   annotations:
     storageclass.kubernetes.io/is-default-class: {{ .isDefault | quote }}
-provisioner: {{ $.Values.driverName }}
+provisioner: {{ $.Values.driverName | quote }}
 allowVolumeExpansion: true
 reclaimPolicy: {{ .reclaimPolicy }}
 mountOptions: {{ toJson .mountOptions }}
 {{- with .parameters }}
 parameters:
-  {{- range $key, $value := . }}
+  {{- range $key, $value := include "cairn.textMap" . | fromJson }}
   {{ $key }}: {{ $value | quote }}
   {{- end }}
 {{- end }}
@@ -31,9 +31,9 @@ parameters:
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
-  name: {{ .name }}
-driver: {{ $.Values.driverName }}
-deletionPolicy: {{ .reclaimPolicy }}
+  name: {{ include "cairn.text" .name | quote }}
+driver: {{ $.Values.driverName | quote }}
+deletionPolicy: {{ .reclaimPolicy | default "Delete" }}
 {{- end }}
 {{- end }}
 {{- end }}

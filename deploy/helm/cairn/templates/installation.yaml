@@ -1,18 +1,27 @@
 {{- /*
-The job that creates the cluster. An upgrade does not contain it. Tools that render every change as an installation run
-it again, and it then finds the Secrets of the cluster and changes nothing. It is not a hook, because Helm's --wait would
-delay a hook until the servers are ready, and the servers wait for this job.
+The job that creates the cluster. An upgrade contains it only while the installation is unfinished. Tools that render
+every change as an installation run it again, and it then finds the Secrets of the cluster and changes nothing. It is
+not a hook, because Helm's --wait would delay a hook until the servers are ready, and the servers wait for this job.
 */}}
-{{- if and .Values.servers.enabled .Release.IsInstall }}
+{{- if .Values.servers.enabled }}
+{{- $isUnfinished := eq (include "cairn.installationState" .) "unfinished" }}
+{{- if or .Release.IsInstall $isUnfinished }}
 {{- $name := printf "%s-installation" .Release.Name }}
-{{- $meta := include "cairn.serverCount" .Values.servers.meta | int }}
-{{- $chunk := include "cairn.serverCount" .Values.servers.chunk | int }}
-{{- $replicas := int .Values.servers.replicas | default (min 3 $chunk) | int }}
+{{- $meta := include "cairn.serverCount" (list . "meta") | int }}
+{{- $chunk := include "cairn.serverCount" (list . "chunk") | int }}
+{{- $replicas := include "cairn.replicas" . | int }}
+{{- /* A StatefulSet replaces its next pod only when the last one is ready, which no server of a new cluster is alone. */}}
+{{- $earlierPods := list }}
+{{- if .Release.IsUpgrade }}
+  {{- range $role, $count := dict "meta" $meta "chunk" $chunk }}
+    {{- range until $count }}{{ $earlierPods = append $earlierPods (printf "%s-%s-%d" $.Release.Name $role .) }}{{ end }}
+  {{- end }}
+{{- end }}
 {{- if not (has $meta (list 1 3 5)) }}
 {{- fail (printf "%d nodes are labelled for metadata servers. Label 1, 3 or 5 nodes" $meta) }}
 {{- end }}
 {{- if or (lt $replicas 1) (gt $replicas (min 8 $chunk | int)) }}
-{{- fail (printf "servers.replicas must be from 1 to 8, and at most the number of chunk servers, which is %d" $chunk) }}
+{{- fail (printf "servers.replicas must be from 1 to 8, and at most the number of chunk servers, which is %d. It is %d" $chunk $replicas) }}
 {{- end }}
 apiVersion: v1
 kind: ServiceAccount
@@ -32,6 +41,9 @@ rules:
       {{- range list "admin" "authority" "joining" "token" }}
       - {{ $.Release.Name }}-{{ . }}
       {{- end }}
+  {{- with $earlierPods }}
+  - {apiGroups: [""], resources: [pods], verbs: [get, delete], resourceNames: {{ toJson . }}}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -43,7 +55,10 @@ subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Name
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "cairn.metadata" (list . "installation") | nindent 2 }}
+  {{- /* A job cannot be changed, so each upgrade replaces it with one of another name. */}}
+  name: {{ ternary $name (printf "%s-installation-%d" (trunc 44 .Release.Name) .Release.Revision) .Release.IsInstall }}
+  labels:
+    {{- include "cairn.labels" (list . "installation") | nindent 4 }}
 spec:
   backoffLimit: 1000
   template:
@@ -56,8 +71,17 @@ spec:
       serviceAccountName: {{ $name }}
       hostNetwork: true
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.servers.meta.nodeSelector }}
-      tolerations: {{ toJson .Values.servers.tolerations }}
+      {{- include "cairn.priority" .Values.servers | nindent 6 }}
+      nodeSelector: {{ include "cairn.textMap" .Values.servers.meta.nodeSelector }}
+      {{- if $isUnfinished }}
+      {{- with include "cairn.installationNode" . }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [{{ quote . }}]}]}]
+      {{- end }}
+      {{- end }}
+      tolerations: {{ include "cairn.serverTolerations" . }}
       containers:
         - name: installation
           {{- include "cairn.image" . | nindent 10 }}
@@ -67,11 +91,14 @@ spec:
             - {name: RELEASE, value: {{ .Release.Name | quote }}}
             - {name: METADATA_SERVERS, value: {{ $meta | quote }}}
             - {name: REPLICAS, value: {{ $replicas | quote }}}
+            - {name: EARLIER_PODS, value: {{ join " " $earlierPods | quote }}}
           {{- include "cairn.unprivileged" . | nindent 10 }}
+          {{- include "cairn.smallResources" .Values.servers.admin | nindent 10 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/cairn}
             - {name: scratch, mountPath: /tmp}
       volumes:
-        - {name: data, hostPath: {path: {{ .Values.servers.meta.directory }}, type: DirectoryOrCreate}}
+        - {name: data, hostPath: {path: {{ .Values.servers.meta.directory | quote }}, type: DirectoryOrCreate}}
         - {name: scratch, emptyDir: {medium: Memory}}
+{{- end }}
 {{- end }}

@@ -10,6 +10,8 @@ kind: DaemonSet
 metadata:
   {{- include "cairn.metadata" (list $ $role) | nindent 2 }}
 spec:
+  # A release that fails soon after its start must not reach the next node.
+  minReadySeconds: 15
   updateStrategy:
     type: RollingUpdate
     {{- if eq $role "mounts" }}
@@ -34,7 +36,7 @@ spec:
       terminationGracePeriodSeconds: 90
       priorityClassName: {{ $.Values.node.priorityClassName | quote }}
       imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
-      nodeSelector: {{ toJson $.Values.node.nodeSelector }}
+      nodeSelector: {{ include "cairn.textMap" $.Values.node.nodeSelector }}
       tolerations: {{ toJson $.Values.node.tolerations }}
       containers:
         - name: {{ $role }}
@@ -57,6 +59,9 @@ spec:
             exec: {command: [cairn-csi, ready, --state-dir=/var/lib/cairn-csi]}
             periodSeconds: 5
             timeoutSeconds: 10
+            # During an upgrade, Kubernetes deletes an old pod as soon as it is not ready. It must outlast
+            # minReadySeconds, because it takes the volumes back if the new pod fails in that time.
+            failureThreshold: 6
             {{- end }}
           env:
             {{- include "cairn.environment" $ | nindent 12 }}

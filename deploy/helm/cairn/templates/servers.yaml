@@ -1,7 +1,9 @@
 {{- if .Values.servers.enabled }}
 {{- range $role, $ports := dict "meta" (list 7001 9001) "chunk" (list 7101 9101) }}
 {{- $values := get $.Values.servers $role }}
-{{- $count := include "cairn.serverCount" $values | int }}
+{{- $count := include "cairn.serverCount" (list $ $role) | int }}
+{{- /* A majority of the metadata servers, and of each block's replicas, must remain while one server is stopped. */}}
+{{- $canSpareOne := and (ge $count 3) (or (eq $role "meta") (ge (include "cairn.replicas" $ | int) 3)) }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -26,14 +28,19 @@ spec:
       hostNetwork: true
       terminationGracePeriodSeconds: 300
       imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
-      nodeSelector: {{ toJson $values.nodeSelector }}
-      tolerations: {{ toJson $.Values.servers.tolerations }}
+      {{- include "cairn.priority" $.Values.servers | nindent 6 }}
+      nodeSelector: {{ include "cairn.textMap" $values.nodeSelector }}
+      tolerations: {{ include "cairn.serverTolerations" $ }}
       containers:
         - name: {{ $role }}
           {{- include "cairn.image" $ | nindent 10 }}
           command: [cairn-pod, {{ $role }}]
           env:
             {{- include "cairn.environment" $ | nindent 12 }}
+            {{- if eq $role "chunk" }}
+            - {name: KEEP_FREE_PERCENT, value: {{ include "cairn.text" (dig "keepFreePercent" "auto" $values) | quote }}}
+            - {name: CAPACITY_BYTES, value: {{ int64 $values.capacityBytes | quote }}}
+            {{- end }}
           ports:
             - {name: cairn, containerPort: {{ first $ports }}, protocol: UDP}
             - {name: metrics, containerPort: {{ last $ports }}, protocol: TCP}
@@ -50,7 +57,7 @@ spec:
             - {name: data, mountPath: /var/lib/cairn}
             - {name: token, mountPath: /run/cairn-token, readOnly: true}
       volumes:
-        - {name: data, hostPath: {path: {{ $values.directory }}, type: DirectoryOrCreate}}
+        - {name: data, hostPath: {path: {{ $values.directory | quote }}, type: DirectoryOrCreate}}
         - name: token
           secret:
             secretName: {{ $.Release.Name }}-joining
@@ -64,7 +71,7 @@ kind: PodDisruptionBudget
 metadata:
   {{- include "cairn.metadata" (list $ $role) | nindent 2 }}
 spec:
-  maxUnavailable: 1
+  maxUnavailable: {{ ternary 1 0 $canSpareOne }}
   selector:
     matchLabels:
       {{- include "cairn.labels" (list $ $role) | nindent 6 }}
@@ -86,12 +93,14 @@ spec:
     spec:
       automountServiceAccountToken: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      tolerations: {{ toJson .Values.servers.tolerations }}
+      {{- include "cairn.priority" .Values.servers | nindent 6 }}
+      tolerations: {{ include "cairn.serverTolerations" . }}
       containers:
         - name: admin
           {{- include "cairn.image" . | nindent 10 }}
           command: [sh, -c, "trap exit TERM; sleep 2000000000 & wait"]
           {{- include "cairn.unprivileged" . | nindent 10 }}
+          {{- include "cairn.smallResources" .Values.servers.admin | nindent 10 }}
           volumeMounts:
             - {name: identity, mountPath: /etc/cairn, readOnly: true}
       volumes:

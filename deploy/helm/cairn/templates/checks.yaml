@@ -1,0 +1,36 @@
+{{- /* Refuses what values.schema.json cannot, before anything in the Kubernetes cluster has changed. */}}
+{{- $tag := .Values.image.tag }}
+{{- if and (kindIs "float64" $tag) (regexMatch "[.].$" (toString $tag)) }}
+{{- fail (printf "image.tag is a number, so it can mean %v or %v0. Put it in quotes" $tag $tag) }}
+{{- end }}
+
+{{- with .Values.storageClass }}
+{{- if .create }}
+{{- $mode := get (.parameters | default dict) "mode" }}
+{{- if and (kindIs "float64" $mode) (ge (int $mode) 8) }}
+  {{- /* YAML reads 0777 as 511. A number is clear if only its own digits let the owner use the directory. */}}
+  {{- $usable := "^[0-7]?[5-7][0-7]{2}$" }}
+  {{- $octal := printf "%o" (int $mode) }}
+  {{- if or (regexMatch $usable $octal) (not (regexMatch $usable (toString (int $mode)))) }}
+    {{- fail (printf "storageClass.parameters.mode is a number, so it can mean 0%s or %d. Put it in quotes" $octal (int $mode)) }}
+  {{- end }}
+{{- end }}
+{{- $name := include "cairn.text" .name }}
+{{- $old := lookup "storage.k8s.io/v1" "StorageClass" "" $name }}
+{{- if and $old $.Release.IsUpgrade }}
+  {{- $before := list (include "cairn.textMap" $old.parameters) $old.reclaimPolicy }}
+  {{- $after := list (include "cairn.textMap" .parameters) (.reclaimPolicy | default "Delete") }}
+  {{- if not (deepEqual $before $after) }}
+    {{- fail (printf "Kubernetes cannot change a StorageClass from %v to %v. Run `kubectl delete storageclass %s`, which leaves existing volumes as they are, and upgrade again" $before $after $name) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- if .Release.IsInstall }}
+{{- $label := "pod-security.kubernetes.io/enforce" }}
+{{- $level := dig "metadata" "labels" $label "privileged" (lookup "v1" "Namespace" "" .Release.Namespace) }}
+{{- if ne $level "privileged" }}
+{{- fail (printf "the namespace %s has the label %s=%s, which forbids Cairn's pods. Install into the namespace of deploy/helm/namespace.yaml" .Release.Namespace $label $level) }}
+{{- end }}
+{{- end }}

@@ -5,6 +5,7 @@ import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.io.RandomAccessFile;
 import java.net.URI;
+import java.nio.file.AccessDeniedException;
 import java.nio.file.Files;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -12,6 +13,7 @@ import java.util.EnumSet;
 import java.util.List;
 import java.util.Objects;
 import java.util.Random;
+import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CyclicBarrier;
@@ -20,6 +22,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.BlockLocation;
+import org.apache.hadoop.fs.CommonPathCapabilities;
 import org.apache.hadoop.fs.CreateFlag;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
@@ -28,10 +31,12 @@ import org.apache.hadoop.fs.FileContext;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.InvalidPathException;
+import org.apache.hadoop.fs.LocatedFileStatus;
 import org.apache.hadoop.fs.Options;
 import org.apache.hadoop.fs.ParentNotDirectoryException;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.PathIsNotEmptyDirectoryException;
+import org.apache.hadoop.fs.RemoteIterator;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.mapred.JobConf;
 import org.apache.hadoop.mapred.TextInputFormat;
@@ -41,6 +46,7 @@ public final class Contract {
     private static final URI ROOT = URI.create("cairn:///");
     private static final int RACERS = 6;
     private static final int RACES = 50;
+    private static final String INTERRUPTED = "interrupted-";
 
     public static void main(String[] arguments) throws Exception {
         switch (arguments[0]) {
@@ -57,11 +63,19 @@ public final class Contract {
                 fileContext(first, settings(arguments[1]));
                 races(new FileSystem[] {first, second});
             }
+            case "entries" -> oddEntries(mount(arguments[1]));
+            case "interrupts" -> interrupts(arguments[1]);
+            case "specification" -> specification(arguments[1]);
             case "locations" -> locations(arguments[1]);
             case "durable" -> {
                 for (int at = 1; at < arguments.length; at += 3) {
                     ProcessHandle client = ProcessHandle.of(Long.parseLong(arguments[at + 2])).orElseThrow();
-                    lastCall(arguments[at], mount(arguments[at + 1]));
+                    FileSystem fs = mount(arguments[at + 1]);
+                    if (arguments[at].startsWith(INTERRUPTED)) {
+                        Thread.currentThread().interrupt();
+                    }
+                    lastCall(arguments[at], fs);
+                    Thread.interrupted();
                     equal(true, client.destroyForcibly());
                 }
             }
@@ -213,6 +227,91 @@ public final class Contract {
         equal("next", read(fs, "/context/next"));
     }
 
+    /** Lists the directory that mod.rs has filled. The process has none of root's rights to files. */
+    private static void oddEntries(FileSystem fs) throws IOException {
+        TreeMap<String, String> found = new TreeMap<>();
+        for (RemoteIterator<LocatedFileStatus> files = fs.listFiles(new Path("/odd"), true); files.hasNext(); ) {
+            LocatedFileStatus file = files.next();
+            equal(1, file.getBlockLocations().length);
+            equal(file.getLen(), file.getBlockLocations()[0].getLength());
+            // Spark sends paths to its workers in this form.
+            Path sent = new Path(URI.create(new String(file.getPath().toUri().toString().getBytes(UTF_8), UTF_8)));
+            try (FSDataInputStream in = fs.open(sent)) {
+                equal(null, found.put(sent.getName(), new String(in.readAllBytes(), UTF_8)));
+            } catch (AccessDeniedException denied) {
+                found.put(sent.getName(), "denied on " + file.getBlockLocations()[0].getHosts()[0]);
+            }
+        }
+        TreeMap<String, String> expected = new TreeMap<>();
+        expected.put("caf\u00e9", "UTF-8");
+        expected.put("caf\ufdd0E9", "Latin-1");
+        expected.put("caf\ufdd0EF\ufdd0B7\ufdd090E9", "like an escape");
+        expected.put("inner", "below a cut character");
+        expected.put("outside", "local");
+        expected.put("unreadable", "denied on localhost");
+        expected.put("into-closed", "denied on localhost");
+        equal(expected, found);
+
+        RemoteIterator<LocatedFileStatus> entries = fs.listLocatedStatus(new Path("/odd"));
+        int listed = fs.listStatus(new Path("/odd")).length;
+        equal(true, fs.delete(new Path("/odd/unreadable"), false));
+        for (; entries.hasNext(); entries.next()) {
+            listed--;
+        }
+        equal(1, listed);
+        equal(false, fs.exists(new Path("/odd/.loop")));
+        for (String link : List.of(".loop", "into-closed", "below-a-file", "too-long", "dangling", "up")) {
+            equal(true, fs.delete(new Path("/odd", link), true));
+        }
+        equal(true, fs.rename(new Path("/odd/caf\ufdd0E9"), new Path("/odd/th\ufdd0E9")));
+        equal(false, fs.exists(new Path("/odd/\ufdd02E\ufdd02E")));
+    }
+
+    /** Every call does its job on an interrupted thread, and leaves the thread interrupted. */
+    private static void interrupts(String mount) throws IOException {
+        // Hadoop's own initialization may wait for a process.
+        mount(mount);
+        Thread.currentThread().interrupt();
+        FileSystem fs = mount(mount);
+        streams(fs, fs);
+        creation(fs);
+        renames(fs);
+        attributes(fs);
+        equal(true, fs.delete(new Path("/rename"), true));
+        equal(true, Thread.interrupted());
+    }
+
+    /** The process has none of root's rights to files. */
+    private static void specification(String mount) throws IOException {
+        Configuration settings = settings(mount);
+        settings.set("fs.AbstractFileSystem.cairn.impl", "cairn.hadoop.CairnFs");
+        settings.set("fs.cairn.block.size", "1000");
+        FileSystem fs = FileSystem.newInstance(ROOT, settings);
+        FileContext context = FileContext.getFileContext(ROOT, settings);
+        Path file = write(fs, "/d/file", "kept");
+        equal(true, fs.hasPathCapability(file, CommonPathCapabilities.FS_APPEND));
+        equal(true, context.hasPathCapability(file, CommonPathCapabilities.FS_PERMISSIONS));
+        equal(false, fs.hasPathCapability(file, CommonPathCapabilities.FS_TRUNCATE));
+        equal(1000L, fs.getServerDefaults(file).getBlockSize());
+        equal(1000L, context.getServerDefaults(file).getBlockSize());
+        context.create(new Path("/d/other"), EnumSet.of(CreateFlag.CREATE)).close();
+        fails(FileNotFoundException.class, "does not exist", () -> fs.getStatus(new Path("/missing")));
+
+        java.nio.file.Path root = java.nio.file.Path.of(mount);
+        Files.createSymbolicLink(root.resolve("alias"), root.resolve("d"));
+        for (Path same : List.of(file, new Path("/alias/file"))) {
+            fails(FileAlreadyExistsException.class, "same", () -> context.rename(file, same, Options.Rename.OVERWRITE));
+        }
+        for (String link : List.of("d/link", "file")) {
+            Files.createLink(root.resolve(link), root.resolve("d/file"));
+            context.rename(new Path("/" + link), file, Options.Rename.OVERWRITE);
+            equal(false, fs.exists(new Path("/" + link)));
+        }
+        fs.setPermission(file, new FsPermission((short) 0444));
+        fails(AccessDeniedException.class, "file", () -> fs.create(file, true));
+        equal("kept", read(fs, "/d/file"));
+    }
+
     /** Threads on two mounts create one name, and rename their own files to another name. */
     private static void races(FileSystem[] mounts) throws Exception {
         ExecutorService threads = Executors.newFixedThreadPool(RACERS);
@@ -295,7 +394,7 @@ public final class Contract {
         // The client holds a delegation on a directory that it has made, so it would delay the changes in there.
         String directory = "/" + call + "/d";
         String text = "0123456789".repeat(10_000);
-        switch (call) {
+        switch (call.replace(INTERRUPTED, "")) {
             case "close" -> write(fs, directory + "/file", text);
             case "empty" -> write(fs, directory + "/file", "");
             case "hsync" -> {

@@ -1,5 +1,6 @@
 package cairn.hadoop;
 
+import static java.nio.file.LinkOption.NOFOLLOW_LINKS;
 import static java.nio.file.StandardOpenOption.APPEND;
 import static java.nio.file.StandardOpenOption.CREATE_NEW;
 import static java.nio.file.StandardOpenOption.WRITE;
@@ -8,6 +9,7 @@ import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.net.URI;
 import java.nio.channels.FileChannel;
+import java.nio.file.AccessMode;
 import java.nio.file.DirectoryIteratorException;
 import java.nio.file.DirectoryNotEmptyException;
 import java.nio.file.DirectoryStream;
@@ -23,23 +25,31 @@ import java.nio.file.attribute.UserPrincipalLookupService;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.EnumSet;
+import java.util.Iterator;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
+import java.util.NoSuchElementException;
 import java.util.Set;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.BlockLocation;
 import org.apache.hadoop.fs.BufferedFSInputStream;
+import org.apache.hadoop.fs.CommonPathCapabilities;
 import org.apache.hadoop.fs.CreateFlag;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileAlreadyExistsException;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.FsServerDefaults;
 import org.apache.hadoop.fs.FsStatus;
+import org.apache.hadoop.fs.LocatedFileStatus;
 import org.apache.hadoop.fs.Options;
 import org.apache.hadoop.fs.ParentNotDirectoryException;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.PathFilter;
 import org.apache.hadoop.fs.PathIsNotEmptyDirectoryException;
+import org.apache.hadoop.fs.RemoteIterator;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.util.Progressable;
 
@@ -55,6 +65,8 @@ public final class CairnFileSystem extends FileSystem {
     private static final URI ROOT = URI.create(SCHEME + ":///");
     private static final int READ_BUFFER_BYTES = 64 << 10;
     private static final int STICKY = 01000;
+    private static final Set<String> CAPABILITIES =
+            Set.of(CommonPathCapabilities.FS_APPEND, CommonPathCapabilities.FS_PERMISSIONS);
 
     private Mount mount;
     private Locations locations;
@@ -99,8 +111,29 @@ public final class CairnFileSystem extends FileSystem {
     }
 
     @Override
+    @SuppressWarnings("deprecation")
+    public long getDefaultBlockSize() {
+        return blockSize;
+    }
+
+    @Override
     public long getDefaultBlockSize(Path path) {
         return blockSize;
+    }
+
+    @Override
+    @SuppressWarnings("deprecation")
+    public FsServerDefaults getServerDefaults() throws IOException {
+        FsServerDefaults usual = super.getServerDefaults();
+        // FileContext creates no file unless this divides the block size, although the jar writes no checksums.
+        int bytesPerChecksum = blockSize % usual.getBytesPerChecksum() == 0 ? usual.getBytesPerChecksum() : 1;
+        return new FsServerDefaults(blockSize, bytesPerChecksum, usual.getWritePacketSize(), usual.getReplication(),
+                usual.getFileBufferSize(), false, usual.getTrashInterval(), usual.getChecksumType(), "");
+    }
+
+    @Override
+    public boolean hasPathCapability(Path path, String capability) throws IOException {
+        return super.hasPathCapability(path, capability) || CAPABILITIES.contains(capability.toLowerCase(Locale.ROOT));
     }
 
     @Override
@@ -117,9 +150,9 @@ public final class CairnFileSystem extends FileSystem {
         List<FileStatus> found = new ArrayList<>();
         try (DirectoryStream<java.nio.file.Path> entries = Files.newDirectoryStream(local(path))) {
             for (java.nio.file.Path entry : entries) {
-                Map<String, Object> stat = Mount.stat(entry);
+                Map<String, Object> stat = Mount.statEntry(entry);
                 if (stat != null) {
-                    found.add(status(child(status.getPath(), Mount.name(entry)), stat));
+                    found.add(status(child(status.getPath(), Names.of(entry)), stat));
                 }
             }
         } catch (NoSuchFileException removed) {
@@ -129,6 +162,43 @@ public final class CairnFileSystem extends FileSystem {
         }
         found.sort(null);
         return found.toArray(new FileStatus[0]);
+    }
+
+    /** Leaves out the files that are removed during the iteration. The inherited method would fail. */
+    @Override
+    protected RemoteIterator<LocatedFileStatus> listLocatedStatus(Path path, PathFilter filter) throws IOException {
+        Iterator<FileStatus> entries = Arrays.asList(listStatus(path, filter)).iterator();
+        return new RemoteIterator<>() {
+            private LocatedFileStatus next;
+
+            @Override
+            public boolean hasNext() throws IOException {
+                while (next == null && entries.hasNext()) {
+                    next = located(entries.next());
+                }
+                return next != null;
+            }
+
+            @Override
+            public LocatedFileStatus next() throws IOException {
+                if (!hasNext()) {
+                    throw new NoSuchElementException("No more entries in " + path);
+                }
+                LocatedFileStatus found = next;
+                next = null;
+                return found;
+            }
+        };
+    }
+
+    /** Returns null if the file has been removed. */
+    private LocatedFileStatus located(FileStatus entry) throws IOException {
+        try {
+            BlockLocation[] blocks = entry.isFile() ? getFileBlockLocations(entry, 0, entry.getLen()) : null;
+            return new LocatedFileStatus(entry, blocks);
+        } catch (FileNotFoundException removed) {
+            return null;
+        }
     }
 
     @Override
@@ -148,6 +218,9 @@ public final class CairnFileSystem extends FileSystem {
 
     @Override
     public FsStatus getStatus(Path path) throws IOException {
+        if (path != null) {
+            existing(path);
+        }
         FileStore store = Files.getFileStore(path == null ? mount.root : local(path));
         long total = store.getTotalSpace();
         return new FsStatus(total, total - store.getUnallocatedSpace(), store.getUsableSpace());
@@ -155,14 +228,15 @@ public final class CairnFileSystem extends FileSystem {
 
     @Override
     public FSDataInputStream open(Path path, int bufferSize) throws IOException {
-        Input input = new Input(openFile(path, Set.of()), statistics);
+        Input input = new Input(openFile(path, Uninterrupted::open), statistics);
         return new FSDataInputStream(new BufferedFSInputStream(input, Math.max(bufferSize, READ_BUFFER_BYTES)));
     }
 
     @Override
     public FSDataOutputStream append(Path path, int bufferSize, Progressable progress) throws IOException {
         long length = getFileStatus(path).getLen();
-        return new FSDataOutputStream(new Output(openFile(path, Set.of(APPEND))), statistics, length);
+        FileChannel file = openFile(path, local -> FileChannel.open(local, APPEND));
+        return new FSDataOutputStream(new Output(file), statistics, length);
     }
 
     @Override
@@ -225,7 +299,7 @@ public final class CairnFileSystem extends FileSystem {
         checkParent(target);
         try {
             if (Arrays.asList(options).contains(Options.Rename.OVERWRITE)) {
-                Files.move(local(source), local(target), StandardCopyOption.ATOMIC_MOVE);
+                replace(source, target);
             } else if (exists(target) || !ExclusiveRename.rename(local(source), local(target))) {
                 // The first test covers two links to one file, for which rename(2) succeeds without an effect.
                 throw new FileAlreadyExistsException("Cannot rename " + source + ", because " + target + " exists");
@@ -236,10 +310,25 @@ public final class CairnFileSystem extends FileSystem {
         mount.sync();
     }
 
+    private void replace(Path source, Path target) throws IOException {
+        java.nio.file.Path from = local(source);
+        java.nio.file.Path to = local(target);
+        Map<String, Object> moved = Mount.stat(from, NOFOLLOW_LINKS);
+        if (!Mount.isSame(moved, Mount.stat(to, NOFOLLOW_LINKS))) {
+            Files.move(from, to, StandardCopyOption.ATOMIC_MOVE);
+        } else if (Mount.isDirectory(moved)
+                || (from.endsWith(to.getFileName()) && Files.isSameFile(from.getParent(), to.getParent()))) {
+            throw new FileAlreadyExistsException(source + " and " + target + " are the same");
+        } else {
+            // For two links to one file, rename(2) succeeds and keeps both.
+            Files.delete(from);
+        }
+    }
+
     @Override
     public boolean delete(Path path, boolean recursive) throws IOException {
         java.nio.file.Path local = local(path);
-        if (local.equals(mount.root) || (Mount.stat(local) == null && !Files.isSymbolicLink(local))) {
+        if (local.equals(mount.root) || Mount.stat(local, NOFOLLOW_LINKS) == null) {
             return false;
         }
         try {
@@ -303,22 +392,42 @@ public final class CairnFileSystem extends FileSystem {
                 FileChannel file = FileChannel.open(local, Set.of(CREATE_NEW, WRITE), mode);
                 return new FSDataOutputStream(new Output(file), statistics);
             } catch (java.nio.file.FileAlreadyExistsException exists) {
-                if (!overwrite || Mount.isDirectory(Mount.stat(local))) {
+                if (!overwrite || !removeToOverwrite(local)) {
                     throw new FileAlreadyExistsException(path + " already exists");
                 }
-                Files.deleteIfExists(local);
             } catch (NoSuchFileException removed) {
                 throw missing(makeQualified(path).getParent());
             }
         }
     }
 
-    private FileChannel openFile(Path path, Set<java.nio.file.OpenOption> options) throws IOException {
+    /** Returns false for a directory. As on HDFS, the caller must be allowed to write the old file. */
+    private static boolean removeToOverwrite(java.nio.file.Path local) throws IOException {
+        Map<String, Object> old = Mount.stat(local);
+        if (Mount.isDirectory(old)) {
+            return false;
+        }
+        try {
+            if (old != null) {
+                local.getFileSystem().provider().checkAccess(local, AccessMode.WRITE);
+            }
+            Files.delete(local);
+            return true;
+        } catch (NoSuchFileException removedByAnother) {
+            return true;
+        }
+    }
+
+    private interface Opener<T> {
+        T open(java.nio.file.Path local) throws IOException;
+    }
+
+    private <T> T openFile(Path path, Opener<T> opener) throws IOException {
         if (Mount.isDirectory(existing(path))) {
             throw new FileNotFoundException(path + " is a directory");
         }
         try {
-            return FileChannel.open(local(path), options);
+            return opener.open(local(path));
         } catch (NoSuchFileException removed) {
             throw missing(path);
         }

@@ -9,40 +9,35 @@ import java.nio.file.LinkOption;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
 
 /**
  * A rename that fails if its target exists, as one atomic operation of the cluster.
  *
  * <p>Java cannot pass RENAME_NOREPLACE to the kernel. Instead, a mount adds that flag to the renames of every thread
  * that has read the attribute {@code user.cairn.noreplace}. The setting lasts as long as the thread, so these renames
- * run on threads that do nothing else.
+ * run on the threads of {@link Uninterrupted}, which do no other renames.
  */
 final class ExclusiveRename {
-    private static final ExecutorService THREADS = Executors.newCachedThreadPool(work -> {
-        Thread thread = new Thread(work, "cairn-rename");
-        thread.setDaemon(true);
-        return thread;
-    });
-
     private ExclusiveRename() {}
 
     /** Returns false if the target exists. An interrupt does not end the wait, so the outcome is always known. */
     static boolean rename(Path source, Path target) throws IOException {
-        IOException failure = CompletableFuture.supplyAsync(() -> attempt(source, target), THREADS).join();
-        if (failure instanceof FileAlreadyExistsException) {
+        try {
+            Uninterrupted.run(() -> {
+                // The request is repeated for each rename, because the mount may be another one or may have restarted.
+                forbidReplacing(target.getParent());
+                Files.move(source, target, StandardCopyOption.ATOMIC_MOVE);
+            });
+            return true;
+        } catch (FileAlreadyExistsException exists) {
             return false;
-        }
-        // The kernel rejects a rename between a file and a directory before the mount sees it.
-        if (failure != null && hasOtherType(source, target)) {
-            return false;
-        }
-        if (failure != null) {
+        } catch (IOException failure) {
+            // The kernel rejects a rename between a file and a directory before the mount sees it.
+            if (hasOtherType(source, target)) {
+                return false;
+            }
             throw failure;
         }
-        return true;
     }
 
     private static boolean hasOtherType(Path source, Path target) {
@@ -50,18 +45,6 @@ final class ExclusiveRename {
         return Files.exists(source, itself)
                 && Files.exists(target, itself)
                 && Files.isDirectory(source, itself) != Files.isDirectory(target, itself);
-    }
-
-    /** Returns the failure, or null after a success. */
-    private static IOException attempt(Path source, Path target) {
-        try {
-            // The request is repeated for each rename, because the mount may be another one or may have restarted.
-            forbidReplacing(target.getParent());
-            Files.move(source, target, StandardCopyOption.ATOMIC_MOVE);
-            return null;
-        } catch (IOException failure) {
-            return failure;
-        }
     }
 
     private static void forbidReplacing(Path directory) throws IOException {

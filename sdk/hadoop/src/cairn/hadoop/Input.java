@@ -3,7 +3,7 @@ package cairn.hadoop;
 import java.io.EOFException;
 import java.io.IOException;
 import java.nio.ByteBuffer;
-import java.nio.channels.FileChannel;
+import java.nio.channels.AsynchronousFileChannel;
 import org.apache.hadoop.fs.FSExceptionMessages;
 import org.apache.hadoop.fs.FSInputStream;
 import org.apache.hadoop.fs.FileSystem;
@@ -13,11 +13,11 @@ final class Input extends FSInputStream {
     /** Java copies each read through a native buffer of the same size, and the thread keeps that buffer. */
     private static final int READ_MAX_BYTES = 1 << 20;
 
-    private final FileChannel file;
+    private final AsynchronousFileChannel file;
     private final FileSystem.Statistics statistics;
     private long position;
 
-    Input(FileChannel file, FileSystem.Statistics statistics) {
+    Input(AsynchronousFileChannel file, FileSystem.Statistics statistics) {
         this.file = file;
         this.statistics = statistics;
     }
@@ -28,7 +28,7 @@ final class Input extends FSInputStream {
         if (length == 0) {
             return 0;
         }
-        int count = file.read(ByteBuffer.wrap(buffer, offset, Math.min(length, READ_MAX_BYTES)), from);
+        int count = Uninterrupted.read(file, ByteBuffer.wrap(buffer, offset, Math.min(length, READ_MAX_BYTES)), from);
         statistics.incrementBytesRead(Math.max(count, 0));
         return count;
     }

@@ -2,6 +2,8 @@ package cairn.hadoop;
 
 import java.io.IOException;
 import java.net.InetAddress;
+import java.nio.file.FileSystemException;
+import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
@@ -13,7 +15,7 @@ import org.apache.hadoop.fs.BlockLocation;
 /** Reads block locations from the mount's attributes {@code user.cairn.locations.OFFSET}. */
 final class Locations {
     /**
-     * Hadoop's name for "anywhere", which Spark ignores. It stands for ranges that no chunk server stores, because
+     * Hadoop's name for "anywhere", which Spark ignores. It stands for ranges without known chunk servers, because
      * {@code mapred.FileInputFormat} fails on a split that ends in a block without hosts.
      */
     private static final String[] ANYWHERE = {"localhost"};
@@ -31,7 +33,16 @@ final class Locations {
         List<BlockLocation> found = new ArrayList<>();
         long at = from;
         while (at < to) {
-            String page = Mount.xattr(file, "cairn.locations." + at);
+            String page;
+            try {
+                page = Mount.xattr(file, "cairn.locations." + at);
+            } catch (NoSuchFileException removed) {
+                throw removed;
+            } catch (FileSystemException unreadable) {
+                // Locations are only hints. If the file cannot be read either, the reader learns why.
+                found.add(anywhere(at, to - at));
+                break;
+            }
             if (page.isEmpty()) {
                 break;
             }
@@ -55,10 +66,14 @@ final class Locations {
             servers.putIfAbsent(host(words[index].substring(0, words[index].lastIndexOf(':'))), words[index]);
         }
         if (servers.isEmpty()) {
-            return new BlockLocation(ANYWHERE.clone(), ANYWHERE.clone(), offset, length);
+            return anywhere(offset, length);
         }
         String[] names = servers.values().toArray(new String[0]);
         return new BlockLocation(names, servers.keySet().toArray(new String[0]), offset, length);
+    }
+
+    private static BlockLocation anywhere(long offset, long length) {
+        return new BlockLocation(ANYWHERE.clone(), ANYWHERE.clone(), offset, length);
     }
 
     private String host(String address) throws IOException {

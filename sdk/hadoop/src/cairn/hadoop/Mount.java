@@ -2,14 +2,15 @@ package cairn.hadoop;
 
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static java.nio.charset.StandardCharsets.US_ASCII;
-import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.nio.file.LinkOption.NOFOLLOW_LINKS;
 
 import java.io.IOException;
-import java.net.URI;
 import java.nio.ByteBuffer;
-import java.nio.channels.FileChannel;
+import java.nio.channels.AsynchronousFileChannel;
+import java.nio.file.AccessDeniedException;
 import java.nio.file.FileSystemException;
 import java.nio.file.Files;
+import java.nio.file.LinkOption;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.nio.file.attribute.UserDefinedFileAttributeView;
@@ -19,9 +20,15 @@ import org.apache.hadoop.fs.InvalidPathException;
 
 /** The directory on a Cairn mount that {@code cairn:///} refers to, and the system calls that Java makes awkward. */
 final class Mount {
-    private static final String ATTRIBUTES = "unix:isDirectory,size,mode,owner,group,lastModifiedTime,lastAccessTime";
+    private static final String ATTRIBUTES =
+            "unix:isDirectory,isSymbolicLink,fileKey,size,mode,owner,group,lastModifiedTime,lastAccessTime";
     /** The size of the largest extended attribute on Linux. */
     private static final int XATTR_MAX_BYTES = 64 << 10;
+    /** ENOTDIR and ENAMETOOLONG have no exceptions of their own, and their texts depend on the locale. */
+    private static final String NOT_A_DIRECTORY = reasonOfFailure("/proc/self/mountinfo/below");
+    private static final String NAME_TOO_LONG = reasonOfFailure("/" + "x".repeat(4096));
+    /** Java appends this to the text of ELOOP. */
+    private static final String LOOP = " or unable to access attributes of symbolic link";
 
     final Path root;
 
@@ -47,49 +54,67 @@ final class Mount {
         if (Arrays.asList(absolute.split("/")).contains("..")) {
             throw new InvalidPathException(absolute, "it leads above the root");
         }
-        // Java encodes a string in the character set of the locale, which is often ASCII in a service. The escapes of
-        // a URI become bytes directly, so that names are UTF-8 on every machine.
-        StringBuilder uri = new StringBuilder("file://");
-        for (byte each : absolute.getBytes(UTF_8)) {
-            if (each == '/') {
-                uri.append('/');
-            } else {
-                uri.append('%').append(Character.forDigit((each >> 4) & 15, 16));
-                uri.append(Character.forDigit(each & 15, 16));
-            }
-        }
-        Path parsed = Path.of(URI.create(uri.toString()));
+        Path parsed = Names.toLocal(absolute);
         return parsed.getNameCount() == 0 ? root : root.resolve(parsed.subpath(0, parsed.getNameCount()));
     }
 
-    /** Returns the last component of a local path, decoded as UTF-8 whatever the locale is. */
-    static String name(Path local) {
-        String name = local.getFileName().toString();
-        if (name.chars().allMatch(each -> each < 128)) {
-            return name;
-        }
-        String[] components = local.toUri().getPath().split("/");
-        return components[components.length - 1];
-    }
-
     /**
-     * Returns the result of stat(2), or null if there is no such file. Unlike {@link Files#exists}, this does not
+     * Returns the result of stat(2), or null if the path leads to no file. Unlike {@link Files#exists}, this does not
      * mistake a timeout or an I/O error for a missing file.
      */
-    static Map<String, Object> stat(Path local) throws IOException {
+    static Map<String, Object> stat(Path local, LinkOption... options) throws IOException {
         try {
-            return Files.readAttributes(local, ATTRIBUTES);
+            return Files.readAttributes(local, ATTRIBUTES, options);
         } catch (NoSuchFileException missing) {
             return null;
         } catch (FileSystemException error) {
-            // ENOTDIR has no exception of its own.
-            for (Path above = local.getParent(); above != null; above = above.getParent()) {
-                if (Files.isRegularFile(above)) {
-                    return null;
-                }
+            String reason = String.valueOf(error.getReason());
+            if (reason.equals(NOT_A_DIRECTORY) || reason.endsWith(LOOP)) {
+                return null;
             }
             throw error;
         }
+    }
+
+    private static String reasonOfFailure(String path) {
+        try {
+            Files.readAttributes(Path.of(path), "size");
+            return null;
+        } catch (IOException error) {
+            return error instanceof FileSystemException ? ((FileSystemException) error).getReason() : null;
+        }
+    }
+
+    /** Returns what a listing shows for an entry of a directory, or null if it leaves the entry out. */
+    static Map<String, Object> statEntry(Path entry) throws IOException {
+        Map<String, Object> itself = stat(entry, NOFOLLOW_LINKS);
+        if (itself == null || !(Boolean) itself.get("isSymbolicLink")) {
+            return itself;
+        }
+        Map<String, Object> target;
+        try {
+            target = stat(entry);
+        } catch (AccessDeniedException closed) {
+            // It may lead to data, so it appears as a file that cannot be read.
+            return itself;
+        } catch (FileSystemException error) {
+            if (String.valueOf(error.getReason()).equals(NAME_TOO_LONG)) {
+                return null;
+            }
+            throw error;
+        }
+        // A recursive listing would show the same files again and again below a link to a directory above it.
+        for (Path above = entry.getParent(); isDirectory(target) && above != null; above = above.getParent()) {
+            if (isSame(target, stat(above))) {
+                return null;
+            }
+        }
+        return target;
+    }
+
+    /** Returns whether two results of {@link #stat} describe the same inode. */
+    static boolean isSame(Map<String, Object> one, Map<String, Object> other) {
+        return one != null && other != null && one.get("fileKey").equals(other.get("fileKey"));
     }
 
     /** Returns whether a result of {@link #stat} describes a directory. */
@@ -106,7 +131,7 @@ final class Mount {
 
     /** Makes all earlier changes durable. On Cairn, an fsync of any directory covers the whole mount. */
     void sync() throws IOException {
-        try (FileChannel directory = FileChannel.open(root)) {
+        try (AsynchronousFileChannel directory = Uninterrupted.open(root)) {
             directory.force(true);
         }
     }

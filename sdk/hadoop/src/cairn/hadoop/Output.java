@@ -85,13 +85,15 @@ final class Output extends OutputStream implements Syncable, StreamCapabilities 
     private void drain(boolean syncs) throws IOException {
         checkUsable();
         try {
-            for (buffer.flip(); buffer.hasRemaining(); ) {
-                file.write(buffer);
-            }
-            buffer.clear();
-            if (syncs) {
-                file.force(true);
-            }
+            Uninterrupted.run(() -> {
+                for (buffer.flip(); buffer.hasRemaining(); ) {
+                    file.write(buffer);
+                }
+                buffer.clear();
+                if (syncs) {
+                    file.force(true);
+                }
+            });
         } catch (IOException error) {
             failure = error;
             throw error;

@@ -12,8 +12,10 @@ MYPY_VERSION=2.5.0
 PJDFSTEST_VERSION=0.2.2
 FSX_VERSION=0.3.2
 # The S3 clients with which the gateway is tested.
-S3_CLIENTS=(boto3==1.45.8 awscli==1.46.3)
+S3_CLIENTS=(boto3==1.45.8 awscli==1.46.3 s3cmd==2.4.0)
 S3_DATA_CLIENTS=(pyarrow==27.0.0 deltalake==1.7.0)
+S3_JAVASCRIPT_SDK_VERSION=3.1184.0
+S3_PROGRAMS=(rclone=1.73.3 s3fs-fuse=1.97 s5cmd=2.3.0)
 export CAIRN_S3_CLIENTS=${CAIRN_S3_CLIENTS:-$TOOLS/s3}
 PYSPARK_VERSION=4.3.0
 export SPARK_HOME=${SPARK_HOME:-$TOOLS/spark/pyspark}
@@ -53,6 +55,32 @@ install_s3_clients() {
     "$CAIRN_S3_CLIENTS/bin/pip" install --quiet --disable-pip-version-check --no-cache-dir "$@"
 }
 
+install_javascript_sdk() {
+    local directory=$CAIRN_S3_CLIENTS/javascript
+    command -v npm >/dev/null || packages nodejs npm
+    [ "$(cat "$directory/installed" 2>/dev/null)" != $S3_JAVASCRIPT_SDK_VERSION ] || return 0
+    rm -rf "$directory"
+    mkdir -p "$directory"
+    npm install --prefix "$directory" --loglevel error --no-audit --no-fund --no-update-notifier --ignore-scripts \
+        @aws-sdk/{client-s3,s3-presigned-post,s3-request-presigner}@$S3_JAVASCRIPT_SDK_VERSION
+    echo $S3_JAVASCRIPT_SDK_VERSION >"$directory/installed"
+}
+
+# conda_packages DIRECTORY PACKAGE... installs programs that Debian lacks, or has only in old versions.
+conda_packages() {
+    command -v micromamba >/dev/null || refuse "micromamba is not installed, and Debian lacks these: ${*:2}" \
+        "Install micromamba, which fetches them from conda-forge, then run this again."
+    micromamba create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "${@:2}"
+}
+
+install_s3_programs() {
+    local directory=$CAIRN_S3_CLIENTS/programs
+    [ "$(cat "$directory/installed" 2>/dev/null)" != "${S3_PROGRAMS[*]}" ] || return 0
+    rm -rf "$directory"
+    conda_packages "$directory" "${S3_PROGRAMS[@]}"
+    echo "${S3_PROGRAMS[*]}" >"$directory/installed"
+}
+
 # PySpark contains all of Spark, and Hadoop's client libraries.
 install_spark() {
     command -v javac >/dev/null || packages default-jdk-headless
@@ -69,11 +97,9 @@ install_kubernetes() {
     local directory=$TOOLS/kubernetes package
     packages iptables openssl umoci
     [ "$(cat "$directory/installed" 2>/dev/null)" != "$KUBERNETES_VERSION $HELM_VERSION" ] || return 0
-    command -v micromamba >/dev/null || refuse "micromamba is not installed, and Debian has no Kubernetes servers" \
-        "Install micromamba, which fetches Kubernetes and Helm from conda-forge, then run this again."
     rm -rf "$directory"
     mkdir -p "$directory/debian"
-    micromamba create --quiet --yes --prefix "$directory/conda" --override-channels --channel conda-forge \
+    conda_packages "$directory/conda" \
         "kubernetes-"{server,node,client}"=$KUBERNETES_VERSION" "kubernetes-helm=$HELM_VERSION"
     as_root apt-get update -q
     (cd "$directory" && apt-get download -q busybox-static containerd containernetworking-plugins etcd-server runc)
@@ -92,11 +118,13 @@ install_default_tools() {
     install_python_tool ruff $RUFF_VERSION
     install_python_tool mypy $MYPY_VERSION
     install_s3_clients "${S3_CLIENTS[@]}"
+    install_javascript_sdk
 }
 
 install_release_tools() {
     packages chromium postgresql
     install_s3_clients "${S3_DATA_CLIENTS[@]}"
+    install_s3_programs
     install_spark
     install_kubernetes
     { command -v prometheus && command -v promtool; } >/dev/null || install_prometheus

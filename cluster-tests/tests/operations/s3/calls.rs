@@ -18,6 +18,16 @@ fn multipart_uploads_and_copies_move_no_bytes() {
 }
 
 #[test]
+fn a_restricted_gateway_accepts_multipart_uploads_wherever_it_accepts_objects() {
+    pass(&mut Gateways::start().python("multipart.Restricted"));
+}
+
+#[test]
+fn objects_share_directories_files_and_snapshots_with_mounts() {
+    pass(Gateways::start().python("directories").args(["shared_files", "snapshots"]));
+}
+
+#[test]
 fn idle_uploads_expire() {
     pass(&mut Gateways::with(Shape::of(1), &["--upload-expiry", "4"]).python("multipart.Expiry"));
 }
@@ -49,4 +59,15 @@ fn memory_stays_below_512_mib_with_64_uploads() {
 fn many_parts_are_completed_and_large_directories_are_listed_in_time() {
     let keys = size("CAIRN_S3_KEYS", (50_000, 50_000, 1_000_000));
     pass(Gateways::start().python("costs.Time").env("KEYS", keys.to_string()));
+}
+
+#[test]
+fn requests_are_understood_as_clients_mean_them() {
+    let flags = ["--ignore-header", "x-amz-server-side-encryption", "--ignore-header", "x-amz-storage-class"];
+    pass(Gateways::with(Shape::of(1), &flags).python("dialects").arg("hosts"));
+}
+
+#[test]
+fn forms_upload_what_their_policies_allow() {
+    pass(&mut Gateways::start().python("forms"));
 }

@@ -8,10 +8,65 @@ use super::support::{Gateways, pass};
 fn the_aws_cli_rclone_and_restic_work() {
     require_program("rclone", "rclone");
     require_program("restic", "restic");
-    pass(&mut Gateways::start().python("clients"));
+    pass(&mut Gateways::start().python("clients.Clients"));
 }
 
 #[test]
 fn pyarrow_and_delta_lake_work() {
     pass(&mut Gateways::start().python("data_clients"));
+}
+
+#[test]
+fn the_aws_cli_exchanges_odd_keys() {
+    pass(&mut Gateways::start().python("clients.AwsCli"));
+}
+
+#[test]
+fn the_rclone_of_debian_works() {
+    require_program("rclone", "rclone");
+    pass(&mut Gateways::start().python("clients.Rclone"));
+}
+
+#[test]
+fn s3cmd_works() {
+    pass(&mut Gateways::start().python("clients.S3cmd"));
+}
+
+#[test]
+fn the_javascript_sdk_works() {
+    require_program("node", "nodejs");
+    pass(&mut Gateways::start().python("javascript"));
+}
+
+/// Only the release tier installs these programs.
+mod large_tools {
+    use cairn_cluster_tests::harness::{own_network, require_program};
+
+    use crate::s3::support::{Gateways, pass};
+
+    fn passes(tests: &str) {
+        own_network();
+        pass(&mut Gateways::start().python(tests));
+    }
+
+    #[test]
+    fn a_current_rclone_works() {
+        passes("clients.CurrentRclone");
+    }
+
+    #[test]
+    fn s5cmd_works() {
+        passes("clients.S5cmd");
+    }
+
+    #[test]
+    fn s3fs_fuse_works() {
+        passes("s3fs_fuse");
+    }
+
+    #[test]
+    fn a_browser_uploads_forms() {
+        require_program("chromium", "chromium");
+        passes("browser");
+    }
 }

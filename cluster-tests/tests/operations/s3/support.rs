@@ -32,7 +32,7 @@ impl Gateways {
     /// Returns the command that runs the tests of a module, or of one of its classes.
     pub(super) fn python(&self, tests: &str) -> Command {
         let clients = std::env::var_os("CAIRN_S3_CLIENTS").expect("CAIRN_S3_CLIENTS is not set; use deploy/test");
-        let (cluster, mut command) = (&self.cluster, Command::new(PathBuf::from(clients).join("bin/python")));
+        let (cluster, mut command) = (&self.cluster, Command::new(PathBuf::from(&clients).join("bin/python")));
         command.args(["-B", "-m", "unittest", "--verbose", tests]);
         command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/s3"));
         // The clients must not find the settings or the credentials of the user who runs the tests.
@@ -52,7 +52,7 @@ impl Gateways {
             .env("TLS_AUTHORITY", &self.tls.authority)
             .env("MOUNT", cluster.mount(1))
             .env("TMPDIR", cluster.outside());
-        command.env("CAIRNCTL", program("cairnctl")).env("CLUSTER_DATA", cluster.data());
+        command.env("CAIRNCTL", program("cairnctl")).env("CLUSTER_DATA", cluster.data()).env("CLIENTS", clients);
         command
     }
 }

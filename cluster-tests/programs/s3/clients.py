@@ -9,7 +9,15 @@ import shutil
 import sys
 import urllib.parse
 
-from exchange import CLIENTS, ODD_KEYS, Exchange, ProgramTest, Synchronizes, contents, write_tree
+from exchange import (
+    CLIENTS,
+    ODD_KEYS,
+    Exchange,
+    ProgramTest,
+    Synchronizes,
+    contents,
+    write_tree,
+)
 from support import AUTHORITY, ENDPOINT, MIB, S3, SECOND_ENDPOINT, unique
 
 FILES = {"empty": b"", "a/b c+é.txt": b"text", "a-b/medium": os.urandom(100_000), "large": os.urandom(11 * MIB)}

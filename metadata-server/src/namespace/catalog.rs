@@ -4,11 +4,14 @@ use std::ops::ControlFlow;
 
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::access::Grant;
-use cairn_proto::protocol::catalog::{AccessKey, Bucket, CatalogSummary, GatewayReply, KeyStatus};
+use cairn_proto::protocol::catalog::{
+    AccessKey, Bucket, BucketCreation, BucketList, BucketSettings, CatalogSummary, GatewayReply, KeyList, KeyStatus,
+    SettingsRevision,
+};
 
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, Table};
 use super::read::{self, Direction};
-use super::records::{self, Opaque, Record, StoredBucket, StoredKey};
+use super::records::{self, Opaque, Record, StoredBucket, StoredKey, StoredSettings};
 use super::{access, ancestry, cluster, tokens};
 use crate::storage::{ReadView, StorageError};
 
@@ -18,13 +21,28 @@ type LocatedBucket = (Bucket, Option<Vec<u8>>);
 /// The number of bytes that an entry of a listing is assumed to need besides its path.
 const ENTRY_BYTES: usize = 512;
 
-/// Returns what a gateway with this grant may know, except for the parts whose version the gateway already has.
+/// Answers `GatewayRequest::Fetch`, whose sender knows neither settings nor restrictions of keys.
 pub fn fetch(
     view: &dyn ReadView,
     grant: &Grant,
     known_keys: Option<u64>,
     known_buckets: Option<u64>,
 ) -> Result<GatewayReply, StorageError> {
+    let (keys, buckets) = fetch_all(view, grant, known_keys, known_buckets)?;
+    let if_unrestricted = |(key, creation): (AccessKey, _)| (creation != BucketCreation::Refused).then_some(key);
+    Ok(GatewayReply::Catalog {
+        keys: keys.map(|(version, keys)| (version, keys.into_iter().filter_map(if_unrestricted).collect())),
+        buckets: buckets.map(|(version, all)| (version, all.into_iter().map(|(bucket, _)| bucket).collect())),
+    })
+}
+
+/// Returns what a gateway with this grant may know, except for the parts whose version the gateway already has.
+pub fn fetch_all(
+    view: &dyn ReadView,
+    grant: &Grant,
+    known_keys: Option<u64>,
+    known_buckets: Option<u64>,
+) -> Result<(Option<KeyList>, Option<BucketList>), StorageError> {
     // A change of a grant also changes what a gateway may know. A restore advances the same counter.
     let access_changes = access::revocation_count(view)?;
     let newer = |counter, known| {
@@ -33,38 +51,104 @@ pub fn fetch(
     };
     let (keys, buckets) =
         (newer(Counter::AccessKeyChanges, known_keys)?, newer(Counter::BucketChanges, known_buckets)?);
-    Ok(GatewayReply::Catalog {
-        keys: keys.map(|version| keys_within(view, grant).map(|keys| (version, keys))).transpose()?,
-        buckets: buckets.map(|version| buckets_within(view, grant).map(|buckets| (version, buckets))).transpose()?,
-    })
+    Ok((
+        keys.map(|version| keys_within(view, grant).map(|keys| (version, keys))).transpose()?,
+        buckets.map(|version| buckets_within(view, grant, access_changes).map(|all| (version, all))).transpose()?,
+    ))
 }
 
-fn keys_within(view: &dyn ReadView, grant: &Grant) -> Result<Vec<AccessKey>, StorageError> {
+fn is_within(view: &dyn ReadView, key: &AccessKey, grant: &Grant) -> Result<bool, StorageError> {
+    Ok(key.user.is_within(grant) && ancestry::lies_within(view, key.folder, grant.folder)?)
+}
+
+fn keys_within(view: &dyn ReadView, grant: &Grant) -> Result<Vec<(AccessKey, BucketCreation)>, StorageError> {
     let mut found = Vec::new();
-    each(view, Table::AccessKey, "", |_, StoredKey { key, .. }| {
-        if key.user.is_within(grant) && ancestry::lies_within(view, key.folder, grant.folder, &|_| false)? {
-            found.push(key);
+    each(view, Table::AccessKey, "", |_, StoredKey { key, creation, .. }| {
+        if is_within(view, &key, grant)? {
+            found.push((key, creation));
         }
         Ok(true)
     })?;
     Ok(found)
 }
 
-fn buckets_within(view: &dyn ReadView, grant: &Grant) -> Result<Vec<Bucket>, StorageError> {
+fn buckets_within(
+    view: &dyn ReadView,
+    grant: &Grant,
+    access_changes: u64,
+) -> Result<Vec<(Bucket, Option<SettingsRevision>)>, StorageError> {
     let mut found = Vec::new();
     each(view, Table::Bucket, "", |name, StoredBucket { directory, created }| {
-        if ancestry::lies_within(view, directory, grant.folder, &|_| false)? {
-            found.push(Bucket { name, directory, created });
+        if ancestry::lies_within(view, directory, grant.folder)? {
+            let stored = read::plain::<StoredSettings>(view, &keys::bucket_settings(directory))?;
+            let revision = stored.map(|stored| (stored.revision.0.wrapping_add(access_changes), stored.revision.1));
+            found.push((Bucket { name, directory, created }, revision));
         }
         Ok(true)
     })?;
     Ok(found)
+}
+
+/// Returns the name of the access key with this ID, unless the key exceeds the grant. IDs are not secret, so a gateway
+/// must not be able to act through every key whose ID it has seen.
+pub fn key_name_within(view: &dyn ReadView, grant: &Grant, id: &str) -> Result<Option<String>, StorageError> {
+    let mut found = None;
+    each(view, Table::AccessKey, "", |name, StoredKey { key, .. }| {
+        if key.credentials.id == id && is_within(view, &key, grant)? {
+            found = Some(name);
+        }
+        Ok(found.is_none())
+    })?;
+    Ok(found)
+}
+
+/// Returns the IDs of the access keys that do not create buckets in the default way.
+pub fn key_creations(view: &dyn ReadView) -> Result<Vec<(String, BucketCreation)>, StorageError> {
+    let mut found = Vec::new();
+    each(view, Table::AccessKey, "", |_, StoredKey { key, creation, .. }| {
+        found.extend((creation != BucketCreation::Allowed).then_some((key.credentials.id, creation)));
+        Ok(true)
+    })?;
+    Ok(found)
+}
+
+/// Returns the settings of a directory's bucket.
+pub fn settings(view: &dyn ReadView, directory: InodeId) -> Result<BucketSettings, StorageError> {
+    let stored = read::plain::<StoredSettings>(view, &keys::bucket_settings(directory))?;
+    Ok(stored.map(|stored| stored.settings).unwrap_or_default())
+}
+
+/// Returns the part of a bucket's settings that a gateway with this grant may act on.
+pub fn settings_within(view: &dyn ReadView, grant: &Grant, directory: InodeId) -> Result<BucketSettings, StorageError> {
+    if !ancestry::lies_within(view, directory, grant.folder)? {
+        return Ok(BucketSettings::default());
+    }
+    let mut settings = settings(view, directory)?;
+    settings.anonymous.take_if(|anonymous| !anonymous.user.is_within(grant));
+    Ok(settings)
+}
+
+/// Returns the buckets with settings whose names follow `after`. The page ends once it has about `page_bytes`.
+pub fn settings_after(
+    view: &dyn ReadView,
+    after: &str,
+    page_bytes: usize,
+) -> Result<Vec<(String, BucketSettings)>, StorageError> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    each(view, Table::Bucket, after, |name, StoredBucket { directory, .. }| {
+        if let Some(stored) = read::plain::<StoredSettings>(view, &keys::bucket_settings(directory))? {
+            bytes += ENTRY_BYTES + records::encode(&stored).len();
+            page.push((name, stored.settings));
+        }
+        Ok(bytes < page_bytes)
+    })?;
+    Ok(page)
 }
 
 /// Returns the access keys whose names follow `after`. The page ends once it has about `page_bytes`.
 pub fn keys_after(view: &dyn ReadView, after: &str, page_bytes: usize) -> Result<Vec<KeyStatus>, StorageError> {
     let (mut page, mut bytes) = (Vec::new(), 0);
-    each(view, Table::AccessKey, after, |name, StoredKey { key, created }| {
+    each(view, Table::AccessKey, after, |name, StoredKey { key, created, .. }| {
         let path = ancestry::path_of(view, key.folder)?;
         bytes += ENTRY_BYTES + path.as_ref().map_or(0, Vec::len);
         page.push(KeyStatus { name, id: key.credentials.id, user: key.user, path, created });

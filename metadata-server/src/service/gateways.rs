@@ -5,8 +5,9 @@ use std::sync::Arc;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::catalog::{
-    AccessKey, CatalogReply, CatalogRequest, GatewayReply, GatewayRequest, MAX_ACCESS_KEYS, MAX_BUCKETS, MAX_GROUPS,
-    check_bucket_name,
+    AccessKey, AnonymousReads, BucketCreation, CatalogReply, CatalogRequest, Credentials, DAY_SECONDS, GatewayReply,
+    GatewayRequest, KeyUser, MAX_ACCESS_KEYS, MAX_ANONYMOUS_PREFIXES, MAX_BUCKETS, MAX_GROUPS, MAX_LIFECYCLE_BYTES,
+    MAX_PREFIX_BYTES, check_bucket_name,
 };
 use cairn_proto::protocol::{FsError, Role, ServiceError};
 use cairn_runtime::config::check_name;
@@ -41,12 +42,89 @@ pub(super) async fn serve(
         GatewayRequest::Fetch { keys, buckets } => {
             return read_state(move || catalog::fetch(&*view, &grant, keys, buckets)).await.map(Ok);
         }
-        GatewayRequest::AddBucket { name, directory } => {
-            check_bucket_name(&name).map_err(invalid)?;
-            CatalogChange::AddBucket { name, directory, within: grant.folder }
+        GatewayRequest::FetchAll { keys, buckets } => {
+            let (keys, buckets) = read_state(move || catalog::fetch_all(&*view, &grant, keys, buckets)).await?;
+            return Ok(Ok(GatewayReply::WholeCatalog { keys, buckets }));
+        }
+        GatewayRequest::Settings { directory } => {
+            let settings = Box::new(catalog::settings_within(&*view, &grant, directory).map_err(broken)?);
+            return Ok(Ok(GatewayReply::Settings { settings, now: context.group.clock().now() }));
+        }
+        GatewayRequest::AddBucket { name, directory } => new_bucket(context, name, directory, grant.folder, None)?,
+        GatewayRequest::CreateBucket { name, directory, key } => {
+            let key = read_state(move || catalog::key_name_within(&*view, &grant, &key)).await?;
+            let Some(key) = key else { return Ok(Err(FsError::AccessDenied)) };
+            new_bucket(context, name, directory, grant.folder, Some(key))?
+        }
+        GatewayRequest::SetLifecycle { .. } if !context.features()?.has(Feature::BucketSettings) => {
+            return Ok(Err(FsError::NotSupported));
+        }
+        GatewayRequest::SetLifecycle { directory, lifecycle: None } => {
+            CatalogChange::SetLifecycle { directory, within: grant.folder, lifecycle: None }
+        }
+        GatewayRequest::SetLifecycle { directory, lifecycle: Some(rules) } => {
+            if rules.rules.len() > MAX_LIFECYCLE_BYTES {
+                return Ok(Err(FsError::TooBig));
+            }
+            let id = rules.key.clone();
+            let key = read_state(move || catalog::key_name_within(&*view, &grant, &id)).await?;
+            let Some(key) = key else { return Ok(Err(FsError::AccessDenied)) };
+            CatalogChange::SetLifecycle { directory, within: grant.folder, lifecycle: Some((key, rules)) }
         }
     };
     Ok(propose(context, peer, request, change).await?.map(|()| GatewayReply::Done))
+}
+
+/// Returns the change that adds a bucket for a gateway, at the cluster's feature level.
+fn new_bucket(
+    context: &Context,
+    name: String,
+    directory: InodeId,
+    within: InodeId,
+    key: Option<String>,
+) -> Result<CatalogChange, ServiceError> {
+    check_bucket_name(&name).map_err(invalid)?;
+    Ok(if context.features()?.has(Feature::BucketSettings) {
+        CatalogChange::CreateBucket { name, directory, within, key }
+    } else {
+        CatalogChange::AddBucket { name, directory, within }
+    })
+}
+
+fn check_key(name: &str, credentials: &Credentials, user: &KeyUser) -> Result<(), ServiceError> {
+    check_name(name).map_err(|reason| invalid(format!("the name {reason}")))?;
+    if !credentials.are_well_formed() {
+        return Err(invalid("an access key needs an ID of 20 and a secret of 40 letters or digits"));
+    }
+    if user.groups.len() > MAX_GROUPS {
+        return Err(invalid(format!("an access key can have at most {MAX_GROUPS} supplementary groups")));
+    }
+    Ok(())
+}
+
+fn check_day(day_s: u32) -> Result<(), ServiceError> {
+    if !(1..=DAY_SECONDS).contains(&day_s) {
+        return Err(invalid(format!("a day must have 1 to {DAY_SECONDS} seconds")));
+    }
+    Ok(())
+}
+
+fn check_anonymous(AnonymousReads { user, prefixes, .. }: &AnonymousReads) -> Result<(), ServiceError> {
+    if !user.read_only || user.groups.len() > MAX_GROUPS {
+        return Err(invalid(format!(
+            "anonymous readers are read-only, with at most {MAX_GROUPS} supplementary groups"
+        )));
+    }
+    if !(1..=MAX_ANONYMOUS_PREFIXES).contains(&prefixes.len()) {
+        return Err(invalid(format!("a bucket can open 1 to {MAX_ANONYMOUS_PREFIXES} prefixes to anonymous readers")));
+    }
+    if prefixes.iter().any(|prefix| prefix.len() > MAX_PREFIX_BYTES || prefix.starts_with('/')) {
+        return Err(invalid(format!(
+            "a prefix is the beginning of a key, such as `public/`: it has at most {MAX_PREFIX_BYTES} bytes, and does \
+             not begin with a slash"
+        )));
+    }
+    Ok(())
 }
 
 /// Handles a request from an administrator.
@@ -62,15 +140,37 @@ pub(super) async fn administer(
     }
     let change = match message {
         CatalogRequest::CreateKey { name, credentials, user, folder } => {
-            check_name(&name).map_err(|reason| invalid(format!("the name {reason}")))?;
-            if !credentials.are_well_formed() {
-                return Err(invalid("an access key needs an ID of 20 and a secret of 40 letters or digits"));
-            }
-            if user.groups.len() > MAX_GROUPS {
-                return Err(invalid(format!("an access key can have at most {MAX_GROUPS} supplementary groups")));
-            }
+            check_key(&name, &credentials, &user)?;
             let folder = resolve_directory(context, leader, &folder).await?;
             CatalogChange::CreateKey { name, key: AccessKey { credentials, user, folder } }
+        }
+        CatalogRequest::CreateKeyWith { name, credentials, user, folder, creation } => {
+            context.require(Feature::BucketSettings)?;
+            check_key(&name, &credentials, &user)?;
+            if let BucketCreation::WithExpiry { day_s } = creation {
+                check_day(day_s)?;
+            }
+            let folder = resolve_directory(context, leader, &folder).await?;
+            CatalogChange::CreateKeyWith { name, key: AccessKey { credentials, user, folder }, creation }
+        }
+        CatalogRequest::SetAnonymous { bucket, anonymous } => {
+            context.require(Feature::BucketSettings)?;
+            anonymous.as_ref().map_or(Ok(()), check_anonymous)?;
+            CatalogChange::SetAnonymous { bucket, anonymous }
+        }
+        CatalogRequest::SetExpiry { bucket, day_s } => {
+            context.require(Feature::BucketSettings)?;
+            day_s.map_or(Ok(()), check_day)?;
+            CatalogChange::SetExpiry { bucket, day_s }
+        }
+        CatalogRequest::KeyCreations => {
+            let view = context.fresh_view().await?;
+            return read_state(move || catalog::key_creations(&*view).map(CatalogReply::KeyCreations)).await;
+        }
+        CatalogRequest::Settings { after } => {
+            let view = context.fresh_view().await?;
+            let page = read_state(move || catalog::settings_after(&*view, &after, PAGE_PATH_BYTES)).await?;
+            return Ok(CatalogReply::Settings(page));
         }
         CatalogRequest::RemoveKey(name) => CatalogChange::RemoveKey { name },
         CatalogRequest::AddBucket { name, path } => {
@@ -125,10 +225,10 @@ async fn propose(
 /// Tells an administrator why a change has failed.
 fn explain(change: &CatalogChange, error: FsError) -> String {
     match (change, error) {
-        (CatalogChange::CreateKey { name, .. }, FsError::Exists) => {
+        (CatalogChange::CreateKey { name, .. } | CatalogChange::CreateKeyWith { name, .. }, FsError::Exists) => {
             format!("the access key {name} exists; choose another name, or remove that key first")
         }
-        (CatalogChange::CreateKey { .. }, FsError::NoSpace) => {
+        (CatalogChange::CreateKey { .. } | CatalogChange::CreateKeyWith { .. }, FsError::NoSpace) => {
             format!("the cluster has {MAX_ACCESS_KEYS} access keys, which is the limit; remove an unused key")
         }
         (CatalogChange::RemoveKey { name }, FsError::NotFound) => {
@@ -140,7 +240,12 @@ fn explain(change: &CatalogChange, error: FsError) -> String {
         (CatalogChange::AddBucket { .. }, FsError::NoSpace) => {
             format!("the cluster has {MAX_BUCKETS} buckets, which is the limit; remove an unused bucket")
         }
-        (CatalogChange::RemoveBucket { name }, FsError::NotFound) => {
+        (
+            CatalogChange::RemoveBucket { name }
+            | CatalogChange::SetAnonymous { bucket: name, .. }
+            | CatalogChange::SetExpiry { bucket: name, .. },
+            FsError::NotFound,
+        ) => {
             format!("there is no bucket {name:?}; `cairnctl s3 bucket list` shows the buckets")
         }
         (CatalogChange::AppointGateway { certificate }, FsError::NotFound) => {

@@ -18,6 +18,14 @@ pub const MAX_ACCESS_KEYS: u64 = 10_000;
 pub const MAX_BUCKETS: u64 = 10_000;
 /// The maximum number of supplementary groups of an access key.
 pub const MAX_GROUPS: usize = 32;
+/// The maximum number of prefixes that a bucket opens to anonymous readers.
+pub const MAX_ANONYMOUS_PREFIXES: usize = 32;
+/// The length of the longest such prefix, in bytes. No key is longer.
+pub const MAX_PREFIX_BYTES: usize = 1024;
+/// The size of the largest stored form of a bucket's lifecycle rules, in bytes.
+pub const MAX_LIFECYCLE_BYTES: usize = 128 << 10;
+/// The length of a day in lifecycle rules, in seconds, unless an administrator shortens it for a test.
+pub const DAY_SECONDS: u32 = 86_400;
 /// The length of an access key's ID.
 const ID_BYTES: usize = 20;
 /// The length of an access key's secret.
@@ -96,6 +104,66 @@ pub struct Bucket {
     pub created: Timestamp,
 }
 
+/// Whether an access key may create buckets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BucketCreation {
+    /// The key may create buckets, unless it is read-only.
+    #[default]
+    Allowed,
+    /// The key creates no buckets.
+    Refused,
+    /// The key may create buckets, and they allow expiry from the start.
+    WithExpiry {
+        /// As in [`BucketSettings`].
+        day_s: u32,
+    },
+}
+
+/// What requests without a signature may read in a bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnonymousReads {
+    /// The user as whom they run, who is read-only.
+    pub user: KeyUser,
+    /// A key must begin with one of these. The empty prefix opens the whole bucket.
+    pub prefixes: Vec<String>,
+    /// Whether they may also list these keys.
+    pub may_list: bool,
+}
+
+/// The lifecycle rules of a bucket.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LifecycleRules {
+    /// The ID of the access key that set the rules. They run with its permissions, and only while it exists.
+    pub key: String,
+    /// The rules, in a form that only gateways interpret, of at most [`MAX_LIFECYCLE_BYTES`].
+    pub rules: String,
+}
+
+impl fmt::Debug for LifecycleRules {
+    /// Omits the rules, which may be long.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LifecycleRules").field("key", &self.key).finish_non_exhaustive()
+    }
+}
+
+/// The settings of a bucket that no mount can read or change. They end with the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketSettings {
+    /// What anonymous readers may do, if anything.
+    pub anonymous: Option<AnonymousReads>,
+    /// The length of a day in seconds, if an administrator has allowed expiry.
+    pub day_s: Option<u32>,
+    /// The lifecycle rules. They exist only while expiry is allowed.
+    pub lifecycle: Option<LifecycleRules>,
+}
+
+/// Identifies one state of a bucket's settings. The time tells apart the numbers that a restored cluster uses again.
+pub type SettingsRevision = (u64, Timestamp);
+/// The version of the access keys, and the keys.
+pub type KeyList = (u64, Vec<(AccessKey, BucketCreation)>);
+/// The version of the buckets, and the buckets. Each bucket that has settings comes with their revision.
+pub type BucketList = (u64, Vec<(Bucket, Option<SettingsRevision>)>);
+
 /// Checks a bucket name against the rules of S3. The error states the rules.
 pub fn check_bucket_name(name: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
@@ -114,7 +182,8 @@ pub fn check_bucket_name(name: &str) -> Result<(), String> {
 /// A request from a gateway. A directory outside the gateway's grant is treated as if it did not exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GatewayRequest {
-    /// Fetches the parts of the catalog that differ from the sender's copy. The read is linearizable.
+    /// Fetches the parts of the catalog that differ from the sender's copy. The read is linearizable. The keys that
+    /// must not create buckets are omitted, because the sender would let them.
     Fetch {
         /// The version of the sender's keys, if it has any.
         keys: Option<u64>,
@@ -123,12 +192,41 @@ pub enum GatewayRequest {
     },
     /// Adds a bucket, unless the name already refers to this directory. The error is `Exists` if the name or the
     /// directory belongs to another bucket, `NotFound` if there is no such directory, and `NoSpace` if the cluster has
-    /// [`MAX_BUCKETS`].
+    /// [`MAX_BUCKETS`]. From feature level 7, a directory that is not empty also causes `Exists`.
     AddBucket {
         /// The name.
         name: String,
         /// The directory.
         directory: InodeId,
+    },
+    /// Works like `Fetch`, but includes all keys, and tells which buckets have settings.
+    FetchAll {
+        /// As in `Fetch`.
+        keys: Option<u64>,
+        /// As in `Fetch`.
+        buckets: Option<u64>,
+    },
+    /// Fetches the settings of a directory's bucket, without anonymous reads whose user exceeds the sender's grant.
+    Settings {
+        /// The directory.
+        directory: InodeId,
+    },
+    /// Works like `AddBucket`, on behalf of an access key. The error is `AccessDenied` if the key may not do this.
+    CreateBucket {
+        /// The name.
+        name: String,
+        /// The directory.
+        directory: InodeId,
+        /// The ID of the access key.
+        key: String,
+    },
+    /// Replaces or removes the lifecycle rules of a directory's bucket. The error is `NotFound` if there is no such
+    /// bucket, `NotPermitted` if it does not allow expiry, and `AccessDenied` if the rules' key may not change it.
+    SetLifecycle {
+        /// The directory.
+        directory: InodeId,
+        /// The new rules.
+        lifecycle: Option<LifecycleRules>,
     },
 }
 
@@ -138,6 +236,9 @@ crate::requests! {
         Catalog { keys, buckets } => (keys, buckets)
     }
     V3 AddBucket -> (): { Done => () }
+    V4 FetchAll -> (Option<KeyList>, Option<BucketList>): { WholeCatalog { keys, buckets } => (keys, buckets) }
+    V4 Settings -> (BucketSettings, Timestamp): { Settings { settings, now } => (*settings, now) }
+    V4 CreateBucket | SetLifecycle -> (): { Done => () }
 }
 
 /// The response to a [`GatewayRequest`].
@@ -152,6 +253,20 @@ pub enum GatewayReply {
         keys: Option<(u64, Vec<AccessKey>)>,
         /// The buckets within the gateway's grant, sorted by name.
         buckets: Option<(u64, Vec<Bucket>)>,
+    },
+    /// The response to `FetchAll`.
+    WholeCatalog {
+        /// As in `Catalog`.
+        keys: Option<KeyList>,
+        /// As in `Catalog`.
+        buckets: Option<BucketList>,
+    },
+    /// The settings of a bucket.
+    Settings {
+        /// The settings, which are empty if there is no such bucket.
+        settings: Box<BucketSettings>,
+        /// The cluster's time. Expiry goes by it, so that a gateway with a wrong clock deletes nothing early.
+        now: Timestamp,
     },
 }
 
@@ -207,6 +322,40 @@ pub enum CatalogRequest {
     },
     /// Returns the gateways and the size of the catalog.
     Summary,
+    /// Works like `CreateKey`, and says whether the key may create buckets.
+    CreateKeyWith {
+        /// As in `CreateKey`.
+        name: String,
+        /// As in `CreateKey`.
+        credentials: Credentials,
+        /// As in `CreateKey`.
+        user: KeyUser,
+        /// As in `CreateKey`.
+        folder: Vec<u8>,
+        /// Whether the key may create buckets.
+        creation: BucketCreation,
+    },
+    /// Returns the IDs of the access keys whose [`BucketCreation`] is not the default.
+    KeyCreations,
+    /// Replaces or ends the anonymous reads of a bucket.
+    SetAnonymous {
+        /// The name of the bucket.
+        bucket: String,
+        /// What anonymous readers may do.
+        anonymous: Option<AnonymousReads>,
+    },
+    /// Allows expiry for a bucket, or forbids it and removes the bucket's lifecycle rules.
+    SetExpiry {
+        /// The name of the bucket.
+        bucket: String,
+        /// As in [`BucketSettings`].
+        day_s: Option<u32>,
+    },
+    /// Lists a page of the buckets that have settings, sorted by name. The page after the last one is empty.
+    Settings {
+        /// The last name of the previous page, or the empty string.
+        after: String,
+    },
 }
 
 /// The response to a [`CatalogRequest`]. It never contains the secret of an access key.
@@ -222,6 +371,10 @@ pub enum CatalogReply {
     Token(Box<JoinToken>),
     /// The gateways and the size of the catalog.
     Summary(CatalogSummary),
+    /// The IDs of access keys, and whether each may create buckets.
+    KeyCreations(Vec<(String, BucketCreation)>),
+    /// A page of bucket names, each with its settings.
+    Settings(Vec<(String, BucketSettings)>),
 }
 
 /// An access key, as reported to an administrator.
@@ -286,7 +439,9 @@ mod tests {
         let key = AccessKey { credentials: Credentials::random(), user, folder: InodeId(u64::MAX) };
         let created = Timestamp { seconds: i64::MAX, nanos: 999_999_999 };
         let bucket = Bucket { name: "a".repeat(63), directory: InodeId(u64::MAX), created };
-        let reply = GatewayReply::Catalog {
+        let (key, bucket) =
+            ((key, BucketCreation::WithExpiry { day_s: u32::MAX }), (bucket, Some((u64::MAX, created))));
+        let reply = GatewayReply::WholeCatalog {
             keys: Some((u64::MAX, vec![key; MAX_ACCESS_KEYS as usize])),
             buckets: Some((u64::MAX, vec![bucket; MAX_BUCKETS as usize])),
         };

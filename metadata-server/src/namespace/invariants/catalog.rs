@@ -4,7 +4,7 @@ use cairn_proto::ids::InodeId;
 
 use super::{Findings, each};
 use crate::namespace::keys::{Counter, Table};
-use crate::namespace::records::{Opaque, StoredBucket, StoredKey};
+use crate::namespace::records::{Opaque, StoredBucket, StoredKey, StoredSettings};
 use crate::namespace::{access, catalog, read};
 use crate::storage::{ReadView, StorageError};
 
@@ -29,6 +29,16 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         key.end()?;
         findings.expect(catalog::directory_of(view, &name)? == Some(directory), || {
             format!("directory {directory} maps to bucket {name}, which does not refer to it")
+        });
+        Ok(())
+    })?;
+    each::<StoredSettings>(view, Table::BucketSettings, &mut |mut key, StoredSettings { settings, .. }| {
+        let directory = InodeId(key.u64()?);
+        key.end()?;
+        let is_bucket = catalog::bucket_of(view, directory)?.is_some();
+        findings.expect(is_bucket, || format!("directory {directory} has the settings of a bucket, but no bucket"));
+        findings.expect(settings.lifecycle.is_none() || settings.day_s.is_some(), || {
+            format!("the bucket of directory {directory} has lifecycle rules, but does not allow expiry")
         });
         Ok(())
     })?;

@@ -3,7 +3,10 @@
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, TokenId};
 use cairn_proto::protocol::access::Grant;
-use cairn_proto::protocol::catalog::{AccessKey, Credentials, GatewayReply, KeyUser, MAX_ACCESS_KEYS, MAX_BUCKETS};
+use cairn_proto::protocol::catalog::{
+    AccessKey, AnonymousReads, BucketCreation, BucketSettings, Credentials, GatewayReply, KeyUser, LifecycleRules,
+    MAX_ACCESS_KEYS, MAX_BUCKETS,
+};
 use cairn_proto::protocol::joining::TokenTerms;
 use cairn_proto::protocol::{FsError, Role};
 
@@ -31,6 +34,37 @@ impl Files {
 
     fn add_bucket(&mut self, name: &str, directory: InodeId, within: InodeId) -> Result<(), FsError> {
         self.change_catalog(CatalogChange::AddBucket { name: name.into(), directory, within })
+    }
+
+    fn create_key_with(&mut self, name: &str, creation: BucketCreation) -> Result<(), FsError> {
+        let credentials = Credentials { id: name.into(), secret: "s".into() };
+        let key = AccessKey { credentials, user: USER, folder: ROOT };
+        self.change_catalog(CatalogChange::CreateKeyWith { name: name.into(), key, creation })
+    }
+
+    fn create_bucket(&mut self, name: &str, directory: InodeId, key: Option<&str>) -> Result<(), FsError> {
+        let (name, key) = (name.into(), key.map(Into::into));
+        self.change_catalog(CatalogChange::CreateBucket { name, directory, within: ROOT, key })
+    }
+
+    fn set_expiry(&mut self, bucket: &str, day_s: Option<u32>) -> Result<(), FsError> {
+        self.change_catalog(CatalogChange::SetExpiry { bucket: bucket.into(), day_s })
+    }
+
+    fn open_to_everybody(&mut self, bucket: &str) -> Result<(), FsError> {
+        let user = KeyUser { read_only: true, ..USER };
+        let anonymous = Some(AnonymousReads { user, prefixes: vec![String::new()], may_list: false });
+        self.change_catalog(CatalogChange::SetAnonymous { bucket: bucket.into(), anonymous })
+    }
+
+    /// Sets rules with the key that has this name and this ID.
+    fn set_rules(&mut self, directory: InodeId, within: InodeId, [name, id]: [&str; 2]) -> Result<(), FsError> {
+        let lifecycle = Some((name.into(), LifecycleRules { key: id.into(), rules: "[]".into() }));
+        self.change_catalog(CatalogChange::SetLifecycle { directory, within, lifecycle })
+    }
+
+    fn bucket_settings(&self, directory: InodeId) -> BucketSettings {
+        catalog::settings(&self.machine.base, directory).unwrap()
     }
 
     /// Returns the IDs of the keys and the names of the buckets that a gateway with this grant receives.
@@ -204,4 +238,110 @@ fn the_check_finds_a_damaged_catalog() {
         let found = invariants::check(&damaged).unwrap();
         assert!(found.iter().any(|text| text.contains(violation)), "{found:?}");
     }
+}
+
+#[test]
+fn settings_and_restricted_keys_need_their_feature_level() {
+    let mut files = Files::at_level(Feature::BucketSettings.level() - 1);
+    let directory = files.directory(ROOT, "a");
+    files.create_key("k", USER, ROOT).unwrap();
+    files.add_bucket("a", directory, ROOT).unwrap();
+    let before = files.machine.base.clone();
+    let results = [
+        files.create_key_with("other", BucketCreation::Refused),
+        files.create_bucket("a", directory, None),
+        files.open_to_everybody("a"),
+        files.set_expiry("a", Some(1)),
+        files.set_rules(directory, ROOT, ["k", "k"]),
+    ];
+    assert_eq!(results, [Err(FsError::NotSupported); 5]);
+    assert!(files.machine.base == before);
+}
+
+#[test]
+fn a_client_creates_a_bucket_only_from_an_empty_directory_and_with_a_key_that_may() {
+    let mut files = Files::new();
+    let [full, empty, expiring] = ["full", "empty", "expiring"].map(|name| files.directory(ROOT, name));
+    files.file(full, "private");
+    files.create_key("plain", USER, ROOT).unwrap();
+    files.create_key("elsewhere", USER, full).unwrap();
+    files.create_key_with("refused", BucketCreation::Refused).unwrap();
+    files.create_key_with("tests", BucketCreation::WithExpiry { day_s: 5 }).unwrap();
+    assert_eq!(files.create_key("refused", USER, ROOT), Err(FsError::Exists));
+    for key in [None, Some("plain")] {
+        assert_eq!(files.create_bucket("full", full, key), Err(FsError::Exists));
+    }
+    for key in ["refused", "elsewhere", "missing"] {
+        assert_eq!(files.create_bucket("empty", empty, Some(key)), Err(FsError::AccessDenied), "{key}");
+    }
+    assert_eq!(files.known_to(Grant::ALL), ("elsewhere plain tests".into(), String::new()), "an older gateway");
+    assert_eq!(catalog::fetch_all(&files.machine.base, &Grant::ALL, None, None).unwrap().0.unwrap().1.len(), 4);
+
+    files.create_bucket("empty", empty, Some("plain")).unwrap();
+    files.create_bucket("expiring", expiring, Some("tests")).unwrap();
+    files.file(empty, "uploaded");
+    assert_eq!(files.create_bucket("empty", empty, Some("tests")), Ok(()), "a repetition changes nothing");
+    assert_eq!([empty, expiring].map(|directory| files.bucket_settings(directory).day_s), [None, Some(5)]);
+    files.machine.check();
+}
+
+#[test]
+fn rules_need_an_administrators_permission_and_a_key_that_may_write() {
+    let mut files = Files::new();
+    let (bucket, other) = (files.directory(ROOT, "a"), files.directory(ROOT, "other"));
+    files.add_bucket("a", bucket, ROOT).unwrap();
+    files.create_key("k", USER, bucket).unwrap();
+    files.create_key("reader", KeyUser { read_only: true, ..USER }, ROOT).unwrap();
+    files.create_key("elsewhere", USER, other).unwrap();
+    assert_eq!(files.set_rules(bucket, ROOT, ["k", "k"]), Err(FsError::NotPermitted));
+    assert_eq!(files.set_expiry("missing", Some(1)), Err(FsError::NotFound));
+    files.set_expiry("a", Some(1)).unwrap();
+    for key in [["reader"; 2], ["elsewhere"; 2], ["missing"; 2], ["k", "reader"]] {
+        assert_eq!(files.set_rules(bucket, ROOT, key), Err(FsError::AccessDenied), "{key:?}");
+    }
+    assert_eq!(files.set_rules(bucket, other, ["k", "k"]), Err(FsError::NotFound), "outside the grant");
+    assert_eq!(files.set_rules(other, ROOT, ["elsewhere"; 2]), Err(FsError::NotFound), "no bucket");
+    files.set_rules(bucket, ROOT, ["k", "k"]).unwrap();
+    for (day_s, has_rules) in [(Some(2), true), (None, false), (Some(2), false)] {
+        files.set_expiry("a", day_s).unwrap();
+        assert_eq!(files.bucket_settings(bucket).lifecycle.is_some(), has_rules);
+        files.machine.check();
+    }
+}
+
+#[test]
+fn settings_obey_the_grant_and_end_with_their_bucket() {
+    let mut files = Files::new();
+    let [kept, removed] = ["kept", "removed"].map(|name| files.directory(ROOT, name));
+    files.create_key("k", USER, ROOT).unwrap();
+    for (name, directory) in [("kept", kept), ("removed", removed)] {
+        files.add_bucket(name, directory, ROOT).unwrap();
+        files.open_to_everybody(name).unwrap();
+    }
+    let view = &files.machine.base;
+    for (grant, expected) in [
+        (Grant::ALL, true),
+        (Grant { users: (1, 999), ..Grant::ALL }, false),
+        (Grant { folder: removed, ..Grant::ALL }, false),
+    ] {
+        assert_eq!(catalog::settings_within(view, &grant, kept).unwrap().anonymous.is_some(), expected);
+        assert_eq!(catalog::key_name_within(view, &grant, "k").unwrap().is_some(), expected);
+    }
+    let page = |after, bytes| catalog::settings_after(view, after, bytes).unwrap().len();
+    assert_eq!([page("", usize::MAX), page("", 1), page("kept", 1), page("removed", 1)], [2, 1, 1, 0]);
+
+    let revision =
+        |files: &Files| catalog::fetch_all(&files.machine.base, &Grant::ALL, None, None).unwrap().1.unwrap().1[0].1;
+    let first = revision(&files);
+    files.mutate(remove_directory(ROOT, "removed"));
+    assert_eq!(revision(&files), first);
+    files.set_expiry("kept", Some(1)).unwrap();
+    let second = revision(&files);
+    files.machine.act(Action::Grant { certificate: "a".into(), grant: None });
+    assert!(first != second && second != revision(&files));
+
+    files.change_catalog(CatalogChange::RemoveBucket { name: "kept".into() }).unwrap();
+    files.add_bucket("kept", kept, ROOT).unwrap();
+    assert_eq!([kept, removed].map(|directory| files.bucket_settings(directory)), <[BucketSettings; 2]>::default());
+    files.machine.check();
 }

@@ -10,6 +10,7 @@ use cairn_runtime::help_text::examples;
 use clap::Subcommand;
 use serde::Serialize;
 
+use super::settings::{self, SettingsCommand, SettingsView};
 use crate::admin::{AdminClient, catalog, path_bytes};
 use crate::error::ControlError;
 use crate::output;
@@ -35,7 +36,7 @@ pub(crate) enum BucketCommand {
     List(Listing),
     /// Stop serving a directory as a bucket.
     ///
-    /// The directory and its files remain.
+    /// The directory and its files remain. Anonymous reads and lifecycle rules end with the bucket.
     #[command(after_help = examples(&[("Stop serving s3://lake", "cairnctl s3 bucket remove lake")]))]
     Remove {
         #[command(flatten)]
@@ -43,6 +44,8 @@ pub(crate) enum BucketCommand {
         /// The name of the bucket.
         name: String,
     },
+    #[command(flatten)]
+    Settings(SettingsCommand),
 }
 
 #[derive(Serialize)]
@@ -52,6 +55,8 @@ struct BucketView {
     path: Option<String>,
     /// The time at which the bucket was added, in seconds since 1970.
     created_s: i64,
+    #[serde(flatten)]
+    settings: SettingsView,
 }
 
 /// Runs an `s3 bucket` command.
@@ -63,7 +68,9 @@ pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
             output::line(format!("the gateways serve {} as s3://{name}", Printable(&path.to_string_lossy())));
         }
         BucketCommand::List(Listing { target, json }) => {
-            let text = |view: &BucketView| format!("{}  {}", view.name, Printable(view.path.as_deref().unwrap_or("?")));
+            let text = |view: &BucketView| {
+                format!("{}  {}{}", view.name, Printable(view.path.as_deref().unwrap_or("?")), view.settings.text())
+            };
             output::write_list(&list(&target.client()?).await?, *json, text);
         }
         BucketCommand::Remove { target, name } => {
@@ -71,6 +78,7 @@ pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
             target.client()?.request("remove the bucket", &request).await?;
             output::line(format!("removed the bucket {name}; its directory and its files remain"));
         }
+        BucketCommand::Settings(command) => settings::run(command).await?,
     }
     Ok(())
 }
@@ -78,7 +86,9 @@ pub(super) async fn run(command: &BucketCommand) -> Result<(), ControlError> {
 async fn list(client: &AdminClient) -> Result<Vec<BucketView>, ControlError> {
     let page_after = |after| typed!(CatalogRequest::Buckets { after });
     let all = catalog::all_pages(client, "list the buckets", page_after, |(bucket, _)| bucket.name.clone()).await?;
+    let mut settings = settings::all(client).await?;
     let views = all.into_iter().map(|(bucket, path)| BucketView {
+        settings: settings.remove(&bucket.name).unwrap_or_default(),
         name: bucket.name,
         path: path.as_deref().map(output::directory_text),
         created_s: bucket.created.seconds,

@@ -1,16 +1,19 @@
 //! `cairnctl s3 key …`: manages access keys. The JSON field names are a stable interface: fields may be added, but
 //! are never renamed.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
 use cairn_proto::printable::Printable;
-use cairn_proto::protocol::catalog::{CatalogRequest, Credentials, KeyStatus, KeyUser};
+use cairn_proto::protocol::catalog::{BucketCreation, CatalogRequest, Credentials, DAY_SECONDS, KeyStatus, KeyUser};
 use cairn_proto::typed;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use super::values::{day_text, parse_day, parse_id, parse_user};
 use crate::admin::{catalog, path_bytes};
+use crate::compat;
 use crate::error::ControlError;
 use crate::output;
 use crate::target::{Listing, Target};
@@ -61,6 +64,16 @@ pub(crate) struct CreateArguments {
     /// Allow only read access.
     #[arg(long, help_heading = "Permissions")]
     read_only: bool,
+    /// Do not let the key create buckets.
+    #[arg(long, help_heading = "Permissions")]
+    no_create_buckets: bool,
+    /// Allow expiry for every bucket that the key creates, as `s3 bucket allow-expiry` does.
+    #[arg(long, conflicts_with_all = ["no_create_buckets", "read_only"], help_heading = "Permissions")]
+    allow_expiry: bool,
+    /// For tests: shorten the day of the lifecycle rules in those buckets to this many seconds [default: 86400]
+    #[arg(long, value_name = "SECONDS", requires = "allow_expiry", value_parser = parse_day)]
+    #[arg(help_heading = "Permissions")]
+    day_seconds: Option<u32>,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
@@ -85,12 +98,24 @@ struct KeyView {
     read_only: bool,
     /// The time of the creation, in seconds since 1970.
     created_s: i64,
+    /// Present only if the key must not create buckets.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    no_create_buckets: bool,
+    /// The length of a day in the buckets that the key creates. Present only if they allow expiry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expiry_day_s: Option<u32>,
 }
 
 impl KeyView {
-    fn of(KeyStatus { name, id, user, path, created }: KeyStatus) -> Self {
+    fn of(KeyStatus { name, id, user, path, created }: KeyStatus, creations: &HashMap<String, BucketCreation>) -> Self {
         let (KeyUser { uid, gid, groups, read_only }, created_s) = (user, created.seconds);
-        Self { name, id, uid, gid, groups, folder: path.as_deref().map(output::directory_text), read_only, created_s }
+        let (no_create_buckets, expiry_day_s) = match creations.get(&id).copied().unwrap_or_default() {
+            BucketCreation::Allowed => (false, None),
+            BucketCreation::Refused => (true, None),
+            BucketCreation::WithExpiry { day_s } => (false, Some(day_s)),
+        };
+        let folder = path.as_deref().map(output::directory_text);
+        Self { name, id, uid, gid, groups, folder, read_only, created_s, no_create_buckets, expiry_day_s }
     }
 
     fn text(&self) -> String {
@@ -98,6 +123,12 @@ impl KeyView {
         let mut text = format!("{}  {}  {folder}  user {}:{}", self.name, self.id, self.uid, self.gid);
         if !self.groups.is_empty() {
             text += &format!("  groups {}", self.groups.iter().map(u32::to_string).collect::<Vec<_>>().join(","));
+        }
+        if self.no_create_buckets {
+            text += "  creates no buckets";
+        }
+        if let Some(day_s) = self.expiry_day_s {
+            text += &format!("  its buckets allow expiry{}", day_text(day_s));
         }
         text + if self.read_only { "  read-only" } else { "" }
     }
@@ -108,8 +139,12 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), ControlError> {
     match command {
         KeyCommand::Create(arguments) => create(arguments).await?,
         KeyCommand::List(Listing { target, json }) => {
-            let keys = catalog::keys(&target.client()?, "list the access keys").await?;
-            output::write_list(&keys.into_iter().map(KeyView::of).collect::<Vec<_>>(), *json, KeyView::text);
+            let (client, what) = (target.client()?, "list the access keys");
+            let keys = catalog::keys(&client, what).await?;
+            let creations = compat::or_empty(client.request(what, &typed!(CatalogRequest::KeyCreations)).await)?;
+            let creations: HashMap<_, _> = creations.into_iter().collect();
+            let views: Vec<_> = keys.into_iter().map(|key| KeyView::of(key, &creations)).collect();
+            output::write_list(&views, *json, KeyView::text);
         }
         KeyCommand::Remove { target, name } => {
             let request = typed!(CatalogRequest::RemoveKey(name.clone()));
@@ -121,14 +156,23 @@ pub(super) async fn run(command: &KeyCommand) -> Result<(), ControlError> {
 }
 
 async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
-    let CreateArguments { target, name, user: (uid, gid), groups, folder, read_only, json } = arguments;
+    let CreateArguments { target, name, user: (uid, gid), groups, folder, read_only, json, .. } = arguments;
     let credentials = Credentials::random();
-    let request = typed!(CatalogRequest::CreateKey {
-        name: name.clone(),
-        credentials: credentials.clone(),
-        user: KeyUser { uid: *uid, gid: *gid, groups: groups.clone(), read_only: *read_only },
-        folder: path_bytes(folder),
-    });
+    let creation = match (arguments.no_create_buckets, arguments.allow_expiry) {
+        (true, _) => BucketCreation::Refused,
+        (false, true) => BucketCreation::WithExpiry { day_s: arguments.day_seconds.unwrap_or(DAY_SECONDS) },
+        (false, false) => BucketCreation::Allowed,
+    };
+    let request = {
+        let (name, credentials, folder) = (name.clone(), credentials.clone(), path_bytes(folder));
+        let user = KeyUser { uid: *uid, gid: *gid, groups: groups.clone(), read_only: *read_only };
+        // An ordinary key needs neither a current leader nor the newest feature level.
+        if creation == BucketCreation::Allowed {
+            typed!(CatalogRequest::CreateKey { name, credentials, user, folder })
+        } else {
+            typed!(CatalogRequest::CreateKeyWith { name, credentials, user, folder, creation })
+        }
+    };
     target.client()?.request("create the access key", &request).await?;
     let Credentials { id, secret } = &credentials;
     let text = format!(
@@ -137,31 +181,4 @@ async fn create(arguments: &CreateArguments) -> Result<(), ControlError> {
     );
     output::show_as(&CreatedView { name, id, secret }, *json, text);
     Ok(())
-}
-
-/// Parses a user ID or a group ID. The largest number stands for "no ID" in POSIX.
-fn parse_id(text: &str) -> Result<u32, String> {
-    text.parse().ok().filter(|id| *id != u32::MAX).ok_or_else(|| "expected a numeric ID, as `id` prints it".to_owned())
-}
-
-/// Parses `UID[:GID]`.
-fn parse_user(text: &str) -> Result<(u32, u32), String> {
-    let (uid, gid) = text.split_once(':').unwrap_or((text, text));
-    Ok((parse_id(uid)?, parse_id(gid)?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_user_is_one_or_two_numbers() {
-        assert_eq!(
-            ["7", "7:8", "4294967294"].map(parse_user),
-            [Ok((7, 7)), Ok((7, 8)), Ok((u32::MAX - 1, u32::MAX - 1))]
-        );
-        for wrong in ["", "ann", "7:", "7:8:9", "-1", "4294967295"] {
-            assert!(parse_user(wrong).is_err(), "{wrong}");
-        }
-    }
 }

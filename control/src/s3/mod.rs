@@ -2,6 +2,8 @@
 
 mod buckets;
 mod keys;
+mod settings;
+mod values;
 
 use clap::Subcommand;
 
@@ -13,7 +15,7 @@ pub(crate) enum S3Command {
     /// Create, list and remove the access keys with which S3 clients sign their requests.
     #[command(subcommand)]
     Key(keys::KeyCommand),
-    /// Serve existing directories as buckets, and list and remove buckets.
+    /// Serve existing directories as buckets, list and remove buckets, and allow anonymous reads and expiry.
     #[command(subcommand)]
     Bucket(buckets::BucketCommand),
 }

@@ -1,19 +1,24 @@
 //! The gateway's copy of the access keys and buckets. The copy is complete, so a lookup of an unknown name stores
-//! nothing. The leader confirms the copy every second, and sends only a part that has changed.
+//! nothing. The leader confirms the copy every second, and sends only a part that has changed. The settings of
+//! all buckets would not fit into one message, so those of each bucket are fetched at the first use of a revision.
 
+mod compat;
 mod source;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_client::api::Client;
 use cairn_client::cluster::ClientError;
+use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::catalog::{self as wire, GatewayRequest};
+use cairn_proto::protocol::catalog::{
+    self as wire, BucketCreation, BucketSettings, GatewayRequest, LifecycleRules, SettingsRevision,
+};
 use cairn_proto::typed;
 use cairn_runtime::telemetry::metric_names::S3_CATALOG_FETCHES;
 use parking_lot::RwLock;
@@ -21,7 +26,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::source::Source;
-use crate::accounts::{AccessKey, Bucket, Catalog};
+use crate::accounts::{AccessKey, Bucket, Catalog, Settings};
 
 /// A request sees every change of the catalog that was made at least this long before the request arrived.
 pub const MAX_AGE: Duration = Duration::from_secs(2);
@@ -42,6 +47,17 @@ struct Contents {
     bucket_version: Option<u64>,
     keys: HashMap<String, Arc<AccessKey>>,
     buckets: BTreeMap<String, Bucket>,
+    /// An entry for the current revision of each bucket that has settings.
+    settings: HashMap<(InodeId, SettingsRevision), Arc<OnceLock<Arc<Settings>>>>,
+}
+
+impl Contents {
+    fn replace_buckets(&mut self, version: u64, all: Vec<(wire::Bucket, Option<SettingsRevision>)>) {
+        let mut known = std::mem::take(&mut self.settings);
+        let current = all.iter().filter_map(|(bucket, revision)| Some((bucket.directory, (*revision)?)));
+        self.settings = current.map(|id| (id, known.remove(&id).unwrap_or_default())).collect();
+        (self.bucket_version, self.buckets) = (Some(version), all.into_iter().map(bucket_entry).collect());
+    }
 }
 
 /// The history of the fetches.
@@ -120,18 +136,17 @@ impl ClusterCatalog {
         let request = {
             let known = self.contents.read();
             let (keys, buckets) = if reloads { (None, None) } else { (known.key_version, known.bucket_version) };
-            typed!(GatewayRequest::Fetch { keys, buckets })
+            typed!(GatewayRequest::FetchAll { keys, buckets })
         };
         metrics::counter!(S3_CATALOG_FETCHES).increment(1);
-        let (keys, buckets) = request.expected.of(self.source.ask(request.message).await?)?;
+        let (keys, buckets) = request.expected.of(compat::ask(&*self.source, request.message).await?)?;
         let keys = keys.map(|(version, keys)| (Some(version), keys.into_iter().map(key_entry).collect()));
-        let buckets = buckets.map(|(version, all)| (Some(version), all.into_iter().map(bucket_entry).collect()));
         let contents = &mut *self.contents.write();
         if let Some(keys) = keys {
             (contents.key_version, contents.keys) = keys;
         }
-        if let Some(buckets) = buckets {
-            (contents.bucket_version, contents.buckets) = buckets;
+        if let Some((version, all)) = buckets {
+            contents.replace_buckets(version, all);
         }
         contents.confirmed = Some(sent);
         if reloads {
@@ -139,16 +154,23 @@ impl ClusterCatalog {
         }
         Ok(())
     }
+
+    async fn fetch_settings(&self, directory: InodeId) -> Result<(BucketSettings, Timestamp), ClientError> {
+        let request = typed!(GatewayRequest::Settings { directory });
+        Ok(request.expected.of(self.source.ask(request.message).await?)?)
+    }
 }
 
-fn key_entry(key: wire::AccessKey) -> (String, Arc<AccessKey>) {
+fn key_entry((key, creation): (wire::AccessKey, BucketCreation)) -> (String, Arc<AccessKey>) {
     let (wire::Credentials { id, secret }, folder) = (key.credentials, key.folder);
     let wire::KeyUser { uid, gid, groups, read_only } = key.user;
-    (id, Arc::new(AccessKey { secret, uid, gid, groups, folder, read_only }))
+    let user = AccessKey::of_user(uid, gid, groups);
+    (id.clone(), Arc::new(AccessKey { id, secret, folder, read_only, creation, ..user }))
 }
 
-fn bucket_entry(wire::Bucket { name, directory, created }: wire::Bucket) -> (String, Bucket) {
-    (name.clone(), Bucket { name, directory, created })
+fn bucket_entry((bucket, revision): (wire::Bucket, Option<SettingsRevision>)) -> (String, Bucket) {
+    let wire::Bucket { name, directory, created } = bucket;
+    (name.clone(), Bucket { name, directory, created, revision })
 }
 
 #[async_trait]
@@ -170,7 +192,42 @@ impl Catalog for ClusterCatalog {
         Ok(self.contents.read().buckets.values().cloned().collect())
     }
 
-    async fn add_bucket(&self, name: &str, directory: InodeId) -> Result<(), ClientError> {
-        self.source.ask(GatewayRequest::AddBucket { name: name.to_owned(), directory }).await.map(drop)
+    async fn known_key(&self, id: &str) -> Result<Option<Arc<AccessKey>>, ClientError> {
+        self.confirm(MAX_AGE).await?;
+        Ok(self.contents.read().keys.get(id).cloned())
+    }
+
+    fn configured_buckets(&self) -> Vec<Bucket> {
+        self.contents.read().buckets.values().filter(|bucket| bucket.revision.is_some()).cloned().collect()
+    }
+
+    fn configured_bucket(&self, name: &str) -> Option<Bucket> {
+        self.contents.read().buckets.get(name).filter(|bucket| bucket.revision.is_some()).cloned()
+    }
+
+    async fn settings(&self, bucket: &Bucket) -> Result<Arc<Settings>, ClientError> {
+        let Some(revision) = bucket.revision else { return Ok(Arc::default()) };
+        let cell = self.contents.read().settings.get(&(bucket.directory, revision)).cloned().unwrap_or_default();
+        if let Some(known) = cell.get() {
+            return Ok(known.clone());
+        }
+        // Concurrent requests each ask the leader. If they took turns, their timeouts would add up in an outage.
+        let (fetched, _) = self.fetch_settings(bucket.directory).await?;
+        Ok(cell.get_or_init(|| Arc::new(fetched.into())).clone())
+    }
+
+    async fn time(&self) -> Result<Timestamp, ClientError> {
+        self.fetch_settings(InodeId::ROOT).await.map(|(_, now)| now)
+    }
+
+    async fn add_bucket(&self, name: &str, directory: InodeId, key: &str) -> Result<(), ClientError> {
+        let request = GatewayRequest::CreateBucket { name: name.to_owned(), directory, key: key.to_owned() };
+        compat::ask(&*self.source, request).await.map(drop)
+    }
+
+    async fn set_lifecycle(&self, directory: InodeId, lifecycle: Option<LifecycleRules>) -> Result<(), ClientError> {
+        self.source.ask(GatewayRequest::SetLifecycle { directory, lifecycle }).await?;
+        // This gateway's next response must follow the new rules.
+        self.confirm(Duration::ZERO).await
     }
 }

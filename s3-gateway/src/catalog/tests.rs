@@ -9,7 +9,7 @@ use super::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 
-/// A leader that has at most one key, with the ID `a`.
+/// A leader of an earlier release that has at most one key, with the ID `a`.
 #[derive(Default)]
 struct Leader(Mutex<State>);
 
@@ -24,7 +24,10 @@ struct State {
 #[async_trait]
 impl Source for Leader {
     async fn ask(&self, request: GatewayRequest) -> Result<GatewayReply, ClientError> {
-        let GatewayRequest::Fetch { keys: known, .. } = request else { panic!("{request:?}") };
+        let known = match request {
+            GatewayRequest::Fetch { keys, .. } => keys,
+            _ => return Err(ClientError::TooOld { reason: String::new() }),
+        };
         let reply = {
             let mut state = self.0.lock();
             state.fetches += 1;
@@ -102,5 +105,44 @@ async fn requests_do_not_wait_while_the_copy_is_kept_current() {
         let asked = Instant::now();
         assert!(has_key(&catalog).await);
         assert_eq!((asked.elapsed(), leader.0.lock().reloads), (Duration::ZERO, reloads));
+    }
+}
+
+/// A leader with the bucket `b`. The number is the revision of its settings, and the number of their prefixes.
+#[derive(Default)]
+struct Configured {
+    revision: Mutex<u64>,
+    settings_sent: Mutex<u32>,
+}
+
+#[async_trait]
+impl Source for Configured {
+    async fn ask(&self, request: GatewayRequest) -> Result<GatewayReply, ClientError> {
+        let (revision, now) = (*self.revision.lock(), Timestamp { seconds: 0, nanos: 0 });
+        if let GatewayRequest::Settings { .. } = request {
+            *self.settings_sent.lock() += 1;
+            let user = KeyUser { uid: 1, gid: 1, groups: Vec::new(), read_only: true };
+            let reads = wire::AnonymousReads { user, prefixes: vec![String::new(); revision as usize], may_list: true };
+            let settings = Box::new(BucketSettings { anonymous: Some(reads), ..BucketSettings::default() });
+            return Ok(GatewayReply::Settings { settings, now });
+        }
+        let bucket = wire::Bucket { name: "b".into(), directory: InodeId(5), created: now };
+        let buckets = vec![(bucket, (revision > 0).then_some((revision, now)))];
+        Ok(GatewayReply::WholeCatalog { keys: None, buckets: Some((revision, buckets)) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn settings_are_fetched_once_for_each_revision() {
+    let leader = Arc::new(Configured::default());
+    let catalog = ClusterCatalog::with_source(leader.clone());
+    for (revision, sent) in [(0, 0), (1, 1), (1, 1), (2, 2), (0, 2)] {
+        *leader.revision.lock() = revision;
+        sleep(MAX_AGE).await;
+        let bucket = catalog.bucket("b", false).await.unwrap().unwrap();
+        let settings = catalog.settings(&bucket).await.unwrap();
+        assert_eq!(settings.anonymous.as_ref().map_or(0, |reads| reads.prefixes.len() as u64), revision);
+        assert_eq!(*leader.settings_sent.lock(), sent);
+        assert_eq!(catalog.contents.read().settings.len(), usize::from(revision > 0));
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::catalog::BucketCreation;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
 use futures::TryStreamExt;
@@ -62,10 +63,17 @@ async fn require_own(files: &Files, existing: Attributes) -> Result<()> {
 }
 
 fn name_is_taken() -> S3Error {
-    s3_error!(BucketAlreadyExists, "Another bucket, or a file in the access key's folder, has this name. Use another.")
+    s3_error!(
+        BucketAlreadyExists,
+        "Another bucket, or a file or directory in the access key's folder, has this name. Use another, or ask an \
+         administrator to serve the directory."
+    )
 }
 
 async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, region: &str) -> Result<()> {
+    if files.user.creation == BucketCreation::Refused {
+        refuse!(AccessDenied, "This access key may not create buckets. Ask an administrator to add the bucket.");
+    }
     let Some(folder) = files.attributes(files.user.folder).await? else {
         refuse!(AccessDenied, "The folder of this access key has been removed. Create a new key.");
     };
@@ -80,10 +88,12 @@ async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, region: &str) -
         }
         made => (made?, true),
     };
-    if !is_new && (directory.kind != NodeKind::Directory || !owns(&files.user, &directory)) {
-        return Err(name_is_taken().into());
+    if !is_new && !may_adopt(files, &directory).await? {
+        // A concurrent request may have created the bucket, and its client may have filled it.
+        let existing = bucket::find(files, catalog, bucket).await?.ok_or_else(name_is_taken)?;
+        return require_own(files, existing).await;
     }
-    let refusal = match catalog.add_bucket(bucket, directory.inode).await {
+    let refusal = match catalog.add_bucket(bucket, directory.inode, &files.user.id).await {
         Err(ClientError::Fs(FsError::Exists)) => name_is_taken(),
         Err(ClientError::Fs(FsError::NoSpace)) => {
             s3_error!(TooManyBuckets, "The cluster has too many buckets. Delete some.")
@@ -94,6 +104,15 @@ async fn add(files: &Files, catalog: &dyn Catalog, bucket: &str, region: &str) -
         tracing::debug!(%error, bucket, "the directory of a refused bucket was not removed");
     }
     Err(refusal.into())
+}
+
+/// Returns whether CreateBucket may serve an existing directory. Only an administrator may decide to serve files that
+/// already exist, and a key could also read those in the directory's snapshots.
+async fn may_adopt(files: &Files, found: &Attributes) -> Result<bool> {
+    Ok(found.kind == NodeKind::Directory
+        && owns(&files.user, found)
+        && files.is_empty(found.inode).await?
+        && files.snapshots(found.inode).await?.is_empty())
 }
 
 /// Removes the bucket's directory, which removes the bucket in the same step. A concurrent PUT therefore either makes
@@ -123,7 +142,7 @@ pub(super) async fn delete_bucket(
         require(files, root, WRITE).await?;
         let mut all = uploads::all(bucket).await?;
         while let Some(upload) = all.try_next().await? {
-            if owns(&files.user, root) || owns(&files.user, &upload.directory) {
+            if upload.may_be_aborted_in(bucket) {
                 upload.remove(files).await?;
             }
         }

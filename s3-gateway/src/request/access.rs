@@ -1,25 +1,33 @@
-//! Gives `s3s` the secrets of the access keys, and admits a request after its signature has been verified.
+//! Admits a request after its signature has been verified. A request without one is admitted only as an anonymous read.
 
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use cairn_client::api::Client;
-use hyper::Method;
+use hyper::{Method, Response};
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::auth::{S3Auth, SecretKey};
-use s3s::{S3Result, s3_error};
+use s3s::{Body, S3Result};
 
-use super::body::WatchedBody;
-use super::signature::{Parameters, text};
+use super::anonymous;
+use super::signature::{Parameters, Signer};
 use super::supported::Supported;
-use crate::accounts::{AccessKey, Catalog};
+use crate::accounts::Catalog;
 use crate::failure::{Result, refuse};
-use crate::limits::DOCUMENT_BYTES;
+use crate::lifecycle::header::Subject;
 use crate::store::files::Files;
 
-/// An extension of a request that receives the name of its operation.
+/// An extension of a request that receives the name of its operation, and the object whose expiry the response tells.
 #[derive(Clone, Default)]
-pub(crate) struct Routed(pub(crate) Arc<OnceLock<&'static str>>);
+pub(crate) struct Routed(pub(crate) Arc<OnceLock<&'static str>>, Arc<OnceLock<Subject>>);
+
+impl Routed {
+    /// Adds `x-amz-expiration` to a successful response about an object that a lifecycle rule will delete.
+    pub(crate) async fn add_expiration(&self, catalog: &dyn Catalog, response: &mut Response<Body>) {
+        if let Some(subject) = self.1.get().filter(|_| response.status().is_success()) {
+            subject.add_expiration(catalog, response.headers_mut()).await;
+        }
+    }
+}
 
 /// Adds the [`Files`] of its access key to each request that it admits.
 #[derive(Clone)]
@@ -29,18 +37,13 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    async fn key(&self, id: &str) -> Result<Arc<AccessKey>> {
-        let unknown = || s3_error!(InvalidAccessKeyId, "The access key does not exist. See `cairnctl s3 key list`.");
-        Ok(self.catalog.key(id).await?.ok_or_else(unknown)?)
-    }
-
     async fn admit(&self, context: &mut S3AccessContext<'_>) -> Result<()> {
-        let Some(credentials) = context.credentials() else {
-            refuse!(AccessDenied, "The request is not signed. Use an access key or a presigned URL.");
+        let key = match context.extensions_mut().get::<Signer>().map(|signer| signer.key.clone()) {
+            Some(key) => key,
+            None => anonymous::admit(&*self.catalog, context).await?,
         };
-        let key = self.key(&credentials.access_key).await?;
         let operation = Supported::find(context.s3_op().name())?;
-        if let Some(Routed(name)) = context.extensions_mut().get() {
+        if let Some(Routed(name, _)) = context.extensions_mut().get() {
             name.get_or_init(|| operation.name);
         }
         let parameters: Parameters = context.extensions_mut().remove().unwrap_or_default();
@@ -48,24 +51,14 @@ impl Admission {
         if key.read_only && ![Method::GET, Method::HEAD].contains(context.method()) {
             refuse!(AccessDenied, "The access key is read-only. Use another key to make changes.");
         }
-        if operation.has_document {
-            if text(context.headers(), "content-length").parse().is_ok_and(|length: u64| length > DOCUMENT_BYTES as u64)
-            {
-                refuse!(MaxMessageLengthExceeded, "The XML body exceeds {DOCUMENT_BYTES} bytes. Split the request.");
-            }
-            if let Some(body) = context.extensions_mut().get::<WatchedBody>() {
-                body.keep_document();
-            }
+        let files = Files::new(&self.client, key);
+        if let Some(subject) = Subject::of(&files, operation.name, context.s3_path())
+            && let Some(Routed(_, slot)) = context.extensions_mut().get()
+        {
+            slot.get_or_init(|| subject);
         }
-        context.extensions_mut().insert(Files::new(&self.client, key));
+        context.extensions_mut().insert(files);
         Ok(())
-    }
-}
-
-#[async_trait]
-impl S3Auth for Admission {
-    async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
-        Ok(self.key(id).await?.secret.as_str().into())
     }
 }
 

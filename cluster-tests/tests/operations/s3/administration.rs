@@ -8,15 +8,16 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnGateway, S3Key, Shape, TlsFiles, free_address, http, own_loopback, program, said, wait_for,
-    wait_until,
+    DevCluster, OwnGateway, S3Connection, S3Key, Shape, TlsFiles, free_address, http, own_loopback, program, said,
+    wait_for, wait_until,
 };
 use cairn_net::membership::RENEWED;
 use cairn_proto::protocol::Role;
 use cairn_runtime::config;
-use cairn_runtime::telemetry::metric_names::{S3_CATALOG_FETCHES, S3_REQUESTS};
+use cairn_runtime::telemetry::metric_names::{S3_CATALOG_FETCHES, S3_EXPIRED, S3_EXPIRY_FAILURES, S3_REQUESTS};
 use serde_json::json;
 
+use super::support::{Gateways, pass};
 use crate::installed_machine::InstalledMachine;
 use crate::machines::{BOUND, Machines, failed, succeeded};
 
@@ -160,7 +161,12 @@ fn a_metadata_backup_restores_keys_and_buckets_under_a_running_gateway() {
     let (s3, backup) = (cluster.start_s3(), cluster.outside().join("backup"));
     let list = |key: &S3Key| key.request(s3.address, "GET", "/", "");
     s3.key.request(s3.address, "PUT", "/before", "").success();
+    s3.key.request(s3.address, "PUT", "/before/a", "a").success();
+    let anonymous = || http(s3.address, "GET", "/before/a").expect("the gateway responds").0;
+    cluster.administer(&["s3", "bucket", "allow-expiry", "before"]);
     cluster.administer(&["meta", "backup", backup.to_str().unwrap()]);
+    cluster.administer(&["s3", "bucket", "allow-anonymous", "before", "--user", "0"]);
+    assert_eq!(anonymous(), 200);
     let later = cluster.create_s3_key("later", &["--user", "0"]);
     later.request(s3.address, "PUT", "/after", "").success();
 
@@ -169,6 +175,46 @@ fn a_metadata_backup_restores_keys_and_buckets_under_a_running_gateway() {
     let buckets = wait_for("the gateway", BOUND, || Some(list(&s3.key)).filter(|listed| listed.status == 200)).body;
     assert!(buckets.contains("before") && !buckets.contains("after"), "{buckets}");
     list(&later).assert_error(403, "InvalidAccessKeyId");
+    assert_eq!(anonymous(), 403);
+    assert_eq!(cluster.administer(&["s3", "bucket", "list"]), "before  /before  expiry allowed, no rules\n");
+}
+
+#[test]
+fn anonymous_readers_and_new_buckets_reach_only_what_an_administrator_serves() {
+    pass(Gateways::start().python("bucket_settings.Anonymous").arg("bucket_settings.Creation"));
+}
+
+#[test]
+fn lifecycle_rules_delete_only_what_their_key_may_delete() {
+    pass(Gateways::start().python("bucket_settings.Rules").arg("bucket_settings.Expiry"));
+}
+
+#[test]
+fn anonymous_reads_and_expiry_obey_the_grant_and_expiry_is_counted() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (s3, file) = (cluster.start_s3(), cluster.mount(1).join("logs/a"));
+    s3.key.request(s3.address, "PUT", "/logs", "").success();
+    s3.key.request(s3.address, "PUT", "/logs/a", "a").success();
+    cluster.administer(&["s3", "bucket", "allow-anonymous", "logs", "--user", "0"]);
+    cluster.administer(&["s3", "bucket", "allow-expiry", "logs"]);
+    let rule = "<Rule><Status>Enabled</Status><Filter/><Expiration><Days>1</Days></Expiration></Rule>";
+    let rules = format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>");
+    let head = s3.key.head("PUT", "/logs?lifecycle", rules.len()).replace("lifecycle?", "lifecycle&");
+    let mut connection = S3Connection::open(s3.address);
+    connection.send(&format!("{head}\r\n{rules}"));
+    connection.response().success();
+    let anonymous = || http(s3.address, "GET", "/logs/a").expect("the gateway responds").0;
+    assert_eq!(anonymous(), 200);
+
+    cluster.administer(&["grant", "add", "gateway1", "--gateway", "--squash-root"]);
+    wait_until("the new grant", BOUND, || anonymous() == 403);
+    cluster.administer(&["s3", "bucket", "allow-expiry", "logs", "--day-seconds", "1"]);
+    wait_until("some passes", BOUND, || cluster.counter("gateway1", S3_EXPIRY_FAILURES, "no_key") >= 4.0);
+    assert!(file.exists());
+
+    cluster.administer(&["grant", "add", "gateway1", "--gateway"]);
+    wait_until("the expiry", BOUND, || cluster.counter("gateway1", S3_EXPIRED, r#"kind="object""#) == 1.0);
+    assert!(!file.exists());
 }
 
 #[test]

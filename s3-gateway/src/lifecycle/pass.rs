@@ -1,0 +1,220 @@
+//! Applies the lifecycle rules of one bucket once, as the access key that set them. Each deletion is conditional, so
+//! gateways need no coordination.
+
+use std::collections::HashSet;
+use std::time::SystemTime;
+
+use cairn_client::cluster::ClientError;
+use cairn_proto::clock::Timestamp;
+use cairn_proto::ids::InodeId;
+use cairn_proto::protocol::FsError;
+use cairn_proto::protocol::metadata::NodeKind;
+use cairn_runtime::boxed;
+use cairn_runtime::telemetry::metric_names::{S3_EXPIRED, S3_EXPIRY_FAILURES};
+use futures::{StreamExt, TryStreamExt, stream};
+use s3s::{S3Error, S3ErrorCode};
+
+use super::rules::{Rule, first_expiry, last_change, prefixes};
+use crate::accounts::{Bucket, Catalog, Lifecycle};
+use crate::failure::{Failure, Result, refuse};
+use crate::limits::{CALLS_AT_ONCE, PAGE_ENTRIES};
+use crate::listing::{Listed, Selection, list};
+use crate::store::bucket::OpenBucket;
+use crate::store::files::Files;
+use crate::store::key::Key;
+use crate::store::metadata::TAGS_XATTR;
+use crate::store::permissions::require_removal;
+use crate::store::remove::prune;
+use crate::store::uploads;
+
+/// What a pass has done.
+#[derive(Default)]
+struct Tally {
+    deleted: u64,
+    denied: u64,
+    failed: u64,
+    /// The key and the error of the first thing that was denied or has failed.
+    first_problem: Option<(String, S3Error)>,
+}
+
+impl Tally {
+    /// Records whether something was deleted.
+    fn add(&mut self, key: &str, outcome: Result<bool>) {
+        let error = match outcome {
+            Ok(is_deleted) => return self.deleted += u64::from(is_deleted),
+            // Another client has changed or deleted it since it was examined.
+            Err(Failure::Client(ClientError::Fs(FsError::NotFound | FsError::Stale))) => return,
+            Err(failure) => S3Error::from(failure),
+        };
+        let is_denied = *error.code() == S3ErrorCode::AccessDenied;
+        *(if is_denied { &mut self.denied } else { &mut self.failed }) += 1;
+        count_failure(if is_denied { "denied" } else { "error" });
+        self.first_problem.get_or_insert_with(|| (key.to_owned(), error));
+    }
+}
+
+fn count_failure(reason: &'static str) {
+    metrics::counter!(S3_EXPIRY_FAILURES, "reason" => reason).increment(1);
+}
+
+struct Pass<'a> {
+    catalog: &'a dyn Catalog,
+    bucket: &'a Bucket,
+    lifecycle: &'a Lifecycle,
+    rules: &'a [Rule],
+    open: OpenBucket,
+    /// The directories of all buckets. A bucket within this one has its own permission and its own rules.
+    buckets: HashSet<InodeId>,
+    /// The start of the pass, in seconds since 1970.
+    now: i64,
+}
+
+/// Deletes what has expired, and logs the result. Returns `false` if an error calls for another attempt soon.
+pub(crate) async fn apply(gateway: &Files, catalog: &dyn Catalog, bucket: &Bucket, lifecycle: &Lifecycle) -> bool {
+    let mut tally = Tally::default();
+    if let Err(failure) = run(gateway, catalog, bucket, lifecycle, &mut tally).await {
+        tally.add("", Err(failure));
+    }
+    let Tally { deleted, denied, failed, first_problem } = tally;
+    if let Some((key, error)) = first_problem {
+        let (bucket, error) = (&bucket.name, error.message().unwrap_or_default());
+        tracing::warn!(bucket, deleted, denied, failed, ?key, error, "lifecycle rules could not delete everything");
+    }
+    failed == 0
+}
+
+#[boxed]
+async fn run(
+    gateway: &Files,
+    catalog: &dyn Catalog,
+    bucket: &Bucket,
+    lifecycle: &Lifecycle,
+    tally: &mut Tally,
+) -> Result<()> {
+    let Some(rules) = &lifecycle.rules else {
+        refuse!(NotImplemented, "A later release has stored the rules. Upgrade this gateway.");
+    };
+    let Some(user) = catalog.known_key(&lifecycle.key).await? else {
+        count_failure("no_key");
+        tracing::warn!(
+            bucket = bucket.name,
+            access_key = lifecycle.key,
+            "lifecycle rules are not applied, because their access key was removed or exceeds this gateway's grant"
+        );
+        return Ok(());
+    };
+    let open = OpenBucket::open(&Files::new(gateway, user), catalog, &bucket.name).await?;
+    if open.root.inode != bucket.directory {
+        return Ok(());
+    }
+    let now = catalog.time().await?.min(Timestamp::from_system(SystemTime::now())).seconds;
+    let buckets = catalog.buckets().await?.into_iter().map(|bucket| bucket.directory).collect();
+    let pass = Pass { catalog, bucket, lifecycle, rules, open, buckets, now };
+    for prefix in prefixes(rules) {
+        if let Err(failure) = pass.expire_objects(prefix, tally).await {
+            tally.add(prefix, Err(failure));
+        }
+    }
+    pass.expire_uploads(tally).await
+}
+
+impl Pass<'_> {
+    /// Returns whether the rules, the permission and the access key still exist. A pass can take hours.
+    async fn is_in_force(&self) -> Result<bool> {
+        let current = self.catalog.bucket(&self.bucket.name, false).await?;
+        let Some(current) = current.filter(|current| current.directory == self.bucket.directory) else {
+            return Ok(false);
+        };
+        let settings = self.catalog.settings(&current).await?;
+        let is_same = |now: &Lifecycle| std::ptr::eq(now, self.lifecycle) || now == self.lifecycle;
+        Ok(settings.lifecycle.as_deref().is_some_and(is_same)
+            && self.catalog.known_key(&self.lifecycle.key).await?.is_some())
+    }
+
+    #[boxed]
+    async fn expire_objects(&self, prefix: &str, tally: &mut Tally) -> Result<()> {
+        let mut next = Some(String::new());
+        while let Some(after) = next
+            && self.is_in_force().await?
+        {
+            let page =
+                list(&self.open, &Selection { prefix, delimiter: "", after: &after, limit: PAGE_ENTRIES }).await?;
+            let due: Vec<String> =
+                page.objects.into_iter().filter(|listed| self.may_be_due(listed)).map(|listed| listed.key).collect();
+            let attempt = |key: String| async move { (self.expire_object(&key).await, key) };
+            let mut outcomes = stream::iter(due).map(attempt).buffer_unordered(CALLS_AT_ONCE);
+            while let Some((outcome, key)) = outcomes.next().await {
+                tally.add(&key, outcome);
+            }
+            next = page.next;
+        }
+        Ok(())
+    }
+
+    /// Evaluates everything but the tags, which a listing lacks.
+    fn may_be_due(&self, Listed { key, object }: &Listed) -> bool {
+        let file = &object.attributes;
+        let expiry = |rule: &Rule| rule.object_expiry(key, file.size, last_change(file), self.lifecycle.day_s);
+        file.kind == NodeKind::File && self.rules.iter().filter_map(expiry).any(|time| time <= self.now)
+    }
+
+    /// Examines an object again, and deletes exactly that version if it has expired.
+    #[boxed]
+    async fn expire_object(&self, key: &str) -> Result<bool> {
+        if !self.is_in_force().await? {
+            return Ok(false);
+        }
+        let (mut open, path) = (self.open.clone(), Key::parse(key)?);
+        // The permissions of the bucket's directory may have changed during the pass.
+        open.refresh().await?;
+        let (files, trail) = (&open.files, open.follow(&path.parents).await?);
+        let Some(directory) = trail.end_of(&path.parents) else { return Ok(false) };
+        if trail.directories[1..].iter().any(|directory| self.buckets.contains(&directory.inode)) {
+            return Ok(false);
+        }
+        let found = files.lookup(directory.inode, &path.name).await?;
+        let Some(file) = found.filter(|found| found.kind == NodeKind::File) else { return Ok(false) };
+        let tags = files.xattr(&file, TAGS_XATTR).await?.unwrap_or_default();
+        let expiry = first_expiry(self.rules, key, &file, &tags, self.lifecycle.day_s);
+        let Some((_, rule)) = expiry.filter(|(time, _)| *time <= self.now) else { return Ok(false) };
+        require_removal(files, directory, &file).await?;
+        files.remove(directory.inode, &path.name, &file).await?;
+        self.report("object", key, rule);
+        prune(files, &trail.directories, &path.parents).await;
+        Ok(true)
+    }
+
+    #[boxed]
+    async fn expire_uploads(&self, tally: &mut Tally) -> Result<()> {
+        if self.rules.iter().all(|rule| rule.upload_days.is_none()) {
+            return Ok(());
+        }
+        let (mut all, before) = (uploads::all(&self.open).await?, tally.deleted);
+        while let Some(upload) = all.try_next().await? {
+            let expiry = |rule: &Rule| rule.upload_expiry(&upload.key, upload.directory.btime, self.lifecycle.day_s);
+            let due = self.rules.iter().find(|rule| expiry(rule).is_some_and(|time| time <= self.now));
+            if let Some(rule) = due {
+                tally.add(&upload.key, self.expire_upload(&upload, rule).await);
+            }
+        }
+        if tally.deleted > before { uploads::tidy(&self.open).await } else { Ok(()) }
+    }
+
+    async fn expire_upload(&self, upload: &uploads::Upload, rule: &Rule) -> Result<bool> {
+        if !self.is_in_force().await? {
+            return Ok(false);
+        }
+        if !upload.may_be_aborted_in(&self.open) {
+            refuse!(AccessDenied, "User {} has started this upload.", upload.directory.uid);
+        }
+        upload.remove(&self.open.files).await?;
+        self.report("upload", &upload.key, rule);
+        Ok(true)
+    }
+
+    fn report(&self, kind: &'static str, key: &str, rule: &Rule) {
+        metrics::counter!(S3_EXPIRED, "kind" => kind).increment(1);
+        let (bucket, access_key) = (&self.bucket.name, &self.lifecycle.key);
+        tracing::info!(bucket, kind, ?key, rule = ?rule.id, access_key, "deleted by a lifecycle rule");
+    }
+}

@@ -12,7 +12,7 @@ class S3fs(Exchange, ProgramTest):
         super().setUp()
         self.s3fs = self.local / "s3fs"
         self.s3fs.mkdir()
-        options = f"url={ENDPOINT},use_path_request_style,compat_dir,max_stat_cache_size=0"
+        options = f"url={ENDPOINT},use_path_request_style,compat_dir,stat_cache_expire=1"
         options += f",retries=1,multipart_size=5,multipart_threshold=6,tmpdir={self.local}"
         command = [CLIENTS / "programs/bin/s3fs", self.bucket, self.s3fs, "-f", "-o", options]
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_client::api::{Call, Client, Resolved, View};
 use cairn_client::cluster::ClientError;
-use cairn_proto::ids::{ClusterId, InodeId};
+use cairn_proto::ids::{ClusterId, InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::management::ManageRequest;
 use cairn_proto::protocol::metadata::{Attributes, DirectoryEntry, NodeKind, Query, RenameMode};
@@ -38,7 +38,16 @@ pub(crate) struct Files {
 impl Files {
     /// Performs a query. Returns `None` if its object does not exist.
     pub(crate) async fn query<T: 'static>(&self, query: Typed<Query, T>) -> Result<Option<T>, Status> {
-        if_present(self.client.query(None, query).await)
+        self.query_in(None, query).await
+    }
+
+    /// Works like [`Self::query`], but in a snapshot if one is given.
+    pub(crate) async fn query_in<T: 'static>(
+        &self,
+        snapshot: Option<SnapshotId>,
+        query: Typed<Query, T>,
+    ) -> Result<Option<T>, Status> {
+        if_present(self.client.query(snapshot, query).await)
     }
 
     /// Returns the attributes of an inode if it is a directory.

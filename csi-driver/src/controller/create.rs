@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_client::cluster::ClientError;
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
-use cairn_proto::protocol::quotas::Quota;
+use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_transfer::{Directory, Progress, Tree};
 use tonic::Status;
 
 use super::capacity::{Capacity, set_quota};
 use super::mark::Mark;
 use super::parameters::Parameters;
-use super::snapshots;
+use super::snapshots::{self, Found};
 use super::state::{CREATING, Controller};
 use crate::access::Access;
 use crate::cluster::{Files, status_of};
@@ -61,9 +59,19 @@ impl Wanted {
         Ok(Self { name, capacity, parameters: Parameters::parse(&request.parameters)?, source })
     }
 
+    fn quota(&self) -> Quota {
+        Quota { bytes: self.capacity.bytes(), inodes: self.parameters.inodes }
+    }
+
     fn mark(&self, directory: InodeId) -> Mark {
         let source = self.source.as_ref().map(|(Source::Snapshot(id) | Source::Volume(id))| id.clone());
-        Mark { inode: directory.0, name: self.name.clone(), source, parameters: self.parameters }
+        Mark {
+            inode: directory.0,
+            name: self.name.clone(),
+            source,
+            parameters: self.parameters,
+            quota: Some(self.quota()),
+        }
     }
 }
 
@@ -101,7 +109,9 @@ async fn check_existing(files: &Files, inode: InodeId, wanted: &Wanted) -> Resul
     let conflict = |what| Err(Status::already_exists(format!("{} exists {what}; choose another name", wanted.name)));
     match Mark::read(files, inode).await? {
         None => conflict("but was not created by the driver"),
-        Some(mark) if mark != wanted.mark(inode) => conflict("with other parameters or another source"),
+        Some(mark) if mark != Mark { quota: mark.quota, ..wanted.mark(inode) } => {
+            conflict("with other parameters or another source")
+        }
         Some(_) => match files.usage(inode).await?.quota.bytes {
             bytes if wanted.capacity.allows(bytes) => Ok(bytes),
             _ => conflict("with another capacity"),
@@ -121,26 +131,49 @@ async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeI
     };
     let (client, name) = (files.client.for_purpose("create a volume"), entry_name(temporary)?);
     let inode = client.make_node(InodeId::ROOT, name, NewNode::Directory, DEFAULT_MODE).await.map_err(status_of)?.inode;
-    let Parameters { mode, uid, gid, inodes } = wanted.parameters;
-    let quota = Quota { bytes: wanted.capacity.bytes(), inodes };
-    set_quota(files, inode, quota).await?;
-    if let Some((top, snapshot)) = source {
-        copy(files, (snapshot.id, top), temporary).await?;
-        // The cluster stores buffered changes even if they exceed the quota.
-        let used = files.usage(inode).await?.used.unwrap_or_default();
-        if used.bytes > quota.bytes.unwrap_or(u64::MAX) || used.inodes > quota.inodes.unwrap_or(u64::MAX) {
-            return Err(too_small());
-        }
+    let (Parameters { mode, uid, gid, .. }, quota) = (wanted.parameters, wanted.quota());
+    if let Some(source) = source {
+        let allowed = quota_of_source(files, wanted, &source).await?;
+        // The directory gets its quota afterwards, because the source may exceed its own.
+        copy(files, (source.1.id, source.0), temporary).await?;
+        check_fit(files.usage(inode).await?.used.unwrap_or_default(), quota, allowed)?;
     } else if (mode, uid, gid) != (None, None, None) {
         let changes = AttributeChanges { mode, uid, gid, ..AttributeChanges::default() };
         client.for_purpose("set the owner of a volume").set_attributes(inode, changes).await.map_err(status_of)?;
     }
     wanted.mark(inode).write(files).await?;
+    set_quota(files, inode, quota).await?;
     if !files.rename((InodeId::ROOT, entry_name(temporary)?), (InodeId::ROOT, entry_name(&wanted.name)?)).await? {
         return Err(Status::aborted(format!("another client has just created {}", wanted.name)));
     }
     tracing::info!(name = wanted.name, %inode, bytes = quota.bytes, "created a volume");
     Ok(inode)
+}
+
+/// Returns the quota under which a source was written. If a snapshot lacks it, this is the present quota of its volume.
+async fn quota_of_source(files: &Files, wanted: &Wanted, source: &Found) -> Result<Quota, Status> {
+    if matches!(wanted.source, Some(Source::Snapshot(_)))
+        && let Some(recorded) = snapshots::recorded_quota(files, source).await?
+    {
+        return Ok(recorded);
+    }
+    Ok(if files.is_volume(source.0).await? { files.usage(source.0).await?.quota } else { Quota::default() })
+}
+
+/// Checks that a copy may have a quota. The cluster stores buffered changes even if they exceed a quota, so a limit
+/// that is as high as that of the source is always enough.
+fn check_fit(used: Usage, quota: Quota, of_source: Quota) -> Result<(), Status> {
+    for (used, limit, of_source, unit, remedy) in [
+        (used.bytes, quota.bytes, of_source.bytes, "bytes", "raise the claim's request"),
+        (used.inodes, quota.inodes, of_source.inodes, "inodes", "use a StorageClass with a higher parameter `inodes`"),
+    ] {
+        let needed = of_source.map_or(used, |of_source| of_source.min(used));
+        if let Some(limit) = limit.filter(|limit| *limit < needed) {
+            let reason = format!("a copy of the source needs at least {needed} {unit}, not {limit}");
+            return Err(Status::out_of_range(format!("{reason}; {remedy}")));
+        }
+    }
+    Ok(())
 }
 
 /// Copies a directory of a snapshot. The copy shares all blocks with the snapshot, which is held in the meantime.
@@ -151,8 +184,8 @@ async fn copy(files: &Files, (snapshot, top): (SnapshotId, InodeId), to: &str) -
         cairn_transfer::clone(&source, &destination, &progress).await
     };
     copied.await.map(drop).map_err(|error| match error {
-        cairn_transfer::Error::NoRoom { .. }
-        | cairn_transfer::Error::Destination { cause: ClientError::Fs(FsError::QuotaExceeded), .. } => too_small(),
+        // Only the quotas above the new volume apply, so a larger request would not help.
+        cairn_transfer::Error::NoRoom { reason } => Status::resource_exhausted(reason),
         cairn_transfer::Error::Destination { cause: error, .. } | cairn_transfer::Error::Cluster(error) => {
             status_of(error)
         }
@@ -169,6 +202,21 @@ fn no_snapshot(id: &str) -> Status {
     Status::not_found(format!("there is no snapshot {id:?}"))
 }
 
-fn too_small() -> Status {
-    Status::out_of_range("the source does not fit into the new volume's quota, or into a quota above it; request more")
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_needs_its_usage_or_the_quota_of_its_source() {
+        let used = Usage { bytes: 20, inodes: 7 };
+        let of = |bytes, inodes| Quota { bytes, inodes };
+        let refusal = |quota, source| check_fit(used, quota, source).err().map(|status| status.message().to_owned());
+        for (source, bytes, inodes) in
+            [(of(None, None), 20, 7), (of(Some(8), Some(9)), 8, 7), (of(Some(30), Some(5)), 20, 5)]
+        {
+            assert_eq!([refusal(of(Some(bytes), Some(inodes)), source), refusal(of(None, None), source)], [None, None]);
+            assert!(refusal(of(Some(bytes - 1), None), source).unwrap().contains(&format!("least {bytes} bytes")));
+            assert!(refusal(of(None, Some(inodes - 1)), source).unwrap().contains(&format!("least {inodes} inodes")));
+        }
+    }
 }

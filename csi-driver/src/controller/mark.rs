@@ -1,8 +1,9 @@
 //! The extended attribute that marks a directory as a volume that the driver has created.
 
 use cairn_proto::charge::VOLUME_XATTR as ATTRIBUTE;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::protocol::metadata::Query;
+use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::typed;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -20,12 +21,24 @@ pub(super) struct Mark {
     /// The handle of the volume or snapshot of which the volume is a copy.
     pub(super) source: Option<String>,
     pub(super) parameters: Parameters,
+    /// The volume's quota at its creation or its last snapshot. Snapshots contain the mark, but no quotas. The marks of
+    /// release 0.3.0 lack this field.
+    pub(super) quota: Option<Quota>,
 }
 
 impl Mark {
     /// Returns the mark of an inode, if it has a valid one.
     pub(super) async fn read(files: &Files, inode: InodeId) -> Result<Option<Self>, Status> {
-        let value = files.query(typed!(Query::Xattr { inode, name: ATTRIBUTE.into() })).await?;
+        Self::read_in(files, None, inode).await
+    }
+
+    /// Works like [`Self::read`], but in a snapshot if one is given.
+    pub(super) async fn read_in(
+        files: &Files,
+        snapshot: Option<SnapshotId>,
+        inode: InodeId,
+    ) -> Result<Option<Self>, Status> {
+        let value = files.query_in(snapshot, typed!(Query::Xattr { inode, name: ATTRIBUTE.into() })).await?;
         let mark = value.and_then(|value| serde_json::from_slice::<Self>(&value).ok());
         Ok(mark.filter(|mark| mark.inode == inode.0))
     }

@@ -7,10 +7,13 @@ use cairn_client::cluster::ClientError;
 use cairn_proto::ids::{InodeId, SnapshotId, SnapshotUuid};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::management::ManageRequest;
+use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::protocol::snapshots::SnapshotStatus;
 use cairn_proto::typed;
+use futures::{StreamExt, TryStreamExt};
 use tonic::Status;
 
+use super::mark::Mark;
 use super::parameters;
 use super::state::{CREATING, Controller};
 use crate::cluster::{Files, status_of};
@@ -20,8 +23,11 @@ use crate::messages::{
     Timestamp,
 };
 
+/// The number of snapshots whose sizes a listing reads at the same time.
+const SIZES_AT_ONCE: usize = 16;
+
 /// A snapshot with its directory.
-type Found = (InodeId, SnapshotStatus);
+pub(super) type Found = (InodeId, SnapshotStatus);
 
 pub(super) async fn create_snapshot(
     controller: Arc<Controller>,
@@ -37,14 +43,29 @@ pub(super) async fn create_snapshot(
     // The cluster keeps names unique only within a directory.
     if let Some(found) = all(&files).await?.into_iter().find(|(_, snapshot)| snapshot.name == name) {
         return match handle_of(&files, &found).volume.to_string() {
-            source if source == *volume => Ok(entry_of(&files, &found)),
+            source if source == *volume => entry_of(&files, found).await,
             source => Err(Status::already_exists(format!("{name} is a snapshot of {source}; choose another name"))),
         };
     }
     let directory = files.volume(volume, &BTreeMap::new()).await?;
+    record_quota(&files, directory).await?;
     let snapshot = take(&files, directory, &name).await?;
     tracing::info!(volume, name, "created a snapshot");
-    Ok(entry_of(&files, &(directory, snapshot)))
+    entry_of(&files, (directory, snapshot)).await
+}
+
+/// Puts a volume's present quota into its mark, so that the next snapshot contains it.
+async fn record_quota(files: &Files, directory: InodeId) -> Result<(), Status> {
+    let quota = Some(files.usage(directory).await?.quota);
+    match Mark::read(files, directory).await? {
+        Some(mark) if mark.quota != quota => Mark { quota, ..mark }.write(files).await,
+        _ => Ok(()),
+    }
+}
+
+/// Returns the quota that a volume had in a snapshot, if the snapshot contains it.
+pub(super) async fn recorded_quota(files: &Files, (directory, snapshot): &Found) -> Result<Option<Quota>, Status> {
+    Ok(Mark::read_in(files, Some(snapshot.id), *directory).await?.and_then(|mark| mark.quota))
 }
 
 pub(super) async fn delete_snapshot(controller: Arc<Controller>, Reference { id }: Reference) -> Result<Empty, Status> {
@@ -87,7 +108,8 @@ pub(super) async fn list_snapshots(
         is_selected && one.1.id > after && !one.1.name.starts_with(CREATING)
     });
     let next_token = if found.len() > limit { handle_of(&files, &found[limit - 1]).to_string() } else { String::new() };
-    let entries = found.iter().take(limit).map(|one| entry_of(&files, one)).collect();
+    let entries = Vec::from_iter(found.into_iter().take(limit).map(|one| entry_of(&files, one)));
+    let entries = futures::stream::iter(entries).buffered(SIZES_AT_ONCE).try_collect().await?;
     Ok(ListSnapshotsResponse { entries, next_token })
 }
 
@@ -141,13 +163,15 @@ fn handle_of(files: &Files, (directory, snapshot): &Found) -> SnapshotHandle {
     SnapshotHandle { volume: VolumeHandle { cluster: files.cluster, inode: *directory }, snapshot: snapshot.id }
 }
 
-fn entry_of(files: &Files, found: &Found) -> SnapshotEntry {
-    let (handle, created) = (handle_of(files, found), found.1.created);
+async fn entry_of(files: &Files, found: Found) -> Result<SnapshotEntry, Status> {
+    let (handle, created) = (handle_of(files, &found), found.1.created);
+    let bytes = recorded_quota(files, &found).await?.and_then(|quota| quota.bytes);
     let snapshot = Snapshot {
+        size_bytes: bytes.unwrap_or(0).try_into().unwrap_or(i64::MAX),
         snapshot_id: handle.to_string(),
         source_volume_id: handle.volume.to_string(),
         creation_time: Some(Timestamp { seconds: created.seconds, nanos: created.nanos as i32 }),
         ready_to_use: true,
     };
-    SnapshotEntry { snapshot: Some(snapshot) }
+    Ok(SnapshotEntry { snapshot: Some(snapshot) })
 }

@@ -150,6 +150,9 @@ pub struct SnapshotEntry {
 /// A snapshot of a volume.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Snapshot {
+    /// The capacity with which the snapshot can always be restored, or 0 if that is not known.
+    #[prost(int64, tag = "1")]
+    pub size_bytes: i64,
     #[prost(string, tag = "2")]
     pub snapshot_id: String,
     #[prost(string, tag = "3")]

@@ -1,10 +1,13 @@
 //! Snapshots of volumes, and clones of snapshots and of volumes.
 
 use std::fs::{self, Permissions};
+use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
-use cairn_cluster_tests::csi_messages::{CreateSnapshotRequest, ListSnapshotsRequest, ListSnapshotsResponse};
+use cairn_cluster_tests::csi_messages::{
+    CreateSnapshotRequest, CreateVolumeRequest, ListSnapshotsRequest, ListSnapshotsResponse,
+};
 use cairn_cluster_tests::harness::csi_client::{CsiClient, Source};
 use cairn_cluster_tests::harness::{names, signal, wait_until};
 use rustix::process::Signal;
@@ -123,6 +126,46 @@ fn a_clone_has_the_files_of_its_source_and_is_independent_of_it() {
     [clone, restored].iter().for_each(|volume| client.delete_volume(&volume.volume_id).expect("deleted"));
     driver.wait_for_volumes(&[]);
     wait_for_no_snapshots(&driver);
+}
+
+#[test]
+fn a_volume_that_exceeds_its_quota_is_copied_at_its_own_size() {
+    let driver = Driver::start();
+    let client = &driver.controller;
+    let create = |name: &str, bytes, inodes: &str, source: Option<&Source>| {
+        let parameters = [("inodes".to_owned(), inodes.to_owned())].into();
+        client.create(CreateVolumeRequest { parameters, ..CsiClient::volume_request(name, bytes, source.cloned()) })
+    };
+    let volume = create("full", 8 * MIB, "9", None).expect("a volume").volume_id;
+    for name in ["a", "b", "c"] {
+        fs::write(driver.volumes().join("full").join(name), vec![7; MIB as usize]).expect("write");
+    }
+    // Buffered writes can have the same result.
+    driver.cluster.administer(&["quota", "set", "/k8s/volumes/full", "--bytes", "2M", "--inodes", "2"]);
+    let snapshot = client.create_snapshot(&volume, "snapshot").expect("a snapshot");
+    assert_eq!(snapshot.size_bytes, 2 * MIB);
+    let check = |name: &str, source: Source| {
+        for (bytes, inodes, needed) in [(2 * MIB - 1, "2", "least 2097152 bytes"), (2 * MIB, "1", "least 2 inodes")] {
+            let refusal = create(name, bytes, inodes, Some(&source)).expect_err("too small");
+            assert!(refusal.code() == Code::OutOfRange && refusal.message().contains(needed), "{refusal}");
+        }
+        let copy = create(name, 2 * MIB, "2", Some(&source)).expect("a copy");
+        assert_eq!(create(name, 2 * MIB, "2", Some(&source)).expect("the same copy"), copy);
+        assert_eq!((copy.capacity_bytes, names(&driver.volumes().join(name)).len()), (2 * MIB, 3));
+        let refused = fs::create_dir(driver.volumes().join(name).join("more")).expect_err("the copy has its quota");
+        assert_eq!(refused.kind(), ErrorKind::QuotaExceeded);
+    };
+    check("clone", Source::Volume(volume.clone()));
+
+    // The size of a snapshot does not depend on what becomes of its volume.
+    client.expand_volume(&volume, 16 * MIB).expect("an expansion");
+    let later = client.create_snapshot(&volume, "later").expect("a snapshot");
+    client.delete_volume(&volume).expect("deleted");
+    driver.wait_for_volumes(&["clone"]);
+    let page: ListSnapshotsResponse = client.call("/csi.v1.Controller/ListSnapshots", ()).expect("a page");
+    let listed = Vec::from_iter(page.entries.into_iter().filter_map(|entry| entry.snapshot));
+    assert_eq!((later.size_bytes, &listed), (16 * MIB, &vec![snapshot.clone(), later]));
+    check("restored", Source::Snapshot(snapshot.snapshot_id));
 }
 
 fn wait_for_no_snapshots(driver: &Driver) {

@@ -23,6 +23,7 @@ pub(crate) fn check_stored_volume(
     assert_eq!(controller.create_volume("stored", 64 * MIB, None).expect("the same volume").volume_id, volume);
     assert_eq!(controller.create_snapshot(volume, "stored").expect("the same snapshot").snapshot_id, snapshot);
     assert_eq!(controller.expand_volume(volume, 128 * MIB).ok(), Some(128 * MIB));
+    assert_eq!(controller.create_snapshot(volume, "later").expect("a snapshot").size_bytes, 128 * MIB);
     let source = Some(Source::Snapshot(snapshot.to_owned()));
     let clone = controller.create_volume("clone", 64 * MIB, source).expect("a clone").volume_id;
     for (pod, id, text) in [("stored", volume, "in the volume\n"), ("clone", &clone, "in the snapshot\n")] {

@@ -47,7 +47,8 @@ pub enum Command {
         "cairn-csi mounts --state-dir /var/lib/cairn-csi/node --token-file /etc/cairn/token",
     )]))]
     Mounts(MountsArguments),
-    /// Exit with status 0 if the process in this container has taken over all volumes of the node
+    /// Exit with status 0 if the process in this container has taken over all volumes of the node, and no newer
+    /// process has done so since
     #[command(after_help = examples(&[("A readiness probe", "cairn-csi ready --state-dir /var/lib/cairn-csi/node")]))]
     Ready {
         /// The state directory of the process

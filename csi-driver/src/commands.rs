@@ -16,8 +16,9 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{NewNode, NodeKind};
 use cairn_runtime::config::{self, NodeConfig};
 use cairn_runtime::telemetry::{self, Health, MetricsServer};
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -50,8 +51,9 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             let role = Role::start(&arguments.common).await?;
             let holder = role.holder(&arguments.common, &arguments.holding)?;
             let session = Arc::new(Session::start(&role.config, "csi-node")?);
-            let result =
-                node::run(&arguments, (holder, session.clone()), identity(&arguments.service), role.stop).await;
+            let launcher = mounts::Launcher::new(&arguments.common.state_dir, role.config_file);
+            let parts = (holder, session.clone(), launcher);
+            let result = node::run(&arguments, parts, identity(&arguments.service), role.stop).await;
             session.close().await;
             result
         }
@@ -134,15 +136,25 @@ fn identity(service: &Service) -> Router {
         .constant("/csi.v1.Identity/GetPluginCapabilities", capabilities)
 }
 
+/// Asks the processes of a role whether the one in this container is ready. A process that hangs delays no success.
 async fn check_ready(state: &Path, role: HolderRole) -> Result<(), Error> {
-    match peer::status(&Holder::role_socket(state, role)).await {
-        None => Err(Error::NotReady("no process of this role responds")),
-        Some(status) if status.namespace != peer::own_namespace() => {
-            Err(Error::NotReady("the process of another container has this role"))
+    let mut sockets = vec![Holder::role_socket(state, role)];
+    sockets.extend((role == HolderRole::Mounts).then(|| Holder::newest_socket(state)));
+    let mut responses = FuturesUnordered::from_iter(sockets.iter().map(|socket| peer::status(socket)));
+    let (mut is_starting, mut has_other) = (false, false);
+    while let Some(response) = responses.next().await {
+        match response {
+            None => {}
+            Some(status) if status.namespace != peer::own_namespace() => has_other = true,
+            Some(status) if !status.is_ready => is_starting = true,
+            Some(_) => return Ok(()),
         }
-        Some(status) if !status.is_ready => Err(Error::NotReady("the process is still taking over the volumes")),
-        Some(_) => Ok(()),
     }
+    Err(Error::NotReady(match (is_starting, has_other) {
+        (true, _) => "the process has not taken over all volumes yet; its log shows any failure",
+        (false, true) => "the process of another container has this role",
+        (false, false) => "no process of this role responds",
+    }))
 }
 
 async fn prepare(config_file: &Path, folder: &Path) -> Result<(), Error> {

@@ -126,6 +126,9 @@ pub struct Arguments {
     /// Only save the buffered changes of the mount whose descriptors the parent process has passed
     #[arg(long, hide = true)]
     pub save_changes: bool,
+    /// Only check that the mount whose descriptors the parent process has passed has no buffered changes
+    #[arg(long, hide = true)]
+    pub check_stored: bool,
     /// The file to which the mount helper has redirected standard error. A remount compares its `log=` option with this
     /// path
     #[arg(long, hide = true)]

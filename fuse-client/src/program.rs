@@ -61,6 +61,9 @@ pub fn main() -> ExitCode {
     if arguments.save_changes {
         return save_changes(&file, &arguments);
     }
+    if arguments.check_stored {
+        return check_stored();
+    }
     let command = OwnCommand::new(&called);
     if arguments.supervise {
         return supervise(&file, arguments, command);
@@ -173,6 +176,16 @@ fn save_changes(file: &Path, arguments: &Arguments) -> ExitCode {
     let settings = MountSettings { recovery_directory, ..arguments.settings() };
     let Err(error) = on_this_thread(handover::save_changes(&settings)) else { return ExitCode::SUCCESS };
     tracing::error!(%error, "cannot save the buffered changes of the previous client; if it had any, they are lost");
+    ExitCode::FAILURE
+}
+
+/// Implements `--check-stored`.
+fn check_stored() -> ExitCode {
+    match handover::has_changes() {
+        Ok(false) => return ExitCode::SUCCESS,
+        Ok(true) => {}
+        Err(error) => telemetry::print_error(format!("cairn-mount: cannot look for buffered changes: {error}")),
+    }
     ExitCode::FAILURE
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_proto::block::BlockHash;
@@ -16,6 +16,9 @@ use crate::arguments::HolderRole;
 use crate::error::Error;
 use crate::socket;
 
+/// Receives a volume whose mount has ended without a process, and the descriptors of that mount.
+type OnAbandoned = Box<dyn Fn(Arc<Volume>, HeldMount) + Send + Sync>;
+
 pub(crate) struct Holder {
     sockets: PathBuf,
     /// How long a mount waits for a process, and how long a stopping role waits for another holder.
@@ -25,12 +28,14 @@ pub(crate) struct Holder {
     pub(crate) is_ready: AtomicBool,
     /// Whether the process may exit at any moment, so that no other holder can rely on it.
     pub(crate) is_leaving: AtomicBool,
+    on_abandoned: OnceLock<OnAbandoned>,
 }
 
 impl Holder {
     pub(crate) fn new(state: &Path, timeout: Duration) -> Result<Arc<Self>, Error> {
-        let (volumes, is_ready, is_leaving) = Default::default();
-        let holder = Self { sockets: Self::socket_directory(state), timeout, volumes, is_ready, is_leaving };
+        let (volumes, is_ready, is_leaving, on_abandoned) = Default::default();
+        let holder =
+            Self { sockets: Self::socket_directory(state), timeout, volumes, is_ready, is_leaving, on_abandoned };
         socket::check_length(&holder.mount_socket(state))?;
         durable_file::create_private_directory(&holder.sockets)?;
         Ok(Arc::new(holder))
@@ -40,9 +45,19 @@ impl Holder {
         state.join("sockets")
     }
 
-    /// Returns the socket of the newest process of a role.
+    /// Returns the socket of the process that has a role.
     pub(crate) fn role_socket(state: &Path, role: HolderRole) -> PathBuf {
         Self::socket_directory(state).join(if role == HolderRole::Node { "node.sock" } else { "mounts.sock" })
+    }
+
+    /// Returns the socket of the newest process of the role `mounts`, which may not have the role yet.
+    pub(crate) fn newest_socket(state: &Path) -> PathBuf {
+        Self::socket_directory(state).join("newest.sock")
+    }
+
+    /// Sets the function that is called when a mount has ended without a process.
+    pub(crate) fn on_abandoned(&self, handle: impl Fn(Arc<Volume>, HeldMount) + Send + Sync + 'static) {
+        self.on_abandoned.get_or_init(|| Box::new(handle));
     }
 
     /// Returns the handover socket for a mount point.
@@ -70,8 +85,11 @@ impl Holder {
         volumes.insert(path, volume.clone());
         let (holder, followed) = (self.clone(), volume.clone());
         tokio::spawn(async move {
-            followed.follow(holder.timeout).await;
+            let abandoned = followed.follow(holder.timeout).await;
             holder.volumes.lock().retain(|_, volume| !Arc::ptr_eq(volume, &followed));
+            if let Some((held, handle)) = abandoned.zip(holder.on_abandoned.get()) {
+                handle(followed, held);
+            }
         });
         volume
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use cairn_runtime::held_mount::HeldMount;
@@ -53,6 +55,7 @@ pub(crate) struct Volume {
     client: watch::Sender<Client>,
     /// The time at which the mount is aborted unless it has a process again.
     deadline: Mutex<Option<Instant>>,
+    has_failed: AtomicBool,
 }
 
 impl Volume {
@@ -72,6 +75,7 @@ impl Volume {
             held: Mutex::new(Some(held)),
             client: watch::Sender::new(Client::Unknown),
             deadline,
+            has_failed: AtomicBool::new(false),
         }
     }
 
@@ -88,6 +92,11 @@ impl Volume {
 
     pub(crate) async fn ended(&self) {
         self.wait_until(|_| false).await;
+    }
+
+    /// Returns whether the last mount process has reported lost changes or a fault when the mount ended.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(SeqCst)
     }
 
     /// Returns whether the kernel's connection still exists.
@@ -110,23 +119,27 @@ impl Volume {
         self.client.send_replace(Client::Ended);
     }
 
-    /// Follows the volume's mount processes until the mount ends, or until it has had no process for `timeout`.
-    pub(super) async fn follow(&self, timeout: Duration) {
-        tokio::select! {
-            () = self.ended() => {}
-            () = self.follow_clients(timeout) => {}
-        }
+    /// Follows the volume's mount processes until the mount ends, or until it has had no process for `timeout`. Returns
+    /// the descriptors if the mount has ended without a process, because they may contain buffered changes.
+    pub(super) async fn follow(&self, timeout: Duration) -> Option<HeldMount> {
+        let was_served = tokio::select! {
+            () = self.ended() => true,
+            was_served = self.follow_clients(timeout) => was_served,
+        };
+        let abandoned = self.held.lock().take().filter(|_| !was_served);
         self.end();
+        abandoned
     }
 
-    async fn follow_clients(&self, timeout: Duration) {
+    /// Returns whether a process has served the mount until its end.
+    async fn follow_clients(&self, timeout: Duration) -> bool {
         let volume = &self.staging.id;
         while self.is_connected() {
             let Ok((held, watch)) = mount_control::watch(&self.socket).await else {
                 self.set_client(Client::Missing);
                 if *self.deadline.lock().get_or_insert_with(|| Instant::now() + timeout) <= Instant::now() {
                     tracing::error!(volume, ?timeout, "no mount process has taken over; the pods must be restarted");
-                    return self.abort().await;
+                    break;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
@@ -139,16 +152,21 @@ impl Volume {
             match watch.ended().await {
                 Ending::HandedOver | Ending::Suspended => {}
                 Ending::Died => tracing::warn!(volume, "the mount process has died"),
-                Ending::Unmounted { failed: false } => return,
-                Ending::Unmounted { failed: true } => {
-                    return tracing::error!(volume, "the mount has ended with an error");
+                Ending::Unmounted { failed } => {
+                    if failed {
+                        tracing::error!(volume, "the mount has ended with an error");
+                    }
+                    self.has_failed.store(failed, SeqCst);
+                    return true;
                 }
                 Ending::Broken => {
                     tracing::error!(volume, "the mount process has died, and only Linux 6.9 or later can replace it");
-                    return self.abort().await;
+                    break;
                 }
             }
         }
+        self.abort().await;
+        false
     }
 
     fn set_client(&self, new: Client) {

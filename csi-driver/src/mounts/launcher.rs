@@ -1,15 +1,25 @@
-//! Builds the command lines of mount processes.
+//! Builds the command lines of mount processes, and runs `cairn-mount` for the tasks that mount nothing.
 
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_runtime::config::RECOVERY_DIR_VARIABLE;
+use cairn_runtime::held_mount::HeldMount;
+use cairn_runtime::supervision::{self, CHECK_STORED, ClientProcess, SAVE_CHANGES};
+use tokio::time::sleep;
 
-use crate::holding::{Staging, mount_table};
+use crate::holding::{Staging, Volume, mount_table};
 use crate::other_programs;
 
-pub(super) struct Launcher {
+/// How long a process may take to answer a question for which it needs no server.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(crate) struct Launcher {
     program: PathBuf,
     config: PathBuf,
     /// The recovery directory. It lies in the state directory, which outlives the pod.
@@ -17,7 +27,7 @@ pub(super) struct Launcher {
 }
 
 impl Launcher {
-    pub(super) fn new(state: &Path, config: PathBuf) -> Self {
+    pub(crate) fn new(state: &Path, config: PathBuf) -> Self {
         let recovery = state.join("recovery");
         Self {
             program: other_programs::sibling("cairn-mount"),
@@ -39,5 +49,60 @@ impl Launcher {
         // In its own process group, the process does not receive the signals of a terminal.
         command.process_group(0);
         command
+    }
+
+    /// Checks that the program can run at all.
+    pub(super) async fn check(&self) -> io::Result<()> {
+        let mut command = Command::new(&self.program);
+        command.arg("--version").stdin(Stdio::null()).stdout(Stdio::null());
+        succeeds(ClientProcess::spawn(command, None)?).await
+    }
+
+    /// Returns whether the previous process of a volume is known to have left no changes behind.
+    pub(crate) async fn has_stored_all(&self, volume: &Volume) -> bool {
+        let command = self.command(&volume.staging, &volume.socket, Some(CHECK_STORED));
+        let Ok(process) = volume.descriptors().and_then(|held| ClientProcess::spawn(command, Some(&held))) else {
+            return false;
+        };
+        succeeds(process).await.is_ok()
+    }
+
+    /// Saves the changes of a mount that has ended without a process in the recovery directory.
+    pub(crate) async fn save_changes(self, volume: Arc<Volume>, held: HeldMount) {
+        let command = self.command(&volume.staging, &volume.socket, Some(SAVE_CHANGES));
+        if let Err(error) = supervision::save_changes(command, held).await {
+            tracing::error!(volume = volume.staging.id, %error, "cannot save the volume's buffered changes");
+        }
+    }
+}
+
+async fn succeeds(mut process: ClientProcess) -> io::Result<()> {
+    match process.until(sleep(CHECK_TIMEOUT)).await? {
+        Err(status) if status.success() => Ok(()),
+        Err(status) => Err(io::Error::other(format!("cairn-mount failed ({status})"))),
+        Ok(()) => process.kill().and(Err(io::ErrorKind::TimedOut.into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    async fn outcome(script: &str) -> io::Result<()> {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        succeeds(ClientProcess::spawn(command, None)?).await
+    }
+
+    #[tokio::test]
+    async fn a_check_fails_unless_its_process_succeeds_in_time() {
+        outcome("exit 0").await.unwrap();
+        assert!(outcome("exit 3").await.unwrap_err().to_string().contains("exit status: 3"));
+        tokio::time::pause();
+        let begun = Instant::now();
+        assert_eq!(outcome("exec sleep 60").await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(begun.elapsed().as_secs(), CHECK_TIMEOUT.as_secs());
     }
 }

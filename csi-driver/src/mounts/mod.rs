@@ -4,4 +4,5 @@ mod launcher;
 mod role;
 mod supervisor;
 
+pub(crate) use launcher::Launcher;
 pub(crate) use role::run;

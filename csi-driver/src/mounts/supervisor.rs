@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::durable_file;
-use cairn_runtime::supervision::{self, ClientProcess, SAVE_CHANGES, TAKE_OVER};
+use cairn_runtime::supervision::{self, ClientProcess, TAKE_OVER};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use tokio::sync::{RwLock, watch};
@@ -29,15 +29,39 @@ const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration:
 const UNMOUNT_GRACE: Duration = Duration::from_secs(2);
 /// How long a process may take to store its data and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a process without the role waits before it replaces a dead mount process. The successor of a bad release
+/// could otherwise get the right to serve the mount first, and then hang.
+const RESCUE_DELAY: Duration = Duration::from_secs(2);
+
+/// What this process is responsible for. Several processes of the role can run at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Duties {
+    /// Whether it has the role's socket.
+    pub(super) has_role: bool,
+    /// Whether it replaces the running mount processes of others.
+    pub(super) takes_over: bool,
+    /// Whether it is about to exit, so that it starts no mount process.
+    pub(super) is_leaving: bool,
+}
+
+impl Duties {
+    /// Returns the time after which this process starts a successor for a volume that no child of it serves.
+    fn delay(self, client: Client) -> Option<Duration> {
+        match client {
+            _ if self.is_leaving => None,
+            Client::Missing => Some(if self.has_role { Duration::ZERO } else { RESCUE_DELAY }),
+            _ => self.takes_over.then_some(Duration::ZERO),
+        }
+    }
+}
 
 /// A volume, and the newest process that was started for it.
 type Supervised = (Arc<Volume>, Option<u32>);
 
 pub(super) struct Supervisor {
     pub(super) holder: Arc<Holder>,
-    launcher: Launcher,
-    /// Whether this process starts successors. It does not while a newer process of the role exists.
-    pub(super) is_active: watch::Sender<bool>,
+    pub(super) launcher: Launcher,
+    pub(super) duties: watch::Sender<Duties>,
     /// Each order to stage a volume holds a read lock. A stopping process takes the write lock.
     pub(super) admission: RwLock<()>,
     pending: Pending,
@@ -47,8 +71,15 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn new(holder: Arc<Holder>, launcher: Launcher) -> Arc<Self> {
-        let (is_active, admission, pending, children) = Default::default();
-        Arc::new(Self { holder, launcher, is_active, admission, pending, children })
+        let (duties, admission, pending, children) = Default::default();
+        let supervisor = Self { holder, launcher, duties, admission, pending, children };
+        let (launcher, duties) = (supervisor.launcher.clone(), supervisor.duties.subscribe());
+        supervisor.holder.on_abandoned(move |volume, held| {
+            if duties.borrow().has_role {
+                tokio::spawn(launcher.clone().save_changes(volume, held));
+            }
+        });
+        Arc::new(supervisor)
     }
 
     pub(super) async fn perform(self: Arc<Self>, order: Order) -> Result<Option<Arc<Volume>>, String> {
@@ -139,31 +170,24 @@ impl Supervisor {
     }
 
     async fn keep_served(self: Arc<Self>, volume: Arc<Volume>, mut child: Option<u32>) {
-        let (mut delays, mut is_active) = (RETRY_DELAYS, self.is_active.subscribe());
-        // The descriptors of the mount, while this process tries to start a successor for a process that has died.
-        let mut unserved = None;
+        let (mut delays, mut duties) = (RETRY_DELAYS, self.duties.subscribe());
         loop {
             let own = child.map(Client::Serving);
             let client = volume.wait_until(|client| client != Client::Unknown && Some(client) != own).await;
             if client == Client::Ended {
                 break;
             }
-            unserved = None;
-            if !*is_active.borrow_and_update() {
+            let delay = duties.borrow_and_update().delay(client);
+            if delay != Some(Duration::ZERO) {
                 tokio::select! {
-                    _ = is_active.changed() => {}
-                    () = volume.ended() => {}
+                    biased;
+                    _ = duties.changed() => continue,
+                    _ = volume.wait_until(|now| now != client) => continue,
+                    () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
                 }
-                continue;
-            }
-            if client == Client::Missing {
-                unserved = volume.descriptors().ok();
             }
             match self.start_successor(&volume, client).await {
-                Ok(pid) => {
-                    (child, delays) = (Some(pid), RETRY_DELAYS);
-                    unserved = unserved.filter(|_| volume.client() == Client::Ended);
-                }
+                Ok(pid) => (child, delays) = (Some(pid), RETRY_DELAYS),
                 Err(error) => {
                     tracing::warn!(volume = volume.staging.id, %error, "a new mount process has not taken over");
                     sleep(delays.next_delay()).await;
@@ -171,11 +195,6 @@ impl Supervisor {
             }
         }
         self.children.lock().retain(|_, (known, _)| !Arc::ptr_eq(known, &volume));
-        let Some(held) = unserved else { return };
-        let command = self.launcher.command(&volume.staging, &volume.socket, Some(SAVE_CHANGES));
-        if let Err(error) = supervision::save_changes(command, held).await {
-            tracing::error!(volume = volume.staging.id, %error, "cannot save the volume's buffered changes");
-        }
     }
 
     /// Starts a process, and waits until it serves the volume.
@@ -196,5 +215,22 @@ impl Supervisor {
             tracing::info!(volume = volume.staging.id, pid, "a new mount process has taken over");
         }
         Ok(pid)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_process_with_the_role_is_the_first_to_replace_a_dead_client() {
+        let delays = |has_role, takes_over, is_leaving| {
+            [Client::Missing, Client::Serving(7)]
+                .map(|client| Duties { has_role, takes_over, is_leaving }.delay(client))
+        };
+        let (now, later) = (Some(Duration::ZERO), Some(RESCUE_DELAY));
+        assert_eq!([delays(true, true, false), delays(true, false, false)], [[now, now], [now, None]]);
+        assert_eq!([delays(false, true, false), delays(false, false, false)], [[later, now], [later, None]]);
+        assert_eq!(delays(true, true, true), [None, None]);
     }
 }

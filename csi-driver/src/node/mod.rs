@@ -1,11 +1,13 @@
-//! The role `node`, which serves the kubelet. It never makes a call on a mounted volume, because such a call would wait
+//! The role `node`, which serves the kubelet. It never depends on a call on a mounted volume, because such a call waits
 //! while the volume has no mount process.
 
+mod lost_targets;
 mod publish;
 mod role;
 mod stage;
 mod state;
 mod statistics;
 mod target;
+mod unstage;
 
 pub(crate) use role::run;

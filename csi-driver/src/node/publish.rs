@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use cairn_proto::ids::InodeId;
 use tonic::Status;
 
-use super::stage::{apply_group, mount_at, stage};
+use super::stage::{mount_at, stage};
 use super::state::{Node, failed, table_path};
 use super::target;
 use crate::access::Access;
+use crate::cluster::give_to_group;
 use crate::handles::require;
 use crate::holding::{Volume, mount_table};
 use crate::messages::{Empty, NodePublishVolumeRequest, VolumeAtPath};
@@ -29,18 +31,29 @@ pub(super) async fn publish_volume(node: Arc<Node>, request: NodePublishVolumeRe
     // The kubelet does not stage a volume again after its mount was lost, so this call must do that.
     let volume = stage(&node, staging, (request.volume_id, &request.volume_context), &access).await?;
     let is_read_only = request.readonly || access.is_read_only();
-    if !is_read_only {
-        apply_group(&node, &volume, &access).await?;
+    let is_new = bind(&node, &volume, &path, is_read_only, access.is_exclusive).await?;
+    // Neither a pod that only reads nor a pod that is refused may change the volume.
+    let Some(group) = access.group.filter(|_| !is_read_only) else { return Ok(Empty {}) };
+    let given = async { give_to_group(&node.session.files().await?, InodeId(volume.staging.inode), group).await }.await;
+    if given.is_err() && is_new {
+        unbind(&node, &volume.staging.id, &path).await?;
     }
-    bind(&node, &volume, &path, is_read_only, access.is_exclusive).await.map(|()| Empty {})
+    given.map(|()| Empty {})
 }
 
-async fn bind(node: &Node, volume: &Volume, path: &Path, is_read_only: bool, is_exclusive: bool) -> Result<(), Status> {
+/// Makes sure that the volume is mounted at a target. Returns whether the mount is new.
+async fn bind(
+    node: &Node,
+    volume: &Volume,
+    path: &Path,
+    is_read_only: bool,
+    is_exclusive: bool,
+) -> Result<bool, Status> {
     let (scratch, staging) = (node.scratch.lock().await, &volume.staging.path);
     while let Some(mount) = mount_at(path)? {
         if mount.device == volume.device && mount.has_option("ro") == is_read_only {
             node.published.lock().insert(path.to_owned(), mount.device);
-            return Ok(());
+            return Ok(false);
         }
         let is_connected = node.holder.all().iter().any(|other| other.device == mount.device);
         if is_connected || !mount_table::is_of(&mount, &volume.staging.id) {
@@ -61,7 +74,7 @@ async fn bind(node: &Node, volume: &Volume, path: &Path, is_read_only: bool, is_
     if !is_read_only && mount_at(staging)?.is_some_and(|mount| mount.has_option("ro")) {
         return Err(Status::failed_precondition("the volume is staged read-only; stop its pods on this node"));
     }
-    target::create_protected(path).map_err(failed("create", path))?;
+    target::create_closed(path).map_err(failed("create", path))?;
     let bound = match is_read_only {
         true => target::bind_read_only(staging, path, &scratch).await,
         false => target::bind(staging, path),
@@ -69,7 +82,7 @@ async fn bind(node: &Node, volume: &Volume, path: &Path, is_read_only: bool, is_
     match mount_at(path)? {
         Some(mount) if mount.device == volume.device => {
             node.published.lock().insert(path.to_owned(), mount.device);
-            return Ok(());
+            return Ok(true);
         }
         // The staging mount has just vanished, and the target shows the node's disk.
         Some(_) => mount_table::detach(path).await.map_err(failed("unmount", path))?,
@@ -84,12 +97,17 @@ pub(super) async fn unpublish_volume(node: Arc<Node>, request: VolumeAtPath) -> 
     require("volume_id", &request.volume_id)?;
     let path = table_path("target_path", &request.path)?;
     let _operation = node.pending.begin(path.display().to_string())?;
-    while let Some(mount) = mount_at(&path)? {
-        if !mount_table::is_of(&mount, &request.volume_id) {
-            return Ok(Empty {});
+    unbind(&node, &request.volume_id, &path).await.map(|()| Empty {})
+}
+
+async fn unbind(node: &Node, id: &str, path: &Path) -> Result<(), Status> {
+    while let Some(mount) = mount_at(path)? {
+        if !mount_table::is_of(&mount, id) {
+            return Ok(());
         }
-        mount_table::detach(&path).await.map_err(failed("unmount", &path))?;
+        mount_table::detach(path).await.map_err(failed("unmount", path))?;
     }
-    node.published.lock().remove(&path);
-    target::remove(&path).map(|()| Empty {}).map_err(failed("remove", &path))
+    let _no_other_change = node.scratch.lock().await;
+    node.published.lock().remove(path);
+    target::remove(path).map_err(failed("remove", path))
 }

@@ -1,7 +1,7 @@
 //! The start and the end of the role `node`, and its registration with the kubelet.
 
 use std::future::ready;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::state::Node;
-use super::{publish, stage, statistics, target};
+use super::{lost_targets, publish, stage, statistics, target, unstage};
 use crate::arguments::{HolderRole, NodeArguments};
 use crate::cluster::Session;
 use crate::error::Error;
@@ -24,6 +24,7 @@ use crate::messages::node_capability::{
 use crate::messages::{
     BoolValue, Capabilities, Empty, NodeGetInfoResponse, PluginInfo, ProbeResponse, RegistrationStatus,
 };
+use crate::mounts::Launcher;
 use crate::socket::SocketFile;
 
 /// The interval at which a stopping process checks whether it may exit.
@@ -34,7 +35,7 @@ const REGISTRATION_DELAY: Duration = Duration::from_secs(1);
 /// Runs the role until `stop` completes and another process holds the volumes. `router` has the identity service.
 pub(crate) async fn run(
     arguments: &NodeArguments,
-    (holder, session): (Arc<Holder>, Arc<Session>),
+    (holder, session, launcher): (Arc<Holder>, Arc<Session>, Launcher),
     router: Router,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
@@ -42,16 +43,26 @@ pub(crate) async fn run(
     let [own, mounts] = [HolderRole::Node, HolderRole::Mounts].map(|role| Holder::role_socket(state, role));
     let scratch = state.canonicalize().map_err(Error::io("resolve", state))?.join("scratch");
     target::clear_scratch(&scratch).await.map_err(Error::io("prepare", &scratch))?;
+    save_abandoned_changes(&holder, launcher.clone(), mounts.clone());
     peer::fetch(&holder, &own).await;
     peer::fetch(&holder, &mounts).await;
     let (own_file, listener) = SocketFile::listen(&own)?;
     tokio::spawn(peer::serve(holder.clone(), listener, |_| ready(Err("this is the role `node`".to_owned()))));
 
-    let (pending, published) = Default::default();
-    let node =
-        Node { session, holder: holder.clone(), mounts: mounts.clone(), pending, scratch: scratch.into(), published };
+    let ((pending, published, unstored), scratch) = (Default::default(), scratch.into());
+    let node = Arc::new(Node {
+        session,
+        holder: holder.clone(),
+        launcher,
+        mounts: mounts.clone(),
+        pending,
+        scratch,
+        published,
+        unstored,
+    });
+    tokio::spawn(lost_targets::protect(node.clone()));
     let (_endpoint, listener) = SocketFile::listen(&arguments.service.endpoint)?;
-    routes(router, &Arc::new(node), arguments.common.node_name()).serve(listener);
+    routes(router, &node, arguments.common.node_name()).serve(listener);
     tracing::info!(volumes = holder.all().len(), "serving the kubelet");
     holder.is_ready.store(true, SeqCst);
 
@@ -75,6 +86,18 @@ pub(crate) async fn run(
     }
 }
 
+/// Saves the changes of the mounts that end without a process while the role `mounts` does not run.
+fn save_abandoned_changes(holder: &Holder, launcher: Launcher, mounts: PathBuf) {
+    holder.on_abandoned(move |volume, held| {
+        let (launcher, mounts) = (launcher.clone(), mounts.clone());
+        tokio::spawn(async move {
+            if peer::status(&mounts).await.is_none() {
+                launcher.save_changes(volume, held).await;
+            }
+        });
+    });
+}
+
 fn routes(router: Router, node: &Arc<Node>, node_id: String) -> Router {
     let capabilities =
         [STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, VOLUME_CONDITION, SINGLE_NODE_MULTI_WRITER, VOLUME_MOUNT_GROUP];
@@ -84,7 +107,7 @@ fn routes(router: Router, node: &Arc<Node>, node_id: String) -> Router {
         .constant("/csi.v1.Node/NodeGetCapabilities", Capabilities::of(&capabilities))
         .constant("/csi.v1.Node/NodeGetInfo", NodeGetInfoResponse { node_id })
         .route("/csi.v1.Node/NodeStageVolume", node, stage::stage_volume)
-        .route("/csi.v1.Node/NodeUnstageVolume", node, stage::unstage_volume)
+        .route("/csi.v1.Node/NodeUnstageVolume", node, unstage::unstage_volume)
         .route("/csi.v1.Node/NodePublishVolume", node, publish::publish_volume)
         .route("/csi.v1.Node/NodeUnpublishVolume", node, publish::unpublish_volume)
         .route("/csi.v1.Node/NodeGetVolumeStats", node, statistics::volume_stats)

@@ -1,30 +1,27 @@
-//! `NodeStageVolume` and `NodeUnstageVolume`, which start and end the mount process of a volume.
+//! `NodeStageVolume`, which starts the mount process of a volume. It never changes the volume, because the request does
+//! not say whether the pod only reads.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_proto::ids::InodeId;
 use cairn_runtime::mount_control;
-use rustix::io::Errno;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::state::{Node, failed, table_path};
 use super::target;
 use crate::access::Access;
-use crate::cluster::give_to_group;
 use crate::handles::require;
 use crate::holding::mount_table::{self, Mount};
 use crate::holding::peer::{self, Order};
-use crate::holding::{Client, Staging, Volume};
-use crate::messages::{Empty, NodeStageVolumeRequest, VolumeAtPath};
+use crate::holding::{Staging, Volume};
+use crate::messages::{Empty, NodeStageVolumeRequest};
 
 /// How long a call waits for the role `mounts`. The kubelet waits for 2 minutes.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(100);
-/// How long an unstaged volume's process may take to store its data while the role `mounts` is not running.
+pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(100);
+/// How long an unstaged volume's process may take to exit if the role `mounts` does not end it.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(super) async fn stage_volume(node: Arc<Node>, request: NodeStageVolumeRequest) -> Result<Empty, Status> {
@@ -38,13 +35,7 @@ pub(super) async fn stage_volume(node: Arc<Node>, request: NodeStageVolumeReques
             "the volume is staged with other mount options; stop its pods on this node",
         ));
     }
-    apply_group(&node, &volume, &access).await.map(|()| Empty {})
-}
-
-/// Applies the pod's `fsGroup`, unless the access is read-only.
-pub(super) async fn apply_group(node: &Node, volume: &Volume, access: &Access) -> Result<(), Status> {
-    let Some(group) = access.group.filter(|_| !access.is_read_only()) else { return Ok(()) };
-    give_to_group(&node.session.files().await?, InodeId(volume.staging.inode), group).await
+    Ok(Empty {})
 }
 
 /// Makes sure that a working mount of the volume is at `path`. An existing mount may have other flags.
@@ -106,7 +97,7 @@ async fn mount(node: &Node, wanted: &Staging) -> Result<Arc<Volume>, Status> {
             target::bind(&other.path, path).map_err(failed("mount at", path))?;
             return Ok(known);
         }
-        release(node, path, Some(known)).await;
+        release(node, path, Some(&known)).await;
     }
     let ordered = timeout(ORDER_TIMEOUT, peer::order(&node.holder, &node.mounts, Order::Stage(wanted.clone()))).await;
     let outcome = ordered.unwrap_or_else(|elapsed| Err(elapsed.into()));
@@ -114,58 +105,12 @@ async fn mount(node: &Node, wanted: &Staging) -> Result<Arc<Volume>, Status> {
     node.holder.at(path).ok_or_else(|| Status::unavailable("the new mount has ended; see the log of the mounts pod"))
 }
 
-/// Unmounts a volume, unless its process has changes that it cannot store. Without such changes, this needs neither the
-/// cluster, nor a mount process, nor the role `mounts`.
-pub(super) async fn unstage_volume(node: Arc<Node>, request: VolumeAtPath) -> Result<Empty, Status> {
-    require("volume_id", &request.volume_id)?;
-    let path = table_path("staging_target_path", &request.path)?;
-    let _operation = node.pending.begin(path.display().to_string())?;
-    let known = node.holder.at(&path);
-    if known.as_ref().is_some_and(|known| known.staging.id != request.volume_id) {
-        return Ok(Empty {});
-    }
-    while mount_at(&path)?.is_some_and(|mount| mount_table::is_of(&mount, &request.volume_id)) {
-        if let Some(known) = &known {
-            store_changes(known).await?;
-        }
-        // Without a mount process, the unmount would wait forever for the dirty pages.
-        let is_served = known.as_ref().is_some_and(|known| known.client() != Client::Missing);
-        let unmounted = if is_served { mount_table::detach(&path).await } else { mount_table::abort(&path).await };
-        unmounted.map_err(failed("unmount", &path))?;
-    }
-    release(&node, &path, known).await;
-    Ok(Empty {})
-}
-
-/// Makes the volume's process store its buffered changes, as it does for `umount`. After an error the volume stays
-/// mounted, so that the process keeps the changes until the kubelet repeats the call.
-async fn store_changes(volume: &Volume) -> Result<(), Status> {
-    if matches!(volume.client(), Client::Missing | Client::Ended) {
-        return Ok(());
-    }
-    let (path, (sender, response)) = (volume.staging.path.clone(), oneshot::channel());
-    // A client recognizes an unmount by the name of the calling thread. It stores its changes before it responds to
-    // that thread's statfs, and fails the call with EBUSY if it cannot.
-    let asking = std::thread::Builder::new().name("umount".to_owned());
-    asking
-        .spawn(move || sender.send(rustix::fs::statfs(&path).err()))
-        .map_err(failed("unmount", &volume.staging.path))?;
-    let is_stored = tokio::select! {
-        response = timeout(ORDER_TIMEOUT, response) => matches!(response, Ok(Ok(error)) if error != Some(Errno::BUSY)),
-        _ = volume.wait_until(|client| client == Client::Missing) => return Ok(()),
-    };
-    is_stored.then_some(()).ok_or_else(|| {
-        Status::unavailable(
-            "the volume stays mounted because its last changes cannot be stored yet; `cairnctl status` shows why",
-        )
-    })
-}
-
 /// Waits until the process of an unmounted volume has stored its data, and closes the descriptors.
-async fn release(node: &Node, path: &Path, known: Option<Arc<Volume>>) {
-    let ordered = timeout(ORDER_TIMEOUT, peer::order(&node.holder, &node.mounts, Order::Release(path.into()))).await;
+pub(super) async fn release(node: &Node, path: &Path, known: Option<&Volume>) {
+    // Without the role `mounts`, the process ends by itself.
+    let _ = timeout(ORDER_TIMEOUT, peer::order(&node.holder, &node.mounts, Order::Release(path.into()))).await;
     let Some(volume) = known else { return };
-    if !matches!(ordered, Ok(Ok(()))) && timeout(EXIT_TIMEOUT, volume.ended()).await.is_err() {
+    if timeout(EXIT_TIMEOUT, volume.ended()).await.is_err() {
         tracing::warn!(volume = volume.staging.id, "the mount process continues until its last file is closed");
     }
     volume.end();

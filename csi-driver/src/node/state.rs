@@ -1,6 +1,6 @@
 //! What the calls of the node service share.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,11 +10,13 @@ use tonic::Status;
 
 use crate::cluster::Session;
 use crate::holding::Holder;
+use crate::mounts::Launcher;
 use crate::pending::Pending;
 
 pub(super) struct Node {
     pub(super) session: Arc<Session>,
     pub(super) holder: Arc<Holder>,
+    pub(super) launcher: Launcher,
     /// The socket of the role `mounts`.
     pub(super) mounts: PathBuf,
     /// The targets of the running calls, and the staging paths that are being changed.
@@ -23,6 +25,8 @@ pub(super) struct Node {
     pub(super) scratch: tokio::sync::Mutex<PathBuf>,
     /// The targets that this process has published, with the devices of their mounts.
     pub(super) published: Mutex<HashMap<PathBuf, String>>,
+    /// The staging paths whose volumes had changes that could not be stored at the last attempt to unstage them.
+    pub(super) unstored: Mutex<HashSet<PathBuf>>,
 }
 
 /// Returns a path of a request as the mount table shows it. The last name is not resolved, because it may be a mount.

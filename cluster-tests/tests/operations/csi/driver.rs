@@ -34,6 +34,15 @@ pub(super) fn end_with(pid: i32, which: Signal) {
     wait_for_exit(pid);
 }
 
+/// Returns the directory of the programs under test.
+pub(super) fn todays_programs() -> PathBuf {
+    program("cairn-csi").parent().expect("a directory").to_owned()
+}
+
+/// Removes all FUSE mounts except for those below `$HOME_OF_DRIVER`, which would keep the mounts of other tests alive.
+const DROP_OTHER_MOUNTS: &str = r#"awk '$3 ~ /^fuse/ && index($2, ENVIRON["HOME_OF_DRIVER"]) != 1 {print $2}' \
+    /proc/self/mounts | while read -r point; do umount -i -c -l "$(env printf "$point")"; done; exec "$@""#;
+
 pub(super) struct Driver {
     pub(super) cluster: DevCluster,
     /// The directory with the tokens, the state, the logs and the kubelet's directories.
@@ -84,10 +93,26 @@ impl Driver {
     /// Forks a process for a role, which waits for [`Self::launch`]. A process that is forked while the test has a file
     /// open on a volume cannot start a program until that volume has a mount process.
     pub(super) fn prepare(&self, role: &str, flags: &[&str]) -> i32 {
+        self.prepare_with(&[], &todays_programs(), role, flags)
+    }
+
+    /// Starts the role `mounts` of a release in a mount namespace of its own, which stands for a container. Later
+    /// mounts do not reach that namespace.
+    pub(super) fn launch_container(&self, programs: &Path, flags: &[&str]) -> i32 {
+        let isolate = ["unshare", "--mount", "sh", "-c", DROP_OTHER_MOUNTS, "sh"];
+        let pid = self.launch(self.prepare_with(&isolate, programs, "mounts", flags));
+        let runs = || fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "cairn-csi\n");
+        wait_until("the container", BOUND, runs);
+        pid
+    }
+
+    /// Works like [`Self::prepare`], with the programs in a directory, and with a command that runs them.
+    pub(super) fn prepare_with(&self, runner: &[&str], programs: &Path, role: &str, flags: &[&str]) -> i32 {
         let identity = if role == "controller" { "controller" } else { "node" };
         let log = File::options().create(true).append(true).open(self.home.join(format!("{role}.log"))).expect("log");
         let mut command = Command::new("sh");
-        command.args(["-c", "read -r go && exec \"$@\" </dev/null", "sh"]).arg(program("cairn-csi")).arg(role);
+        command.args(["-c", "read -r go && exec \"$@\" </dev/null", "sh"]).args(runner);
+        command.arg(programs.join("cairn-csi")).arg(role).env("HOME_OF_DRIVER", &self.home);
         command.args(["--node-id", "node-1"]).arg("--state-dir").arg(self.home.join(identity)).args(flags);
         command.arg("--token-file").arg(self.home.join(format!("{identity}.token")));
         if role != "mounts" {
@@ -111,6 +136,14 @@ impl Driver {
         let mut command = Command::new(program("cairn-csi"));
         command.args(["ready", "--role", role, "--state-dir"]).arg(self.home.join("node"));
         command.output().expect("cairn-csi starts").status.success()
+    }
+
+    /// Returns whether the probe of a process of the role `mounts` succeeds. It is that process's own program, and runs
+    /// in its container.
+    pub(super) fn passes_probe(&self, pid: i32) -> bool {
+        let mut command = Command::new("nsenter");
+        command.args(["--mount", "--target", &pid.to_string(), &format!("/proc/{pid}/exe"), "ready", "--state-dir"]);
+        command.arg(self.home.join("node")).output().expect("nsenter starts").status.success()
     }
 
     pub(super) fn wait_until_ready(&self, role: &str) {

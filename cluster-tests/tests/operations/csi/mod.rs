@@ -5,6 +5,7 @@ mod controller;
 mod copies;
 mod deletion;
 mod driver;
+mod groups;
 mod kubelet;
 mod lost_mounts;
 mod node;
@@ -12,6 +13,7 @@ mod registration;
 mod restarts;
 mod stored_volume;
 mod unstaging;
+mod upgrades;
 mod writer;
 
 pub(crate) use stored_volume::check_stored_volume;

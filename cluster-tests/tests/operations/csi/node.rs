@@ -3,17 +3,16 @@
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, symlink};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 
 use cairn_cluster_tests::csi_messages::access_mode::{MULTI_NODE_READER_ONLY, SINGLE_NODE_SINGLE_WRITER};
 use cairn_cluster_tests::csi_messages::{Capabilities, NodeGetInfoResponse, VolumeUsage, unit};
-use cairn_cluster_tests::harness::{names, run, size, sync, wait_until};
+use cairn_cluster_tests::harness::{names, size, sync, wait_until};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tonic::Code;
 
 use super::driver::{BOUND, Driver, MIB, code};
+use super::groups::succeeds_as;
 use super::kubelet::NodeVolume;
 
 fn write_error(path: &Path) -> Option<ErrorKind> {
@@ -152,11 +151,9 @@ fn a_static_volume_is_an_existing_directory_and_a_group_gets_only_its_root() {
     assert_eq!((changed.0, changed.1), (2000, 0o2775));
     volume.start_pod("b");
     assert_eq!([".", "old", "old/file"].map(state), [changed, before[1], before[2]]);
-    // Two users of the group can change each other's files, whatever their umask is.
-    let directory = File::open(&target).expect("open");
-    for (user, script) in [(1001, "umask 077; mkdir new; echo a >new/file"), (1002, "echo b >>new/file")] {
-        let script = format!("cd /proc/self/fd/0 && {script}");
-        run(Command::new("sh").args(["-ec", &script]).stdin(directory.try_clone().expect("dup")).uid(user).gid(2000));
+    // Two users of the group can change each other's files if their umask allows that.
+    for (user, script) in [(1001, "umask 002; mkdir new; echo a >new/file"), (1002, "echo b >>new/file")] {
+        assert!(succeeds_as(&target, (user, 2000), script), "{script}");
     }
     assert_eq!(["new", "new/file"].map(state).map(|found| (found.0, found.1)), [(2000, 0o2775), (2000, 0o664)]);
 
@@ -189,7 +186,7 @@ fn each_new_volume_with_the_same_name_is_empty_and_nothing_remains() {
     driver.wait_for_volumes(&[]);
     wait_until("the end of the mount processes", BOUND, || driver.mount_processes().is_empty());
     assert!(driver.mount_points().is_empty());
-    assert_eq!(names(&driver.home.join("node/sockets")), ["mounts.sock", "node.sock"]);
+    assert_eq!(names(&driver.home.join("node/sockets")), ["mounts.sock", "newest.sock", "node.sock"]);
     let sessions = driver.cluster.administer(&["leases"]);
     assert!(sessions.contains("csi-node") && !sessions.contains("staged"), "{sessions}");
 }

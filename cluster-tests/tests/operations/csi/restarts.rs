@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{is_alive, signal, wait_for, wait_until};
+use cairn_cluster_tests::harness::{is_alive, signal, size, wait_for, wait_until};
 use rustix::process::Signal;
 
 use super::driver::{BOUND, Driver, end_with, wait_for_exit};
@@ -80,6 +80,23 @@ fn replacing_either_role_causes_no_error_and_keeps_locks() {
     volume.stop_pod("pod");
     idle.stop_pod("idle");
     assert!(driver.mount_points().is_empty());
+}
+
+#[test]
+fn locks_survive_a_long_wait_for_the_next_pod() {
+    let driver = Driver::start();
+    let [_, mounts] = driver.start_node(&["--successor-timeout=120"]);
+    let next = driver.prepare("mounts", &[]);
+    let (writer, path) = start_writer(&driver, &NodeVolume::create(&driver, "data"), true);
+    end_with(mounts, Signal::TERM);
+    // After 30 s, the cluster would let another client take the lock.
+    std::thread::sleep(Duration::from_secs(size("CAIRN_CSI_PAUSE", (1, 40, 90)) as u64));
+    wait_for_children(&driver, driver.launch(next), 1);
+    writer.wait_for_progress();
+    let locked = File::open(&path).expect("open").try_lock();
+    assert!(matches!(locked, Err(TryLockError::WouldBlock)), "{locked:?}");
+    let errors = writer.finish(&path);
+    assert!(errors.is_empty(), "{errors:?}");
 }
 
 #[test]

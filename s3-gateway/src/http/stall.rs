@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::io::{self, IoSlice};
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -12,14 +13,23 @@ use cairn_runtime::telemetry::metric_names::S3_BYTES;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::limits::Limit;
 
-/// Measures for how long an operation has been pending without interruption.
+/// How often the backlog of a pending operation is measured.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Measures for how long an operation has been pending without progress.
 struct StallTimer {
     timeout: Duration,
-    running: Option<Pin<Box<Sleep>>>,
+    running: Option<Stall>,
+}
+
+struct Stall {
+    since: Instant,
+    backlog: usize,
+    sample: Pin<Box<Sleep>>,
 }
 
 impl StallTimer {
@@ -27,17 +37,38 @@ impl StallTimer {
         Self { timeout, running: None }
     }
 
-    /// Passes on the result of a poll, or fails if the operation has been pending for too long.
-    fn check<T>(&mut self, cx: &mut Context<'_>, polled: Poll<T>) -> Poll<io::Result<T>> {
+    /// Passes on the result of a poll, or fails if the operation has been pending for too long. A `backlog` that
+    /// shrinks counts as progress.
+    fn check<T>(&mut self, cx: &mut Context<'_>, polled: Poll<T>, backlog: impl Fn() -> usize) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.running = None;
             return polled.map(Ok);
         }
-        ready!(self.running.get_or_insert_with(|| Box::pin(sleep(self.timeout))).as_mut().poll(cx));
+        let begin = || Stall { since: Instant::now(), backlog: backlog(), sample: Box::pin(sleep(SAMPLE_INTERVAL)) };
+        let stall = self.running.get_or_insert_with(begin);
+        loop {
+            ready!(stall.sample.as_mut().poll(cx));
+            let (now, left) = (Instant::now(), backlog());
+            if left < stall.backlog {
+                (stall.since, stall.backlog) = (now, left);
+            } else if now >= stall.since + self.timeout {
+                break;
+            }
+            stall.sample.as_mut().reset(now + SAMPLE_INTERVAL);
+        }
         Limit::IdleTime.count();
         let reason = format!("the client made no progress for {} s", self.timeout.as_secs());
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)))
     }
+}
+
+/// Returns how many written bytes the peer has not acknowledged. A socket becomes writable again only after a third of
+/// its buffer has drained, which can take a slow reader minutes.
+fn unacknowledged(socket: &TcpStream) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and this request writes one `int`. If it fails, the value stays 0.
+    unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    bytes as usize
 }
 
 /// The body of a request, which fails with `TimedOut` if the client stops sending.
@@ -58,7 +89,7 @@ impl Body for TimedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        Poll::Ready(match ready!(self.timer.check(cx, polled)) {
+        Poll::Ready(match ready!(self.timer.check(cx, polled, || 0)) {
             Ok(frame) => frame.map(|frame| frame.map_err(Self::Error::from)),
             Err(stalled) => Some(Err(stalled.into())),
         })
@@ -88,7 +119,7 @@ impl TimedSocket {
     }
 
     fn after_write(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        let written = ready!(self.timer.check(cx, polled))??;
+        let written = ready!(self.timer.check(cx, polled, || unacknowledged(&self.socket)))??;
         self.sent.increment(written as u64);
         Poll::Ready(Ok(written))
     }

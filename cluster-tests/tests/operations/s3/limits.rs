@@ -158,6 +158,25 @@ fn stalled_reader(gateway: &OwnGateway, key: &S3Key) {
     assert!(connection.wait_for_close() < LARGE);
 }
 
+/// The gateway's socket becomes writable only after more than a mebibyte has drained, which takes longer than the
+/// timeout at this rate.
+#[test]
+fn a_steady_reader_may_take_longer_than_the_timeout_to_drain_the_buffers() {
+    let (cluster, key) = start();
+    fs::File::create(cluster.mount(1).join("bucket/large")).and_then(|file| file.set_len(LARGE as u64)).expect("write");
+    let gateway = cluster.another_gateway(&TIMEOUT_FLAGS);
+    let mut connection = S3Connection::open(gateway.address);
+    connection.send(&(key.head("GET", "/bucket/large", 0) + "\r\n"));
+    assert_eq!(connection.response_head(), (200, LARGE));
+    let (steps, step) = (50, 16 << 10);
+    for _ in 0..steps {
+        sleep(PAUSE / 10);
+        connection.0.read_exact(&mut vec![0; step]).expect("the next piece");
+    }
+    connection.0.read_exact(&mut vec![0; LARGE - steps * step]).expect("the rest");
+    assert_eq!(gateway.metric(S3_LIMITS, "idle_time"), 0.0);
+}
+
 #[test]
 fn a_stopping_gateway_lets_requests_finish_for_a_limited_time() {
     let (cluster, key) = start();

@@ -6,8 +6,11 @@ use std::path::PathBuf;
 use cairn_runtime::address;
 use cairn_runtime::help_text::examples;
 use clap::{Parser, value_parser};
+use hyper::header::HeaderName;
 
 use crate::limits::UPLOAD_IDLE;
+use crate::request::host::domain;
+use crate::request::supported::ignorable_header;
 
 /// The longest timeout of a connection that can be set, in seconds.
 const MAX_TIMEOUT_S: u64 = 86_400;
@@ -39,6 +42,13 @@ pub struct Arguments {
     /// The PEM file with the private key of --tls-certificate [default: none]
     #[arg(long, requires = "tls_certificate", value_name = "FILE", help_heading = "Network")]
     pub tls_key: Option<PathBuf>,
+    /// Serve the bucket BUCKET at the host name BUCKET.NAME, and all buckets at NAME. Can be repeated [default: buckets
+    /// are named only in the path]
+    #[arg(long, value_parser = domain, value_name = "NAME", help_heading = "Network")]
+    pub domain: Vec<String>,
+    /// Ignore this x-amz-* header instead of refusing requests that have it. Can be repeated [default: none]
+    #[arg(long, value_parser = ignorable_header, value_name = "NAME")]
+    pub ignore_header: Vec<HeaderName>,
     /// Connect to the metadata servers at these comma-separated addresses [default: `metadata` in the configuration]
     #[arg(long, value_delimiter = ',', value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub metadata: Vec<SocketAddr>,

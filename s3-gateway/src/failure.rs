@@ -3,6 +3,7 @@
 use cairn_client::cluster::ClientError;
 use cairn_proto::protocol::FsError;
 use hyper::StatusCode;
+use hyper::header::{CONTENT_RANGE, CONTENT_TYPE, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 /// Why a request has failed.
@@ -83,6 +84,21 @@ pub(crate) fn custom(code: &'static str, status: StatusCode, message: String) ->
     let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
     error.set_status_code(status);
     error
+}
+
+/// The error of a range that lies outside an object of this size.
+pub(crate) fn invalid_range(size: u64, message: String) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::InvalidRange, message);
+    let range = HeaderValue::try_from(format!("bytes */{size}")).expect("digits are a valid header");
+    // These headers replace the ones that `s3s` would send.
+    let headers = [(CONTENT_RANGE, range), (CONTENT_TYPE, HeaderValue::from_static("application/xml"))];
+    error.set_headers(headers.into_iter().collect());
+    error
+}
+
+pub(crate) fn wrong_hash() -> S3Error {
+    let message = "The body does not match x-amz-content-sha256 or the signatures of its chunks. Send it again.";
+    custom("XAmzContentSHA256Mismatch", StatusCode::BAD_REQUEST, message.into())
 }
 
 /// The error of a call that other clients keep overtaking. Clients retry it.

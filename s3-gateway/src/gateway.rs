@@ -7,9 +7,10 @@ use cairn_client::api::Client;
 use cairn_client::lease::CacheLimits;
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_runtime::boxed;
-use hyper::header::{self, HeaderValue};
+use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use s3s::auth::SimpleAuth;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, S3Error, s3_error};
@@ -17,11 +18,16 @@ use s3s::{Body, S3Error, s3_error};
 use crate::accounts::Catalog;
 use crate::cors::{self, CrossOrigin};
 use crate::failure::{Result, refuse};
-use crate::limits::{CLOCK_SKEW, DOCUMENT_BYTES};
+use crate::limits::DOCUMENT_BYTES;
 use crate::operations::Operations;
+use crate::operations::completions::with_one_declaration;
 use crate::request::access::{Admission, Routed};
 use crate::request::body::WatchedBody;
-use crate::request::signature::{screen, text};
+use crate::request::form::{self, Form};
+use crate::request::host::Target;
+use crate::request::signature::{Parameters, Signer, Unverified, text};
+use crate::request::xml::{self, Document};
+use crate::request::{owner, transit, withheld};
 use crate::store::bucket;
 use crate::store::files::Files;
 
@@ -43,27 +49,46 @@ pub fn mount_settings() -> MountSettings {
     }
 }
 
+/// What the administrator has chosen for a gateway.
+#[derive(Debug, Default)]
+pub struct Settings {
+    /// The host names below which a host name selects a bucket, in lower case.
+    pub domains: Vec<String>,
+    /// The headers that are removed from requests.
+    pub ignored_headers: Vec<HeaderName>,
+    /// Whether the gateway serves HTTPS.
+    pub is_tls: bool,
+}
+
+/// A request whose signature has been verified, if it has one.
+struct Call {
+    head: Parts,
+    target: Target,
+    query: Parameters,
+    signer: Option<Signer>,
+}
+
 /// Serves S3 requests. Clones share all state.
 #[derive(Clone)]
 pub struct Gateway {
     service: S3Service,
     catalog: Arc<dyn Catalog>,
     files: Files,
+    settings: Arc<Settings>,
 }
 
 impl Gateway {
     /// Creates a gateway on a session that has the settings of [`mount_settings`].
-    pub fn new(client: &Client, catalog: Arc<dyn Catalog>) -> Self {
+    pub fn new(client: &Client, catalog: Arc<dyn Catalog>, settings: Settings) -> Self {
         let mut config = S3Config::default();
         config.xml_max_body_size = DOCUMENT_BYTES;
-        config.presigned_url_max_skew_time_secs = CLOCK_SKEW.as_secs() as u32;
-        config.post_object_max_file_size = 0;
         let admission = Admission { client: client.clone(), catalog: catalog.clone() };
         let mut builder = S3ServiceBuilder::new(Operations { catalog: catalog.clone() });
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-        builder.set_auth(admission.clone());
+        // `s3s` gets no signatures, but it asks for admission only if it has a list of keys.
+        builder.set_auth(SimpleAuth::new());
         builder.set_access(admission);
-        Self { service: builder.build(), catalog, files: Files::of_gateway(client) }
+        Self { service: builder.build(), catalog, files: Files::of_gateway(client), settings: Arc::new(settings) }
     }
 
     /// Serves a request. If the body of the response fails, the caller must close the connection.
@@ -92,11 +117,12 @@ impl Gateway {
         let has_origin = head.headers.contains_key(header::ORIGIN);
         let mut permission = None;
         let response = async {
+            let target = Target::of(&head, &self.settings.domains, &*self.catalog).await?;
             if has_origin {
-                permission = self.cross_origin_permission(&head).await?;
+                permission = self.cross_origin_permission(&head, &target).await?;
             }
             if head.method != Method::OPTIONS {
-                return self.run(head, &body, &routed).await;
+                return self.run(head, target, &body, &routed).await;
             }
             routed.0.get_or_init(|| "Preflight");
             preflight(&head.headers, permission.is_some())
@@ -113,16 +139,63 @@ impl Gateway {
         if let Some(name) = routed.0.get() {
             response.extensions_mut().insert(Operation(name));
         }
+        if !(response.status().is_success() && routed.0.get() == Some(&"GetObject")) {
+            xml::escape_controls(response.body_mut());
+        }
         add_request_id(&mut response);
         response
     }
 
-    async fn run(&self, mut head: Parts, body: &WatchedBody, routed: &Routed) -> Result<Response<Body>> {
-        body.set_framing(screen(&mut head)?);
+    async fn run(
+        &self,
+        mut head: Parts,
+        target: Target,
+        body: &WatchedBody,
+        routed: &Routed,
+    ) -> Result<Response<Body>> {
+        let (mut query, catalog) = (Parameters::of(&head.uri)?, &*self.catalog);
+        if !form::is_upload(&head, &target, &query) {
+            let signer =
+                Unverified { head: &mut head, target: &target, query: &mut query, body, catalog }.verify().await?;
+            return self.dispatch(Call { head, target, query, signer }, body, routed).await;
+        }
+        routed.0.get_or_init(|| "PostObject");
+        let Form { signer, target, headers, success } =
+            Form::read(&head, &target, &query, body, catalog, self.settings.is_tls).await?;
+        (head.method, head.headers) = (Method::PUT, headers);
+        let put = Call { head, target, query: Parameters::default(), signer: Some(signer) };
+        Ok(success.respond(self.dispatch(put, body, routed).await?))
+    }
+
+    /// Lets `s3s` find and call the operation.
+    #[boxed]
+    async fn dispatch(&self, call: Call, body: &WatchedBody, routed: &Routed) -> Result<Response<Body>> {
+        let Call { mut head, target, query, signer } = call;
+        for name in &self.settings.ignored_headers {
+            head.headers.remove(name);
+        }
+        let is_completion = head.method == Method::POST && query.has("uploadId");
+        // The checksums of these two calls do not describe their bodies.
+        if !is_completion && !head.headers.contains_key("x-amz-copy-source") {
+            transit::take_checks(&mut head.headers).into_iter().for_each(|check| body.add_check(check));
+        }
+        let mut content = Body::http_body(body.clone());
+        if let Some(signer) = signer {
+            if xml::has_document(&head.method, &target, &query) {
+                let document = Document::read(&head.headers, body).await?;
+                content = document.simplified()?.into();
+                head.extensions.insert(document);
+            }
+            head.extensions.insert(signer);
+        }
+        withheld::withhold(&mut head, &target, &query)?;
+        owner::check(&head, &target, &self.files, &*self.catalog).await?;
+        head.extensions.insert(query);
         head.extensions.insert(body.clone());
         head.extensions.insert(routed.clone());
-        let response = self.service.call(Request::from_parts(head, Body::http_body(body.clone()))).await;
+        let response = self.service.call(Request::from_parts(head, content)).await;
         let mut response = response.map_err(|error| s3_error!(InternalError, "The response has failed: {error:?}"))?;
+        routed.add_expiration(&*self.catalog, &mut response).await;
         match response.status() {
             StatusCode::NOT_MODIFIED => *response.body_mut() = Body::empty(),
             // `s3s` sets this status only for GET.
@@ -130,9 +203,14 @@ impl Gateway {
                 *response.status_mut() = StatusCode::PARTIAL_CONTENT;
             }
             StatusCode::OK if routed.0.get() == Some(&"GetObjectAttributes") => unquote_etag(response.body_mut()),
+            StatusCode::OK if is_completion && response.body().bytes().is_none() => {
+                *response.body_mut() = with_one_declaration(std::mem::take(response.body_mut()));
+            }
+            // Host names are compared with the cached buckets, which must include the new one.
+            StatusCode::OK if routed.0.get() == Some(&"CreateBucket") => drop(self.catalog.buckets().await),
             status if status.is_success() => {}
-            status => {
-                if let Some(failure) = body.take_failure(status == StatusCode::INTERNAL_SERVER_ERROR) {
+            _ => {
+                if let Some(failure) = body.take_failure() {
                     return Err(failure.into());
                 }
             }
@@ -141,9 +219,8 @@ impl Gateway {
     }
 
     /// Returns the headers with which the bucket allows a request from a web page, if it does.
-    async fn cross_origin_permission(&self, head: &Parts) -> Result<Option<HeaderMap>> {
-        let name = head.uri.path().split('/').nth(1).filter(|name| s3s::path::check_bucket_name(name));
-        let Some(name) = name else { return Ok(None) };
+    async fn cross_origin_permission(&self, head: &Parts, target: &Target) -> Result<Option<HeaderMap>> {
+        let Some(name) = &target.bucket else { return Ok(None) };
         let Some(directory) = bucket::find(&self.files, &*self.catalog, name).await? else { return Ok(None) };
         let (method, headers) = match head.method {
             Method::OPTIONS => (

@@ -9,6 +9,7 @@ mod expiry;
 mod failure;
 pub mod gateway;
 pub mod http;
+mod lifecycle;
 pub mod limits;
 mod listing;
 mod operations;

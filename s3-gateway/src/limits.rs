@@ -12,6 +12,8 @@ pub const DOCUMENT_BYTES: usize = 2 << 20;
 /// The size of the largest signed chunk of an `aws-chunked` body, in bytes. A chunk stays in memory until its signature
 /// has been verified. Unsigned chunks have no limit.
 pub const SIGNED_CHUNK_BYTES: u64 = 2 << 20;
+/// The most bytes in a form besides the data of its file.
+pub const FORM_BYTES: usize = 64 << 10;
 /// The highest part number.
 pub const PARTS: u32 = 10_000;
 /// The size of the smallest part that is not the last part, in bytes.

@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::arguments::Arguments;
 use crate::catalog::ClusterCatalog;
-use crate::gateway::{Gateway, mount_settings};
+use crate::gateway::{Gateway, Settings, mount_settings};
 use crate::http::{self, ConnectionLimits, Listener};
 
 /// Without TLS, objects cross the network in clear text, so by default only this machine can reach the gateway.
@@ -76,6 +76,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         header_timeout: Duration::from_secs(arguments.header_timeout),
         idle_timeout: Duration::from_secs(arguments.idle_timeout),
     };
+    let settings =
+        Settings { domains: arguments.domain, ignored_headers: arguments.ignore_header, is_tls: tls.is_some() };
     let endpoint = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
     let metrics = match arguments.metrics.or(config.metrics) {
         Some(address) => {
@@ -94,7 +96,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let served = async {
         let catalog = ClusterCatalog::of(client.clone());
         catalog.check().await.context("cannot read the access keys and buckets")?;
-        let gateway = Gateway::new(&client, catalog.clone());
+        let gateway = Gateway::new(&client, catalog.clone(), settings);
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let listener = Listener::bind(address, tls, limits)?;
         tokio::spawn(catalog.clone().keep_current());

@@ -1,6 +1,7 @@
 //! The S3 gateway of a local cluster: its right to read access keys, its process, and a key for the local user.
 
 use std::net::TcpStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairn_admin::cluster_report::LocalGatewayReport;
@@ -13,7 +14,7 @@ use cairn_runtime::durable_file::{self, Access};
 
 use super::layout::Layout;
 use super::process::{self, failure, running};
-use super::settings::ServerEntry;
+use super::settings::{ServerEntry, Settings};
 use crate::admin::{AdminClient, catalog};
 use crate::error::ControlError;
 use crate::system::programs::program;
@@ -26,10 +27,35 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Parses a value of `--domain`.
+pub(super) fn domain(text: &str) -> Result<String, &'static str> {
+    let is_label = |label: &str| {
+        label.starts_with(|first| first != '-')
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    match text.split('.').all(is_label) {
+        true => Ok(text.to_owned()),
+        false => Err("give a host name such as localhost, without a scheme, a wildcard or a port"),
+    }
+}
+
+/// Records the gateway's domains, unless none are given. A gateway that runs with other domains is stopped.
+pub(super) fn set_domains(layout: &Layout, settings: &mut Settings, domains: &[String]) -> Result<(), ControlError> {
+    if let Some(gateway) = &settings.gateway
+        && !domains.is_empty()
+        && domains != settings.domains
+    {
+        process::stop(layout, std::slice::from_ref(&gateway.name), process::STOP_TIMEOUT)?;
+        settings.domains = domains.to_vec();
+    }
+    Ok(())
+}
+
 /// Starts the gateway unless it is running, and returns the lines that tell the user how to use it.
 pub(super) async fn start(
     layout: &Layout,
     gateway: &ServerEntry,
+    domains: &[String],
     client: &AdminClient,
 ) -> Result<String, ControlError> {
     let Credentials { id, secret } = provide_key(layout, gateway, client).await?;
@@ -39,7 +65,8 @@ pub(super) async fn start(
         client.request(WHAT, &typed!(CatalogRequest::AppointGateway(gateway.name.clone()))).await?;
     }
     if running(layout, &gateway.name).is_none() {
-        process::start(layout, &gateway.name, &program("cairn-s3")?, &[])?;
+        let flags: Vec<&Path> = domains.iter().flat_map(|domain| ["--domain", domain]).map(Path::new).collect();
+        process::start(layout, &gateway.name, &program("cairn-s3")?, &flags)?;
     }
     let started = Instant::now();
     loop {

@@ -4,9 +4,11 @@ mod acl;
 mod attributes;
 mod buckets;
 mod complete;
+pub(crate) mod completions;
 mod copy;
 mod delete;
 mod get;
+mod lifecycle;
 mod list;
 mod list_uploads;
 mod multipart;
@@ -21,6 +23,7 @@ use s3s::{S3, S3Request, S3Response, S3Result, s3_error};
 
 use crate::accounts::Catalog;
 use crate::failure::Result;
+use crate::request::withheld::restore;
 use crate::store::bucket::OpenBucket;
 use crate::store::files::Files;
 
@@ -46,18 +49,18 @@ macro_rules! operations {
         impl S3 for Operations {
             $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                 let bucket = OpenBucket::open(&files(&request)?, &*self.catalog, &request.input.bucket).await?;
-                Ok(S3Response::new($function(request, &bucket).await?))
+                Ok(S3Response::new($function(restore(request), &bucket).await?))
             })*
 
             $(async fn $plain_name(&self, request: S3Request<$plain_input>) -> S3Result<S3Response<$plain_output>> {
                 let bucket = OpenBucket::open(&files(&request)?, &*self.catalog, &request.input.bucket).await?;
-                $plain_function(request, &bucket).await?;
+                $plain_function(restore(request), &bucket).await?;
                 Ok(S3Response::new(Default::default()))
             })*
 
             $(async fn $other_name(&self, request: S3Request<$other_input>) -> S3Result<S3Response<$other_output>> {
                 let files = files(&request)?;
-                Ok($other_function(request, &files, &*self.catalog).await?)
+                Ok($other_function(restore(request), &files, &*self.catalog).await?)
             })*
         }
     };
@@ -105,5 +108,10 @@ operations! {
         upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput = copy::upload_part_copy;
         create_bucket(CreateBucketInput) -> CreateBucketOutput = buckets::create_bucket;
         list_buckets(ListBucketsInput) -> ListBucketsOutput = buckets::list_buckets;
+        get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput)
+            -> GetBucketLifecycleConfigurationOutput = lifecycle::get;
+        put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput)
+            -> PutBucketLifecycleConfigurationOutput = lifecycle::put;
+        delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput = lifecycle::delete;
     }
 }

@@ -1,4 +1,5 @@
-//! Watches the body of a request on its way into `s3s`, which would report most failures of a body as internal errors.
+//! The body of a request on its way to an operation. It is decoded and verified here, and fails instead of ending if
+//! anything is wrong.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -10,26 +11,39 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use hyper::HeaderMap;
 use hyper::body::{Body as _, Frame, SizeHint};
 use parking_lot::Mutex;
 use s3s::{Body, S3Error, StdError, s3_error};
 
-use super::chunks::Framing;
+use super::transit::Check;
+use crate::failure::Result;
 
 /// How much of an unused body is read, and for how long, before the connection is closed instead.
 const DISCARDED_BYTES: usize = 64 << 20;
 const DISCARD_TIME: Duration = Duration::from_secs(10);
 
+/// Extracts the data from a body that has a framing.
+pub(super) trait Decoder: Send + 'static {
+    /// Takes the next bytes of the body, and appends the data that they complete.
+    fn feed(&mut self, input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()>;
+
+    /// Checks that the body may end here, and returns its trailers.
+    fn finish(&mut self) -> Result<HeaderMap>;
+}
+
+#[derive(Default)]
 struct State {
     source: Body,
-    framing: Option<Framing>,
-    /// The bytes that have passed `framing`.
+    decoder: Option<Box<dyn Decoder>>,
+    /// The data that has passed `decoder`.
     ready: VecDeque<Bytes>,
-    /// The bytes that have arrived, if the body is an XML document that no operation has taken yet.
-    document: Option<Vec<Bytes>>,
+    checks: Vec<Check>,
+    trailers: HeaderMap,
     failure: Option<S3Error>,
     has_begun: bool,
     has_ended: bool,
+    has_failed: bool,
 }
 
 /// The body of a request. All clones refer to the same body.
@@ -38,37 +52,32 @@ pub(crate) struct WatchedBody(Arc<Mutex<State>>);
 
 impl WatchedBody {
     pub(crate) fn new(source: Body) -> Self {
-        let (has_ended, ready) = (source.is_end_stream(), VecDeque::new());
-        Self(Arc::new(Mutex::new(State {
-            source,
-            framing: None,
-            ready,
-            document: None,
-            failure: None,
-            has_begun: false,
-            has_ended,
-        })))
+        let has_ended = source.is_end_stream();
+        Self(Arc::new(Mutex::new(State { source, has_ended, ..State::default() })))
     }
 
-    pub(crate) fn set_framing(&self, framing: Option<Framing>) {
-        self.0.lock().framing = framing;
+    /// Passes the rest of the body through a decoder, which may already hold some of it.
+    pub(super) fn decode_with(&self, decoder: impl Decoder) -> Result<()> {
+        let state = &mut *self.0.lock();
+        state.decoder.insert(Box::new(decoder)).feed(Bytes::new(), &mut state.ready)
     }
 
-    /// Keeps the bytes of the body, so that their checksum can be verified after `s3s` has parsed them.
-    pub(crate) fn keep_document(&self) {
-        self.0.lock().document = Some(Vec::new());
+    pub(crate) fn add_check(&self, check: Check) {
+        self.0.lock().checks.push(check);
     }
 
-    pub(crate) fn take_document(&self) -> Vec<Bytes> {
-        self.0.lock().document.take().unwrap_or_default()
+    pub(super) async fn next_piece(&self) -> Result<Option<Bytes>> {
+        std::future::poll_fn(|context| self.0.lock().poll_piece(context)).await
     }
 
-    /// Returns why the body could not be read. `is_internal` says that the response is an internal error.
-    pub(crate) fn take_failure(&self, is_internal: bool) -> Option<S3Error> {
-        let mut state = self.0.lock();
-        // The only check that `s3s` makes between this body and the operation is that of the signed hash.
-        let has_wrong_hash = is_internal && state.document.is_some();
-        state.failure.take().or_else(|| has_wrong_hash.then(wrong_hash))
+    /// Returns the trailers of a body that has ended.
+    pub(super) fn trailers(&self) -> HeaderMap {
+        self.0.lock().trailers.clone()
+    }
+
+    /// Returns why an operation could not read the body.
+    pub(crate) fn take_failure(&self) -> Option<S3Error> {
+        self.0.lock().failure.take()
     }
 
     /// Reads the rest of the body in the background, because many clients read the response only after they have sent
@@ -95,11 +104,6 @@ impl WatchedBody {
     }
 }
 
-pub(super) fn wrong_hash() -> S3Error {
-    let message = "The body does not match x-amz-content-sha256 or the signatures of its chunks. Send it again.";
-    crate::failure::custom("XAmzContentSHA256Mismatch", hyper::StatusCode::BAD_REQUEST, message.into())
-}
-
 fn interrupted(error: &StdError) -> S3Error {
     let mut causes = std::iter::successors(Some(&**error as &(dyn Error + 'static)), |cause| (*cause).source());
     if causes
@@ -112,25 +116,40 @@ fn interrupted(error: &StdError) -> S3Error {
 }
 
 impl State {
-    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<crate::failure::Result<Option<Bytes>>> {
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>>> {
         self.has_begun = true;
         loop {
+            if self.has_failed {
+                return Poll::Ready(Err(s3_error!(IncompleteBody, "The body has failed. Send it again.").into()));
+            }
             if let Some(piece) = self.ready.pop_front() {
+                self.checks.iter_mut().for_each(|check| check.update(&piece));
                 return Poll::Ready(Ok(Some(piece)));
             }
             let piece = if self.has_ended { None } else { ready!(self.source.poll_next_unpin(context)) };
             self.has_ended = !matches!(piece, Some(Ok(_)));
-            match (piece.transpose().map_err(|error| interrupted(&error))?, &mut self.framing) {
-                (Some(piece), Some(framing)) => framing.feed(piece, &mut self.ready)?,
-                (None, Some(framing)) => return Poll::Ready(framing.finish().map(|()| None)),
-                (piece, None) => {
-                    if let Some(document) = &mut self.document {
-                        document.extend(piece.clone());
-                    }
-                    return Poll::Ready(Ok(piece));
-                }
+            let taken = self.take(piece);
+            self.has_failed = taken.is_err();
+            taken?;
+            if self.has_ended {
+                return Poll::Ready(Ok(None));
             }
         }
+    }
+
+    /// Processes what the connection has delivered. `None` is the end of the body.
+    fn take(&mut self, piece: Option<Result<Bytes, StdError>>) -> Result<()> {
+        match (piece.transpose().map_err(|error| interrupted(&error))?, &mut self.decoder) {
+            (Some(piece), Some(decoder)) => decoder.feed(piece, &mut self.ready)?,
+            (Some(piece), None) => self.ready.push_back(piece),
+            (None, decoder) => {
+                if let Some(mut decoder) = decoder.take() {
+                    self.trailers = decoder.finish()?;
+                }
+                self.checks.drain(..).try_for_each(|check| check.verify(&self.trailers))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -141,7 +160,7 @@ impl hyper::body::Body for WatchedBody {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let mut state = self.0.lock();
         let piece = ready!(state.poll_piece(context)).map_err(|failure| {
-            state.failure = Some(failure.into());
+            state.failure.get_or_insert(failure.into());
             io::Error::other("the body of the request has failed")
         });
         Poll::Ready(piece.map(|piece| piece.map(Frame::data)).transpose())
@@ -149,6 +168,6 @@ impl hyper::body::Body for WatchedBody {
 
     fn size_hint(&self) -> SizeHint {
         let state = self.0.lock();
-        if state.framing.is_some() { SizeHint::new() } else { hyper::body::Body::size_hint(&state.source) }
+        if state.decoder.is_some() { SizeHint::new() } else { hyper::body::Body::size_hint(&state.source) }
     }
 }

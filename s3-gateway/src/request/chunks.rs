@@ -1,16 +1,21 @@
-//! Bounds the chunks of an `aws-chunked` body before `s3s` decodes them, because `s3s` keeps a whole chunk in memory. A
-//! signed chunk that is too large is refused at its first line. An unsigned chunk is split into the pieces in which it
-//! arrives, since some clients send a whole object as one chunk.
+//! Decodes an `aws-chunked` body. A signed chunk is passed on after its signature has been verified. An unsigned chunk
+//! is passed on as it arrives, since some clients send a whole object as one chunk.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use hyper::HeaderMap;
+use hyper::header::{HeaderName, HeaderValue};
 
-use crate::failure::{Result, refuse};
+use super::body::Decoder;
+use super::signing::{Version4, sha256};
+use crate::failure::{Result, refuse, wrong_hash};
 use crate::limits::SIGNED_CHUNK_BYTES;
 
 /// The length of the longest first line of a chunk, in bytes. A line with a signature has at most 99.
 const LINE_BYTES: usize = 128;
+/// The most bytes after the last chunk. A SHA-512 with a signature needs about 210.
+const TRAILER_BYTES: usize = 1024;
 const LINE_END: &[u8] = b"\r\n";
 
 enum State {
@@ -20,47 +25,82 @@ enum State {
     Data(u64),
     /// After the data of a chunk, where these bytes must follow.
     End(&'static [u8]),
-    /// After the last chunk. `s3s` limits the size of the trailers.
-    Trailers,
+    /// After the last chunk, where these bytes have arrived.
+    Trailers(Vec<u8>),
+}
+
+/// The signatures of a body. Each one covers the previous one, and the first covers the signature of the request.
+pub(super) struct Chain {
+    pub(super) key: Version4,
+    pub(super) previous: String,
+}
+
+impl Chain {
+    fn verify(&mut self, kind: &str, hashes: &str, signature: &str) -> Result<()> {
+        if !self.key.signs_lines(kind, &[&self.previous, hashes], signature) {
+            return Err(wrong_hash().into());
+        }
+        signature.clone_into(&mut self.previous);
+        Ok(())
+    }
 }
 
 /// Follows the framing of a body.
-pub(crate) struct Framing {
-    is_signed: bool,
+pub(super) struct Chunks {
+    chain: Option<Chain>,
+    has_trailer: bool,
     state: State,
+    /// The signature and the data of the current chunk, if the chunks are signed.
+    signature: String,
+    held: Vec<u8>,
 }
 
-impl Framing {
-    pub(super) fn new(is_signed: bool) -> Self {
-        Self { is_signed, state: State::Line(Vec::new()) }
+impl Chunks {
+    pub(super) fn new(chain: Option<Chain>, has_trailer: bool) -> Self {
+        Self { chain, has_trailer, state: State::Line(Vec::new()), signature: String::new(), held: Vec::new() }
     }
 
-    /// Takes the next bytes of the body, and appends the bytes that `s3s` gets instead.
-    pub(super) fn feed(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
-        if self.is_signed {
-            output.push_back(input.clone());
-        }
-        let is_signed = self.is_signed;
-        let mut emit = |bytes: Bytes| output.extend((!is_signed).then_some(bytes));
+    fn end_chunk(&mut self, output: &mut VecDeque<Bytes>) -> Result<()> {
+        let Some(chain) = &mut self.chain else { return Ok(()) };
+        chain.verify("-PAYLOAD", &format!("{}\n{}", sha256(b""), sha256(&self.held)), &self.signature)?;
+        output.extend((!self.held.is_empty()).then(|| Bytes::from(std::mem::take(&mut self.held))));
+        Ok(())
+    }
+}
+
+impl Decoder for Chunks {
+    fn feed(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
+        let is_signed = self.chain.is_some();
         while !input.is_empty() {
             match &mut self.state {
                 State::Line(line) => {
                     let end = input.iter().take(LINE_BYTES + 1).position(|byte| *byte == b'\n');
                     line.extend_from_slice(&input.split_to(end.map_or(input.len().min(LINE_BYTES + 1), |end| end + 1)));
-                    if end.is_some() || line.len() > LINE_BYTES {
-                        let size = chunk_size(line, is_signed)?;
-                        if size == 0 {
-                            emit(Bytes::from_static(b"0\r\n"));
-                        }
-                        self.state = if size == 0 { State::Trailers } else { State::Data(size) };
+                    if end.is_none() && line.len() <= LINE_BYTES {
+                        continue;
+                    }
+                    let size = chunk_size(line, is_signed)?;
+                    if is_signed {
+                        let line = String::from_utf8_lossy(line);
+                        let (_, signature) = line.split_once(";chunk-signature=").unwrap_or_default();
+                        signature.trim_end().clone_into(&mut self.signature);
+                        self.held.reserve_exact(size as usize);
+                    }
+                    self.state = if size == 0 { State::Trailers(Vec::new()) } else { State::Data(size) };
+                    if size == 0 {
+                        self.end_chunk(output)?;
                     }
                 }
                 State::Data(missing) => {
                     let data = input.split_to((*missing).min(input.len() as u64) as usize);
                     *missing -= data.len() as u64;
-                    [format!("{:x}\r\n", data.len()).into(), data, LINE_END.into()].into_iter().for_each(&mut emit);
+                    match is_signed {
+                        true => self.held.extend_from_slice(&data),
+                        false => output.push_back(data),
+                    }
                     if *missing == 0 {
                         self.state = State::End(LINE_END);
+                        self.end_chunk(output)?;
                     }
                 }
                 State::End(expected) => {
@@ -72,30 +112,43 @@ impl Framing {
                     };
                     self.state = if rest.is_empty() { State::Line(Vec::new()) } else { State::End(rest) };
                 }
-                State::Trailers => emit(std::mem::take(&mut input)),
+                State::Trailers(bytes) if bytes.len() + input.len() > TRAILER_BYTES => {
+                    refuse!(InvalidRequest, "More than {TRAILER_BYTES} bytes follow the last chunk. Send one checksum.")
+                }
+                State::Trailers(bytes) => bytes.extend_from_slice(&std::mem::take(&mut input)),
             }
         }
         Ok(())
     }
 
-    /// Checks that the body may end here.
-    pub(super) fn finish(&self) -> Result<()> {
-        match self.state {
-            State::Trailers => Ok(()),
-            _ => refuse!(IncompleteBody, "The body ends before its last chunk. Send the request again."),
+    fn finish(&mut self) -> Result<HeaderMap> {
+        let State::Trailers(bytes) = &self.state else {
+            refuse!(IncompleteBody, "The body ends before its last chunk. Send the request again.");
+        };
+        let (text, mut lines) = (String::from_utf8_lossy(bytes), BTreeMap::new());
+        for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (name, value) = line.split_once(':').unwrap_or_default();
+            if !self.has_trailer || lines.insert(name.trim().to_ascii_lowercase(), value.trim()).is_some() {
+                refuse!(InvalidRequest, "The trailers are not the ones that x-amz-trailer names. Correct them.");
+            }
         }
+        let signature = lines.remove("x-amz-trailer-signature").unwrap_or_default();
+        if let Some(chain) = self.chain.as_mut().filter(|_| self.has_trailer) {
+            let signed = String::from_iter(lines.iter().flat_map(|(name, value)| [name.as_str(), ":", *value, "\n"]));
+            chain.verify("-TRAILER", &sha256(signed.as_bytes()), signature)?;
+        }
+        let header = |(name, value): (String, &str)| match (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+            (Ok(name), Ok(value)) => Ok((name, value)),
+            _ => refuse!(InvalidRequest, "A trailer of the body is malformed. Use the form name:value."),
+        };
+        lines.into_iter().map(header).collect()
     }
 }
 
 fn chunk_size(line: &[u8], is_signed: bool) -> Result<u64> {
     let line =
         str::from_utf8(line).ok().filter(|line| line.len() <= LINE_BYTES).and_then(|line| line.strip_suffix("\r\n"));
-    // `s3s` reads only eight digits of the size of a signed chunk.
-    let digits = if is_signed {
-        line.and_then(|line| Some(line.split_once(';')?.0).filter(|size| size.len() <= 8))
-    } else {
-        line
-    };
+    let digits = if is_signed { line.and_then(|line| Some(line.split_once(';')?.0)) } else { line };
     let digits = digits.filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
     match digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
         Some(size) if is_signed && size > SIGNED_CHUNK_BYTES => {
@@ -110,37 +163,78 @@ fn chunk_size(line: &[u8], is_signed: bool) -> Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use aws_lc_rs::hmac;
+    use data_encoding::HEXLOWER;
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
 
-    fn feed(is_signed: bool, body: &[u8], piece: usize) -> Result<Vec<u8>> {
-        let (mut framing, mut output) = (Framing::new(is_signed), VecDeque::new());
+    use super::*;
+    use crate::request::signing::Credential;
+
+    const SCOPE: &str = "20270101/US/s3/aws4_request";
+
+    fn decode(is_signed: bool, body: &[u8], piece: usize) -> Result<(Vec<u8>, HeaderMap)> {
+        let key = Version4::new("secret", &Credential::parse(&format!("ID/{SCOPE}"))?, "time");
+        let chain = is_signed.then(|| Chain { key, previous: "seed".into() });
+        let (mut chunks, mut output) = (Chunks::new(chain, !is_signed), VecDeque::new());
         for piece in body.chunks(piece) {
-            framing.feed(Bytes::copy_from_slice(piece), &mut output)?;
+            chunks.feed(Bytes::copy_from_slice(piece), &mut output)?;
         }
-        framing.finish().map(|()| Vec::from(output).concat())
+        chunks.finish().map(|trailers| (Vec::from(output).concat(), trailers))
+    }
+
+    fn signed(chunks: &[&str]) -> Vec<u8> {
+        let mac = |key: Vec<u8>, text: &str| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
+        };
+        let (key, mut signature) = (SCOPE.split('/').fold(b"AWS4secret".to_vec(), mac), "seed".to_owned());
+        let mut body = Vec::new();
+        for chunk in chunks {
+            let (empty, hash) = (sha256(b""), sha256(chunk.as_bytes()));
+            let text = format!("AWS4-HMAC-SHA256-PAYLOAD\ntime\n{SCOPE}\n{signature}\n{empty}\n{hash}");
+            signature = HEXLOWER.encode(&mac(key.clone(), &text));
+            body.extend(format!("{:x};chunk-signature={signature}\r\n{chunk}\r\n", chunk.len()).bytes());
+        }
+        body
     }
 
     #[test]
-    fn unsigned_chunks_are_split_and_signed_chunks_are_not() {
-        assert_eq!(
-            feed(false, b"5\r\nabcde\r\n0\r\nt:v\r\n\r\n", 5).unwrap(),
-            b"2\r\nab\r\n3\r\ncde\r\n0\r\nt:v\r\n\r\n"
-        );
-        let signed = b"5;chunk-signature=x\r\nabcde\r\n0;chunk-signature=y\r\n\r\n";
-        for piece in 1..signed.len() {
-            assert_eq!(feed(true, signed, piece).unwrap(), signed);
+    fn chunks_are_decoded_however_they_arrive() {
+        for piece in 1..200 {
+            let (data, trailers) = decode(false, b"5\r\nabcde\r\n1\r\nf\r\n0\r\nT: v\n\r\n\r\n", piece).unwrap();
+            assert_eq!((&data[..], &*format!("{trailers:?}")), (&b"abcdef"[..], r#"{"t": "v"}"#));
+            assert_eq!(decode(true, &signed(&["abcde", "f", ""]), piece).unwrap().0, b"abcdef");
+        }
+    }
+
+    #[test]
+    fn a_damaged_signed_body_never_yields_other_data() {
+        let (mut random, body) = (StdRng::seed_from_u64(1), signed(&["first", "0\r\n", "last", ""]));
+        for round in 0..5000 {
+            let (mut damaged, at) = (body.clone(), random.random_range(0..body.len()));
+            match round % 3 {
+                0 => damaged[at] = random.random(),
+                1 => damaged.truncate(at),
+                _ => drop(damaged.drain(at..random.random_range(at..body.len()))),
+            }
+            if let Ok((data, _)) = decode(true, &damaged, random.random_range(1..100)) {
+                assert_eq!(data, b"first0\r\nlast", "round {round}");
+            }
         }
     }
 
     #[test]
     fn broken_framing_is_refused() {
         let line = |length: usize| format!("{}\r\n", "0".repeat(length - 2));
-        assert!(feed(false, line(LINE_BYTES).as_bytes(), 7).is_ok());
-        for body in
-            ["", "1\r\na\r\n", "1\r\nab\r\n0\r\n", "x\r\n", "+1\r\na\r\n0\r\n", "0\n", "0;a\r\n", &line(LINE_BYTES + 1)]
-        {
-            assert!(feed(false, body.as_bytes(), 7).is_err(), "{body:?}");
+        let trailer = |length: usize| format!("0\r\nt:{}", "v".repeat(length - 2));
+        assert!(
+            [line(LINE_BYTES), trailer(TRAILER_BYTES)].iter().all(|body| decode(false, body.as_bytes(), 7).is_ok())
+        );
+        let too_long = [line(LINE_BYTES + 1), trailer(TRAILER_BYTES + 1)];
+        let broken = ["", "1\r\na\r\n", "1\r\nab\r\n0\r\n", "x\r\n", "+1\r\na\r\n0\r\n", "0\n", "0;a\r\n", "0\r\nt"];
+        for body in broken.into_iter().chain(["0\r\nt:1\nt:2", &*too_long[0], &*too_long[1]]) {
+            assert!(decode(false, body.as_bytes(), 7).is_err(), "{body:?}");
         }
-        assert!(feed(true, b"0\r\n", 7).is_err() && feed(true, b"000000000;a\r\n", 7).is_err());
+        assert!(decode(true, b"0\r\n", 7).is_err() && decode(true, b"000000000;a\r\n", 7).is_err());
     }
 }

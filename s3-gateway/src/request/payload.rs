@@ -5,10 +5,11 @@ use data_encoding::BASE64;
 use futures::{Stream, StreamExt, stream};
 use hyper::HeaderMap;
 use s3s::dto::StreamingBlob;
-use s3s::{S3Request, TrailingHeaders};
+use s3s::{S3Request, s3_error};
 
-use super::body::{WatchedBody, wrong_hash};
+use super::body::WatchedBody;
 use super::signature::text;
+use super::xml::Document;
 use crate::checksum::{Algorithm, Checksum, Digester, Digests};
 use crate::failure::{Result, refuse};
 use crate::limits::BODY_BYTES;
@@ -19,8 +20,8 @@ pub(crate) struct Declared {
     pub(crate) algorithm: Option<Algorithm>,
     /// The value of the checksum, if it is in a header.
     value: Option<String>,
-    /// The trailers, if the checksum is among them.
-    trailers: Option<TrailingHeaders>,
+    /// The body, if the checksum is among its trailers.
+    trailers: Option<WatchedBody>,
 }
 
 /// Returns the checksum that is among these headers.
@@ -50,7 +51,7 @@ impl Declared {
         if headers.contains_key("x-amz-trailer") {
             let trailer = text(headers, "x-amz-trailer").to_ascii_lowercase();
             declared.expect(Algorithm::named(trailer.strip_prefix("x-amz-checksum-").unwrap_or(&trailer))?)?;
-            declared.trailers.clone_from(&request.trailing_headers);
+            declared.trailers = request.extensions.get().cloned();
         }
         for name in ["x-amz-sdk-checksum-algorithm", "x-amz-checksum-algorithm"] {
             if headers.contains_key(name) {
@@ -82,8 +83,8 @@ impl Declared {
         }
         let Some(computed) = &digests.checksum else { return Ok(()) };
         let header = computed.algorithm.header();
-        let trailing = match self.trailers.as_ref().map(TrailingHeaders::take) {
-            Some(Some(trailers)) if trailers.len() == 1 && trailers.contains_key(header) => {
+        let trailing = match self.trailers.as_ref().map(WatchedBody::trailers) {
+            Some(trailers) if trailers.len() == 1 && trailers.contains_key(header) => {
                 Some(text(&trailers, header).to_owned())
             }
             Some(_) => {
@@ -100,8 +101,9 @@ impl Declared {
     /// Verifies the XML body of a request.
     pub(crate) fn verify_document<T>(&self, request: &S3Request<T>) -> Result<()> {
         let mut digester = Digester::new(self.algorithm);
-        let pieces = request.extensions.get().map(WatchedBody::take_document).unwrap_or_default();
-        pieces.iter().for_each(|piece| digester.update(piece));
+        if let Some(Document(document)) = request.extensions.get() {
+            digester.update(document);
+        }
         self.verify(&digester.finish())
     }
 }
@@ -128,8 +130,8 @@ pub(crate) fn data(
     let pieces = stream::iter(body).flatten().map(Some).chain(stream::iter([None]));
     Ok(pieces.map(move |piece| {
         let has_ended = piece.is_none();
-        // If the connection has failed, the gateway reports that failure instead.
-        let piece: Bytes = piece.transpose().map_err(|_| wrong_hash())?.unwrap_or_default();
+        // The gateway reports the failure that the body has recorded instead.
+        let piece: Bytes = piece.transpose().map_err(|_| s3_error!(IncompleteBody))?.unwrap_or_default();
         received += piece.len() as u64;
         match declared {
             Some(length) if received > length || (has_ended && received < length) => {
@@ -145,5 +147,5 @@ pub(crate) fn data(
 }
 
 fn too_large() -> s3s::S3Error {
-    s3s::s3_error!(EntityTooLarge, "The body exceeds 5 GiB. Use a multipart upload with smaller parts.")
+    s3_error!(EntityTooLarge, "The body exceeds 5 GiB. Use a multipart upload with smaller parts.")
 }

@@ -1,9 +1,10 @@
-//! Lists the operations that the gateway supports, with the headers and query parameters that each one obeys. Anything
-//! else is refused with status 501, so that no client can rely on a feature that does not exist.
+//! Lists the operations that the gateway supports, with the headers and query parameters that each one obeys. Any other
+//! request for a feature is refused with status 501, so that no client can rely on a feature that does not exist.
 
 use hyper::HeaderMap;
+use hyper::header::HeaderName;
 
-use super::signature::{Parameters, text};
+use super::signature::Parameters;
 use crate::failure::{Result, refuse};
 use crate::store::metadata::USER_PREFIX;
 
@@ -14,12 +15,36 @@ pub(super) struct Supported {
     pub(super) name: &'static str,
     parameters: Names,
     headers: &'static [Names],
-    /// Whether the body is an XML document.
-    pub(super) has_document: bool,
 }
 
 /// Headers that belong to the signature or describe the client. `x-amz-te` offers a coding that a server need not use.
 const EVERYWHERE: Names = &["x-amz-content-sha256", "x-amz-date", "x-amz-user-agent", "x-amz-api-version", "x-amz-te"];
+/// Headers that the operations either obey, or in which they have no meaning, or that ask for what is true anyway. For
+/// example, no object is locked or archived, and no request costs money.
+const HARMLESS: Names = &[
+    USER_PREFIX,
+    "x-amz-acl",
+    "x-amz-storage-class",
+    "x-amz-tagging",
+    "x-amz-metadata-directive",
+    "x-amz-tagging-directive",
+    "x-amz-checksum-mode",
+    "x-amz-checksum-type",
+    "x-amz-checksum-algorithm",
+    "x-amz-sdk-checksum-algorithm",
+    "x-amz-expected-bucket-owner",
+    "x-amz-source-expected-bucket-owner",
+    "x-amz-request-payer",
+    "x-amz-bypass-governance-retention",
+    "x-amz-optional-object-attributes",
+    "x-amz-bucket-object-lock-enabled",
+    "x-amz-object-lock-legal-hold",
+    "x-amz-object-ownership",
+    "x-amz-server-side-encryption-bucket-key-enabled",
+];
+/// Parameters that select data, so that an operation that ignored them would act on other data.
+const SELECTORS: Names =
+    &["uploadId", "partNumber", "versionId", "list-type", "marker", "key-marker", "start-after", "continuation-token"];
 /// The standard headers that change what a request means. All others are checked only if they begin with `x-amz-`.
 const STANDARD: Names =
     &["if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range", "range", "content-range"];
@@ -29,14 +54,12 @@ const CHECKSUMS: Names = &[
     "x-amz-checksum-crc64nvme",
     "x-amz-checksum-sha1",
     "x-amz-checksum-sha256",
-    "x-amz-sdk-checksum-algorithm",
+    "x-amz-trailer",
+    "x-amz-decoded-content-length",
 ];
-const DATA: Names = &["x-amz-trailer", "x-amz-decoded-content-length", "x-amz-checksum-algorithm"];
-const NEW_OBJECT: Names =
-    &[USER_PREFIX, "x-amz-tagging", "x-amz-acl", "x-amz-storage-class", "x-amz-checksum-algorithm"];
 const ON_WRITE: Names = &["if-match", "if-none-match"];
 const ON_READ: Names = &["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"];
-const RANGES: Names = &["range", "if-range", "x-amz-checksum-mode"];
+const RANGES: Names = &["range", "if-range"];
 const SOURCE: Names = &[
     "x-amz-copy-source",
     "x-amz-copy-source-if-match",
@@ -44,24 +67,14 @@ const SOURCE: Names = &[
     "x-amz-copy-source-if-modified-since",
     "x-amz-copy-source-if-unmodified-since",
 ];
-/// No object is locked, so there is never a retention to bypass.
-const BYPASS: Names = &["x-amz-bypass-governance-retention"];
-/// No object is archived, so none has the restore status for which this header asks.
-const LISTING: Names = &["x-amz-optional-object-attributes"];
-const READ_PARAMETERS: Names = &[
-    "partNumber",
-    "versionId",
-    "response-cache-control",
-    "response-content-disposition",
-    "response-content-encoding",
-    "response-content-language",
-    "response-content-type",
-    "response-expires",
-];
+const READ_PARAMETERS: Names = &["partNumber", "versionId"];
 
 /// Headers and parameters that are supported only with certain values.
 const VALUES: &[(&str, Names)] = &[
-    ("x-amz-acl", &["private"]),
+    ("x-amz-acl", &["private", "bucket-owner-full-control", "bucket-owner-read"]),
+    ("x-amz-object-ownership", &["ObjectWriter"]),
+    ("x-amz-object-lock-legal-hold", &["OFF"]),
+    ("x-amz-server-side-encryption-bucket-key-enabled", &["false", "False"]),
     ("x-amz-storage-class", &["STANDARD"]),
     ("x-amz-bucket-object-lock-enabled", &["false", "False"]),
     ("x-amz-optional-object-attributes", &["RestoreStatus"]),
@@ -73,32 +86,27 @@ const VALUES: &[(&str, Names)] = &[
     ("encoding-type", &["url"]),
 ];
 
-const fn plain(name: &'static str, parameters: Names, headers: &'static [Names]) -> Supported {
-    Supported { name, parameters, headers, has_document: false }
+const fn call(name: &'static str, parameters: Names, headers: &'static [Names]) -> Supported {
+    Supported { name, parameters, headers }
 }
 
-const fn document(name: &'static str, parameters: Names, headers: &'static [Names]) -> Supported {
-    Supported { name, parameters, headers, has_document: true }
-}
+/// The request around a form. Its fields are checked as the headers of a PutObject.
+pub(super) const POST_OBJECT: Supported = call("PostObject", &[], &[]);
 
 const OPERATIONS: &[Supported] = &[
-    plain("GetObject", READ_PARAMETERS, &[ON_READ, RANGES]),
-    plain("HeadObject", READ_PARAMETERS, &[ON_READ, RANGES]),
-    plain("PutObject", &[], &[CHECKSUMS, DATA, NEW_OBJECT, ON_WRITE]),
-    plain("CopyObject", &[], &[SOURCE, NEW_OBJECT, ON_WRITE, &["x-amz-metadata-directive", "x-amz-tagging-directive"]]),
-    plain(
-        "DeleteObject",
-        &["versionId"],
-        &[BYPASS, &["if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time"]],
-    ),
-    document("DeleteObjects", &["delete"], &[CHECKSUMS, BYPASS]),
-    plain(
+    call("GetObject", READ_PARAMETERS, &[ON_READ, RANGES]),
+    call("HeadObject", READ_PARAMETERS, &[ON_READ, RANGES]),
+    call("PutObject", &[], &[CHECKSUMS, ON_WRITE]),
+    call("CopyObject", &[], &[SOURCE, ON_WRITE]),
+    call("DeleteObject", &["versionId"], &[&["if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time"]]),
+    call("DeleteObjects", &["delete"], &[CHECKSUMS]),
+    call(
         "GetObjectAttributes",
         &["attributes", "versionId"],
         &[&["x-amz-object-attributes", "x-amz-max-parts", "x-amz-part-number-marker"]],
     ),
-    plain("ListObjects", &["prefix", "delimiter", "marker", "max-keys", "encoding-type"], &[LISTING]),
-    plain(
+    call("ListObjects", &["prefix", "delimiter", "marker", "max-keys", "encoding-type"], &[]),
+    call(
         "ListObjectsV2",
         &[
             "list-type",
@@ -110,47 +118,50 @@ const OPERATIONS: &[Supported] = &[
             "encoding-type",
             "fetch-owner",
         ],
-        &[LISTING],
+        &[],
     ),
-    plain(
+    call(
         "ListObjectVersions",
         &["versions", "prefix", "delimiter", "key-marker", "version-id-marker", "max-keys", "encoding-type"],
-        &[LISTING],
+        &[],
     ),
-    plain("CreateMultipartUpload", &["uploads"], &[NEW_OBJECT, &["x-amz-checksum-type"]]),
-    plain("UploadPart", &["uploadId", "partNumber"], &[CHECKSUMS, DATA]),
-    plain("UploadPartCopy", &["uploadId", "partNumber"], &[SOURCE, &["x-amz-copy-source-range"]]),
-    document(
-        "CompleteMultipartUpload",
-        &["uploadId"],
-        &[CHECKSUMS, ON_WRITE, &["x-amz-checksum-type", "x-amz-mp-object-size"]],
-    ),
-    plain("AbortMultipartUpload", &["uploadId"], &[]),
-    plain("ListParts", &["uploadId", "max-parts", "part-number-marker"], &[]),
-    plain(
+    call("CreateMultipartUpload", &["uploads"], &[]),
+    call("UploadPart", &["uploadId", "partNumber"], &[CHECKSUMS]),
+    call("UploadPartCopy", &["uploadId", "partNumber"], &[SOURCE, &["x-amz-copy-source-range"]]),
+    call("CompleteMultipartUpload", &["uploadId"], &[CHECKSUMS, ON_WRITE, &["x-amz-mp-object-size"]]),
+    call("AbortMultipartUpload", &["uploadId"], &[]),
+    call("ListParts", &["uploadId", "max-parts", "part-number-marker"], &[]),
+    call(
         "ListMultipartUploads",
         &["uploads", "prefix", "delimiter", "key-marker", "upload-id-marker", "max-uploads", "encoding-type"],
         &[],
     ),
-    plain("ListBuckets", &["prefix", "max-buckets", "continuation-token"], &[]),
-    document("CreateBucket", &[], &[&["x-amz-acl", "x-amz-bucket-object-lock-enabled"]]),
-    plain("HeadBucket", &[], &[]),
-    plain("DeleteBucket", &[], &[]),
-    plain("GetBucketLocation", &["location"], &[]),
-    plain("GetBucketVersioning", &["versioning"], &[]),
-    plain("GetBucketCors", &["cors"], &[]),
-    document("PutBucketCors", &["cors"], &[CHECKSUMS]),
-    plain("DeleteBucketCors", &["cors"], &[]),
-    plain("GetBucketTagging", &["tagging"], &[]),
-    document("PutBucketTagging", &["tagging"], &[CHECKSUMS]),
-    plain("DeleteBucketTagging", &["tagging"], &[]),
-    plain("GetObjectTagging", &["tagging", "versionId"], &[]),
-    document("PutObjectTagging", &["tagging", "versionId"], &[CHECKSUMS]),
-    plain("DeleteObjectTagging", &["tagging", "versionId"], &[]),
-    plain("GetBucketAcl", &["acl"], &[]),
-    document("PutBucketAcl", &["acl"], &[CHECKSUMS, &["x-amz-acl"]]),
-    plain("GetObjectAcl", &["acl", "versionId"], &[]),
-    document("PutObjectAcl", &["acl", "versionId"], &[CHECKSUMS, &["x-amz-acl"]]),
+    call("ListBuckets", &["prefix", "max-buckets", "continuation-token"], &[]),
+    call("CreateBucket", &[], &[CHECKSUMS]),
+    call("HeadBucket", &[], &[]),
+    call("DeleteBucket", &[], &[]),
+    call("GetBucketLocation", &["location"], &[]),
+    call("GetBucketVersioning", &["versioning"], &[]),
+    call("GetBucketCors", &["cors"], &[]),
+    call("PutBucketCors", &["cors"], &[CHECKSUMS]),
+    call("DeleteBucketCors", &["cors"], &[]),
+    call("GetBucketLifecycleConfiguration", &["lifecycle"], &[]),
+    call(
+        "PutBucketLifecycleConfiguration",
+        &["lifecycle"],
+        &[CHECKSUMS, &["x-amz-transition-default-minimum-object-size"]],
+    ),
+    call("DeleteBucketLifecycle", &["lifecycle"], &[]),
+    call("GetBucketTagging", &["tagging"], &[]),
+    call("PutBucketTagging", &["tagging"], &[CHECKSUMS]),
+    call("DeleteBucketTagging", &["tagging"], &[]),
+    call("GetObjectTagging", &["tagging", "versionId"], &[]),
+    call("PutObjectTagging", &["tagging", "versionId"], &[CHECKSUMS]),
+    call("DeleteObjectTagging", &["tagging", "versionId"], &[]),
+    call("GetBucketAcl", &["acl"], &[]),
+    call("PutBucketAcl", &["acl"], &[CHECKSUMS]),
+    call("GetObjectAcl", &["acl", "versionId"], &[]),
+    call("PutObjectAcl", &["acl", "versionId"], &[CHECKSUMS]),
 ];
 
 const REMEDY: &str = "Cairn's docs/s3-compatibility.md lists the alternatives.";
@@ -163,28 +174,57 @@ impl Supported {
         }
     }
 
-    /// Fails unless the operation obeys all of the request.
+    /// Fails if the request asks for something that the operation would not do.
     pub(super) fn check(&self, headers: &HeaderMap, parameters: &Parameters) -> Result<()> {
-        for name in headers
-            .keys()
-            .map(|name| name.as_str())
-            .filter(|name| name.starts_with("x-amz-") || STANDARD.contains(name))
-        {
-            let listed = if name.starts_with(USER_PREFIX) { USER_PREFIX } else { name };
-            if !EVERYWHERE.contains(&listed) && !self.headers.iter().any(|names| names.contains(&listed)) {
+        for (name, value) in headers.iter().map(|(name, value)| (name.as_str(), value)) {
+            let asks_for_something = (name.starts_with("x-amz-") && !value.is_empty()) || STANDARD.contains(&name);
+            if !asks_for_something || self.accepts(name) {
+                check_value(name, &String::from_utf8_lossy(value.as_bytes()))?;
+            } else if name.starts_with("x-amz-server-side-encryption") {
+                refuse!(
+                    NotImplemented,
+                    "The gateway does not encrypt objects, so it refuses the header {name}. Turn the option off (in \
+                     OpenTofu, set `encrypt = false`), or ask the administrator for `--ignore-header {name}`."
+                );
+            } else {
                 refuse!(NotImplemented, "{} does not support the header {name}. {REMEDY}", self.name);
             }
-            check_value(name, text(headers, name))?;
         }
-        // Some clients repeat the name of the operation in `x-id`.
-        for (name, value) in parameters.0.iter().filter(|(name, _)| *name != "x-id") {
-            if !self.parameters.contains(&name.as_str()) {
+        for (name, value) in &parameters.0 {
+            if self.parameters.contains(&name.as_str()) {
+                check_value(name, value)?;
+            } else if !is_harmless_parameter(name, value) {
                 refuse!(NotImplemented, "{} does not support the parameter {name}. {REMEDY}", self.name);
             }
-            check_value(name, value)?;
         }
         Ok(())
     }
+
+    fn accepts(&self, header: &str) -> bool {
+        let listed = if header.starts_with(USER_PREFIX) { USER_PREFIX } else { header };
+        [EVERYWHERE, HARMLESS].iter().chain(self.headers).any(|names| names.contains(&listed))
+    }
+}
+
+/// Applications add parameters of their own to URLs. But a word without a value selects an operation, so that
+/// `DELETE /bucket?newFeature` must not delete the bucket.
+fn is_harmless_parameter(name: &str, value: &str) -> bool {
+    let is_word = name.starts_with(|first: char| first.is_ascii_alphabetic()) && !name.starts_with("x-");
+    let selects = SELECTORS.contains(&name) || (is_word && value.is_empty() && !name.starts_with("response-"));
+    !selects && !name.to_ascii_lowercase().starts_with("x-amz-")
+}
+
+/// Parses a value of `--ignore-header`. No header can be ignored on which the data or the outcome of a call depends.
+pub(crate) fn ignorable_header(text: &str) -> Result<HeaderName, String> {
+    let header = HeaderName::try_from(text).ok().filter(|name| name.as_str().starts_with("x-amz-"));
+    let header = header.ok_or("give the name of a header that begins with x-amz-")?;
+    let name = header.as_str();
+    let is_restricted = VALUES.iter().any(|(restricted, _)| *restricted == name) && !name.ends_with("-directive");
+    let is_obeyed = !is_restricted && OPERATIONS.iter().any(|operation| operation.accepts(name));
+    if is_obeyed || ["x-amz-write-offset-bytes", "x-amz-rename-source"].contains(&name) {
+        return Err("a request without this header would have another meaning; remove the flag".into());
+    }
+    Ok(header)
 }
 
 pub(crate) fn check_value(name: &str, value: &str) -> Result<()> {
@@ -193,5 +233,22 @@ pub(crate) fn check_value(name: &str, value: &str) -> Result<()> {
             refuse!(NotImplemented, "The value {value} of {name} is not supported. Use {}.", values[0])
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_headers_that_do_not_decide_about_data_can_be_ignored() {
+        for name in ["X-Amz-Server-Side-Encryption", "x-amz-acl", "x-amz-storage-class", "x-amz-of-the-future"] {
+            assert!(ignorable_header(name).is_ok(), "{name}");
+        }
+        let decisive = "copy-source copy-source-range write-offset-bytes metadata-directive checksum-crc32 meta-a date";
+        for name in decisive.split(' ').map(|name| format!("x-amz-{name}")).chain(["if-match".into(), "x-amz- ".into()])
+        {
+            assert!(ignorable_header(&name).is_err(), "{name}");
+        }
     }
 }

@@ -17,21 +17,23 @@ def name():
 
 class Listings(BucketTest):
     def fill(self):
-        """Adds files through the mount and through S3, and returns their keys."""
-        keys = set()
+        """Adds files through the mount and through S3, and returns their keys and those of the mount's directories."""
+        keys, directories = set(), set()
         for _ in range(60):
             key = "/".join(name() for _ in range(RANDOM.randint(1, 3)))
             if any(f"{other}/".startswith(f"{key}/") or key.startswith(f"{other}/") for other in keys):
                 continue
             choice = RANDOM.randrange(5)
             if choice < 2:
+                parents = [key[: end + 1] for end, character in enumerate(key) if character == "/"]
+                directories.update(parent for parent in parents if not (self.directory / parent).exists())
                 (self.directory / key).parent.mkdir(parents=True, exist_ok=True)
                 (self.directory / key).touch()
             else:
                 key += "/" if choice == 2 else ""
                 self.put(key, b"")
             keys.add(key)
-        return sorted(keys)
+        return sorted(keys | directories)
 
     def compare(self, keys):
         prefix, after = (RANDOM.choice(keys)[: RANDOM.choice((0, 0, 1, 2, 3, 5, 9))] for _ in range(2))
@@ -69,5 +71,5 @@ class Listings(BucketTest):
         (self.directory / path).mkdir(parents=True)
         for last in ("four", "five5"):
             (self.directory / path / last).touch()
-        self.assertEqual(self.keys(), [f"{path}/four"])
+        self.assertEqual(self.keys(), [f"{path}/"[: 51 * depth] for depth in range(1, 21)] + [f"{path}/four"])
         self.assertEqual((len(f"{path}/four"), self.get(f"{path}/four")), (1024, b""))

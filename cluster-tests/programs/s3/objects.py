@@ -69,6 +69,8 @@ class Objects(BucketTest):
         self.assertEqual(response["ResponseMetadata"]["HTTPStatusCode"], 206)
         self.assertEqual((response["ContentRange"], response["ContentLength"]), (f"bytes 3-4/{len(data)}", 2))
         self.refused("InvalidRange", self.get, "k", Range=f"bytes={len(data)}-")
+        beyond = self.raw("GET", "k", headers={"Range": f"bytes={len(data)}-"})
+        self.assertEqual((beyond.status, beyond.headers["Content-Range"]), (416, f"bytes */{len(data)}"))
         self.assertEqual(self.raw("GET", "k", headers={"Range": "bytes=0-1", "If-Range": etag}).data, data[:2])
         self.assertEqual(self.raw("GET", "k", headers={"Range": "bytes=0-1", "If-Range": '"old"'}).data, data)
         self.put("empty", b"")
@@ -206,8 +208,8 @@ class Objects(BucketTest):
         result = delete(
             [{"Key": "a/1"}, {"Key": "a/2", "VersionId": "null"}, {"Key": "b", "ETag": '"x"'}, {"Key": "../b"}]
         )
-        self.assertEqual([entry["Key"] for entry in result["Deleted"]], ["a/1", "a/2"])
-        self.assertEqual([entry["Code"] for entry in result["Errors"]], ["PreconditionFailed", "InvalidArgument"])
+        self.assertEqual([entry["Key"] for entry in result["Deleted"]], ["a/1", "a/2", "../b"])
+        self.assertEqual([entry["Code"] for entry in result["Errors"]], ["PreconditionFailed"])
         self.assertEqual(os.listdir(self.directory), ["b"])
         self.assertEqual(len(delete([{"Key": str(number)} for number in range(1000)])["Deleted"]), 1000)
         self.refused("MalformedXML", delete, [{"Key": str(number)} for number in range(1001)])
@@ -218,3 +220,25 @@ class Objects(BucketTest):
             os.utime(self.directory / "k", (0, seconds))
             self.assertIn(str(year), self.raw("HEAD", "k").headers["Last-Modified"])
             self.assertIn(f"<LastModified>{year}-".encode(), self.raw("GET", "?list-type=2").data)
+
+    def test_listings_and_heads_show_the_same_time(self):
+        self.put("k")
+        os.utime(self.directory / "k", (0, 1_600_000_000.75))
+        listed = S3.list_objects_v2(Bucket=self.bucket)["Contents"][0]["LastModified"]
+        self.assertEqual((listed, listed.timestamp()), (self.head("k")["LastModified"], 1_600_000_000))
+
+    def test_no_object_has_a_key_that_is_not_a_path(self):
+        self.put("a/b")
+        for key in ("a//b", "./a/b", "/a/b", "a/../a/b", "n" * 256, ".cairn-uploads/x"):
+            self.refused("404", self.head, key)
+            for call in (S3.get_object, S3.get_object_tagging, S3.get_object_acl, S3.delete_object_tagging):
+                self.refused("NoSuchKey", call, **self.at(key))
+            self.refused("NoSuchKey", S3.get_object_attributes, **self.at(key), ObjectAttributes=["ETag"])
+            self.refused("NoSuchKey", S3.copy_object, **self.at("copy"), CopySource=self.at(key))
+            self.refused("NoSuchKey", S3.delete_object, **self.at(key), IfMatch="*")
+            S3.delete_object(**self.at(key))
+        self.assertEqual(self.keys(), ["a/b"])
+
+    def test_the_first_listing_encodes_its_prefix(self):
+        listing = self.raw("GET", "?encoding-type=url&prefix=a%2Bb%20%25%0A").data
+        self.assertIn(b"<Prefix>a%2Bb%20%25\n</Prefix>", listing.replace(b"&#10;", b"\n").replace(b"&#xA;", b"\n"))

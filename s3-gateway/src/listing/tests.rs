@@ -13,12 +13,13 @@ use futures::executor::block_on;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use tokio::time::Instant;
 
 use super::tree::Tree;
 use super::walk::EXAMINED_ENTRIES;
 use super::{Selection, list};
 use crate::failure::Result;
-use crate::store::label::EXPLICIT;
+use crate::store::label::{DELETED, EXPLICIT, IMPLICIT};
 
 /// Characters on both sides of the slash.
 const CHARACTERS: [&str; 7] = ["a", "b", "-", ".", "0", "é", " "];
@@ -29,6 +30,7 @@ struct Memory {
     keys: BTreeSet<String>,
     page_entries: usize,
     scanned: AtomicUsize,
+    is_overdue: bool,
 }
 
 fn attributes(inode: usize, kind: NodeKind) -> Attributes {
@@ -58,7 +60,8 @@ fn text(random: &mut StdRng, most: usize) -> String {
 
 impl Memory {
     fn new(page_entries: usize) -> Self {
-        Self { directories: vec![BTreeMap::new()], keys: BTreeSet::new(), page_entries, scanned: AtomicUsize::new(0) }
+        let (directories, keys, scanned) = (vec![BTreeMap::new()], BTreeSet::new(), AtomicUsize::new(0));
+        Self { directories, keys, page_entries, scanned, is_overdue: true }
     }
 
     /// Adds an entry, and returns its inode number if the name was valid and unused.
@@ -78,14 +81,14 @@ impl Memory {
                 0 => drop(self.add(directory, name.as_bytes(), NodeKind::Symlink, Bytes::new())),
                 1 => drop(self.add(directory, &[name.as_bytes(), b"\xff"].concat(), NodeKind::File, Bytes::new())),
                 2..6 if depth < 3 => {
-                    let (label, path) =
-                        (if random.random() { EXPLICIT } else { Bytes::new() }, format!("{path}{name}/"));
+                    let label = [EXPLICIT, IMPLICIT, DELETED, Bytes::new()].choose(random).unwrap().clone();
+                    let path = format!("{path}{name}/");
                     let Some(child) = self.add(directory, name.as_bytes(), NodeKind::Directory, label.clone()) else {
                         continue;
                     };
                     self.fill(random, child, &path, depth + 1);
                     let has_keys = self.keys.range(path.clone()..).next().is_some_and(|key| key.starts_with(&path));
-                    if label == EXPLICIT || self.directories[child].is_empty() {
+                    if label == EXPLICIT || label.is_empty() || self.directories[child].is_empty() {
                         self.keys.insert(path);
                     } else if !has_keys {
                         // A directory without any key would appear as a common prefix, which the model cannot tell.
@@ -145,6 +148,10 @@ impl Tree for Memory {
 
     async fn may_list(&self, _: &Attributes) -> Result<bool> {
         Ok(true)
+    }
+
+    fn is_overdue(&self, _: Instant) -> bool {
+        self.is_overdue
     }
 }
 
@@ -208,5 +215,20 @@ fn many_entries_that_are_no_objects_end_a_page_early() {
         tree.add(0, b"z", NodeKind::File, Bytes::new());
         let listed = tree.list_all(&Selection { prefix: "", delimiter: "", after: "", limit: 1000 });
         assert_eq!(listed, (vec!["z".to_owned()], pages));
+    }
+}
+
+#[test]
+fn a_page_that_has_time_left_ends_early_only_with_an_entry() {
+    let mut tree = Memory { is_overdue: false, ..Memory::new(1000) };
+    for name in ["a", "b"] {
+        for number in 0..3 * EXAMINED_ENTRIES {
+            tree.add(0, format!("{name}{number:05}").as_bytes(), NodeKind::Symlink, Bytes::new());
+        }
+        tree.add(0, format!("{name}z").as_bytes(), NodeKind::File, Bytes::new());
+    }
+    for (after, first) in [("", "az"), ("az", "bz")] {
+        let page = block_on(list(&tree, &Selection { prefix: "", delimiter: "", after, limit: 1000 })).unwrap();
+        assert_eq!(Vec::from_iter(page.objects.iter().map(|listed| listed.key.as_str())), [first]);
     }
 }

@@ -1,14 +1,20 @@
 //! The view of a bucket that a listing needs. Tests replace it with a tree in memory.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::metadata::Attributes;
 use cairn_proto::protocol::publication::ScannedEntry;
+use tokio::time::Instant;
 
 use crate::failure::{Result, if_present};
 use crate::store::bucket::OpenBucket;
 use crate::store::key::Key;
-use crate::store::permissions::{READ, SEARCH, permits, require};
+use crate::store::permissions::{READ, SEARCH, permits_if_present, require};
+
+/// How long a page may look for its first entry. Clients wait for a minute or longer.
+const SEARCH_TIME: Duration = Duration::from_secs(20);
 
 /// The directories of a bucket.
 pub(crate) trait Tree: Sync {
@@ -26,6 +32,9 @@ pub(crate) trait Tree: Sync {
     ) -> impl Future<Output = Result<Option<(Vec<ScannedEntry>, bool)>>> + Send;
 
     fn may_list(&self, directory: &Attributes) -> impl Future<Output = Result<bool>> + Send;
+
+    /// Returns whether a page must end even if it is empty.
+    fn is_overdue(&self, started: Instant) -> bool;
 }
 
 impl Tree for OpenBucket {
@@ -53,9 +62,10 @@ impl Tree for OpenBucket {
     }
 
     async fn may_list(&self, directory: &Attributes) -> Result<bool> {
-        match permits(&self.files, directory, READ | SEARCH).await {
-            Err(crate::failure::Failure::Client(error)) => Ok(if_present(Err::<(), _>(error))?.is_some()),
-            result => result,
-        }
+        permits_if_present(&self.files, directory, READ | SEARCH).await
+    }
+
+    fn is_overdue(&self, started: Instant) -> bool {
+        started.elapsed() >= SEARCH_TIME
     }
 }

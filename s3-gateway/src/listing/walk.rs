@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use tokio::time::Instant;
 
 use super::level::{Level, is_directory};
 use super::tree::Tree;
 use crate::failure::Result;
-use crate::limits::KEY_BYTES;
+use crate::limits::{KEY_BYTES, PAGE_ENTRIES};
 use crate::store::key::UPLOADS_DIRECTORY;
-use crate::store::label::EXPLICIT;
+use crate::store::label::is_transient;
 use crate::store::object::Object;
 
-/// After this many entries, a page ends even if it is not full. Only entries that are no objects can cause that.
+/// After this many entries, a page ends even if it is not full. Only entries that are no objects can cause that. An
+/// empty page continues until it is overdue, because some clients take an empty page for the last one.
 pub(super) const EXAMINED_ENTRIES: usize = if cfg!(test) { 50 } else { 20_000 };
 /// The size of a scan that may find few useful entries, and of the scans in deep directories, which all stay in memory.
 const SHORT_SCAN: usize = 64;
@@ -89,7 +91,7 @@ fn successor(prefix: &str) -> Vec<u8> {
 
 impl<T: Tree> Walk<'_, T> {
     async fn run(&mut self) -> Result<()> {
-        let mut examined = 0;
+        let (started, mut examined) = (Instant::now(), 0);
         while self.page.next.is_none() && self.lower.starts_with(self.selection.prefix.as_bytes()) {
             let limit = self.scan_limit(examined);
             let Some(level) = self.levels.last_mut() else { break };
@@ -125,7 +127,8 @@ impl<T: Tree> Walk<'_, T> {
                     self.pass(error.as_bytes().utf8_chunks().next().map_or("", |chunk| chunk.valid()));
                 }
             }
-            if examined >= EXAMINED_ENTRIES && self.position != self.selection.after {
+            let may_end = examined >= EXAMINED_ENTRIES && self.position != self.selection.after;
+            if may_end && (self.count() > 0 || self.tree.is_overdue(started)) {
                 self.page.next = Some(self.position.clone());
             }
         }
@@ -138,6 +141,8 @@ impl<T: Tree> Walk<'_, T> {
         let filters_names = self.levels.len() == 1 && self.levels[0].path.len() < self.selection.prefix.len();
         if self.levels.len() >= DEEP || (filters_names && examined < SHORT_SCAN) {
             wanted.min(SHORT_SCAN)
+        } else if examined > self.count() + PAGE_ENTRIES {
+            PAGE_ENTRIES
         } else if examined > self.count() + SHORT_SCAN {
             wanted.max(SHORT_SCAN)
         } else {
@@ -158,7 +163,7 @@ impl<T: Tree> Walk<'_, T> {
             SHORT_SCAN
         });
         let mut level = Level::enter(self.tree, directory.inode, path.clone(), &self.lower).await?;
-        if is_selected && (*label == EXPLICIT || level.is_empty(self.tree, limit).await?) {
+        if is_selected && (!is_transient(label) || level.is_empty(self.tree, limit).await?) {
             self.add(path, directory, label);
         } else {
             self.pass(&path);

@@ -48,7 +48,7 @@ fn require_private(
 }
 
 async fn attributes(bucket: &OpenBucket, key: &str) -> Result<Attributes> {
-    let key = Key::parse(key)?;
+    let key = Key::of_object(key)?;
     Ok(retry_contended(|| find(bucket, &key)).await?.attributes)
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn get_object_acl(
     request: S3Request<GetObjectAclInput>,
     bucket: &OpenBucket,
 ) -> Result<GetObjectAclOutput> {
-    let uid = attributes(bucket, &request.input.key).await?.uid;
+    let uid = attributes(&bucket.with_snapshots(), &request.input.key).await?.uid;
     Ok(GetObjectAclOutput { grants: private(uid), owner: Some(owner(uid)), ..Default::default() })
 }
 

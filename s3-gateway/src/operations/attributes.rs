@@ -17,7 +17,8 @@ pub(super) async fn get(
     request: S3Request<GetObjectAttributesInput>,
     bucket: &OpenBucket,
 ) -> Result<GetObjectAttributesOutput> {
-    let (input, key) = (&request.input, Key::parse(&request.input.key)?);
+    let (input, key) = (&request.input, Key::of_object(&request.input.key)?);
+    let bucket = &bucket.with_snapshots();
     retry_contended(|| async {
         let (object, _) = describe(bucket, &key).await?;
         let mut output =

@@ -2,9 +2,11 @@
 //! client asks for a checksum that the source does not have.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use cairn_client::api::OpenFile;
+use cairn_proto::protocol::metadata::{AttributeChanges, TimeChange};
 use hyper::HeaderMap;
 use s3s::dto::{
     CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, UploadPartCopyInput,
@@ -13,10 +15,11 @@ use s3s::dto::{
 use s3s::{S3Request, S3Response};
 
 use crate::accounts::Catalog;
-use crate::checksum::{Algorithm, Digester, with_checksum};
+use crate::checksum::{Algorithm, Checksum, Digester, with_checksum};
 use crate::failure::{Result, refuse};
 use crate::request::signature::text;
 use crate::request::supported::check_value;
+use crate::store::binding::marked;
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::Conditions;
 use crate::store::files::Files;
@@ -24,6 +27,7 @@ use crate::store::key::Key;
 use crate::store::label::Label;
 use crate::store::metadata::Metadata;
 use crate::store::object::{Object, Reader, describe, retry_contended};
+use crate::store::permissions::{owns, require_xattr_change};
 use crate::store::publish::{DIRECTORIES_HAVE_NO_DATA, Destination};
 use crate::store::staging::Staged;
 use crate::store::uploads::{Upload, part_name};
@@ -33,6 +37,7 @@ struct Source {
     bucket: OpenBucket,
     key: Key,
     conditions: Conditions,
+    was_opened: AtomicBool,
 }
 
 impl Source {
@@ -41,8 +46,9 @@ impl Source {
             refuse!(NotImplemented, "Access points are not supported. Name the source as bucket/key.");
         };
         check_value("versionId", version_id.as_deref().unwrap_or_default())?;
-        let (key, conditions) = (Key::parse(key)?, Conditions::from_headers(headers, "x-amz-copy-source-")?);
-        Ok(Self { bucket: OpenBucket::open(files, catalog, bucket).await?, key, conditions })
+        let (key, conditions) = (Key::of_object(key)?, Conditions::from_headers(headers, "x-amz-copy-source-")?);
+        let bucket = OpenBucket::open(files, catalog, bucket).await?.with_snapshots();
+        Ok(Self { bucket, key, conditions, was_opened: AtomicBool::new(false) })
     }
 
     async fn describe(&self) -> Result<(Object, Metadata)> {
@@ -51,30 +57,81 @@ impl Source {
         Ok((object, metadata))
     }
 
-    /// Copies a range, and returns its label, which is empty if nothing is known about the data.
-    async fn copy(
-        &self,
-        (object, range): (&Object, Range<u64>),
-        algorithm: Option<Algorithm>,
-        create: impl Future<Output = Result<OpenFile>>,
-    ) -> Result<(Staged, Bytes)> {
-        let is_whole = range == (0..object.size());
-        // A composite checksum has no meaning without the parts.
-        let checksum = object.label.checksum.clone().filter(|checksum| is_whole && !checksum.scheme().is_composite);
-        let missing = algorithm.filter(|wanted| checksum.as_ref().is_none_or(|known| known.algorithm != *wanted));
-        let algorithm = algorithm.or(checksum.as_ref().map(|known| known.algorithm));
-        if range.is_empty() {
-            return Ok((Staged::Inline(Bytes::new()), Label::new(Digester::new(algorithm).finish()).encode()));
+    /// Returns whether a key names the same directory entry, which may lie in a bucket within another bucket.
+    async fn is_at(&self, bucket: &OpenBucket, key: &Key) -> Result<bool> {
+        if (&self.key.name, self.key.is_directory) != (&key.name, key.is_directory) {
+            return Ok(false);
         }
-        let reader = Reader::open(&self.bucket.files, &object.attributes).await?;
-        let staged = Staged::copy(&reader, range.clone(), create).await?;
-        let label = match missing {
-            Some(algorithm) => Label::new(reader.digest(range, algorithm).await?).encode(),
-            None if is_whole => Label { etag: object.label.etag.clone(), checksum, multipart: None }.encode(),
-            None => Bytes::new(),
-        };
-        Ok((staged, label))
+        let (from, to) = (self.bucket.follow(&self.key.parents).await?, bucket.follow(&key.parents).await?);
+        let ends = from.end_of(&self.key.parents).zip(to.end_of(&key.parents));
+        Ok(ends.is_some_and(|(from, to)| from.inode == to.inode))
     }
+
+    /// Opens an object that has data. After a failed attempt, the reader holds a version, which replaces `object`.
+    async fn open(&self, object: &mut Object) -> Result<Option<Reader>> {
+        if object.size() == 0 {
+            return Ok(None);
+        }
+        let mut reader = Reader::open(&self.bucket.files, &object.attributes).await?;
+        let may_advance = object.label.is_derived_from(&object.attributes);
+        if self.was_opened.swap(true, Ordering::Relaxed)
+            && let Some(later) = reader.hold(&(0..object.size()), may_advance).await?
+        {
+            self.conditions.require(Some(&later))?;
+            *object = later;
+        }
+        Ok(Some(reader))
+    }
+
+    /// Changes the metadata of the file in place, so that it keeps its owner, its permissions and its links.
+    async fn update(&self, mut object: Object, mut metadata: Metadata, wanted: Option<Algorithm>) -> Result<Object> {
+        let (files, file) = (&self.bucket.files, object.attributes);
+        if !owns(&files.user, &file) {
+            require_xattr_change(files, &file).await?;
+        }
+        let mut checksum = checksum_of_whole(&object);
+        if let Some(algorithm) = missing(wanted, checksum.as_ref()) {
+            checksum = Reader::open(files, &file).await?.digest(0..file.size, algorithm).await?.checksum;
+            object.label.checksum.clone_from(&checksum);
+        }
+        metadata.headers = marked(&metadata.headers, &file, checksum);
+        for (name, value) in metadata.named() {
+            files.set_xattr(file.inode, name, value.clone()).await?;
+        }
+        let touch = AttributeChanges { mtime: Some(TimeChange::Now), ..AttributeChanges::default() };
+        Ok(Object { attributes: files.set_attributes(file.inode, touch).await?, ..object })
+    }
+}
+
+/// A composite checksum has no meaning without the parts.
+fn checksum_of_whole(object: &Object) -> Option<Checksum> {
+    object.label.checksum.clone().filter(|checksum| !checksum.scheme().is_composite)
+}
+
+/// Returns the algorithm of the checksum that has to be computed.
+fn missing(wanted: Option<Algorithm>, known: Option<&Checksum>) -> Option<Algorithm> {
+    wanted.filter(|wanted| known.is_none_or(|known| known.algorithm != *wanted))
+}
+
+/// Copies a range, and returns its label, which is empty if nothing is known about the data.
+async fn copy_range(
+    (object, reader, range): (&Object, Option<Reader>, Range<u64>),
+    algorithm: Option<Algorithm>,
+    create: impl Future<Output = Result<OpenFile>>,
+) -> Result<(Staged, Bytes)> {
+    let is_whole = range == (0..object.size());
+    let checksum = checksum_of_whole(object).filter(|_| is_whole);
+    let Some(reader) = reader.filter(|_| !range.is_empty()) else {
+        let algorithm = algorithm.or(checksum.map(|known| known.algorithm));
+        return Ok((Staged::Inline(Bytes::new()), Label::new(Digester::new(algorithm).finish()).encode()));
+    };
+    let staged = Staged::copy(&reader, range.clone(), create).await?;
+    let label = match missing(algorithm, checksum.as_ref()) {
+        Some(algorithm) => Label::new(reader.digest(range, algorithm).await?).encode(),
+        None if is_whole => Label { etag: object.label.etag.clone(), checksum, multipart: None }.encode(),
+        None => Bytes::new(),
+    };
+    Ok((staged, label))
 }
 
 pub(super) async fn copy_object(
@@ -90,10 +147,11 @@ pub(super) async fn copy_object(
     let algorithm = input.checksum_algorithm.as_ref().map(|name| Algorithm::named(name.as_str())).transpose()?;
     let [new_headers, new_tags] =
         ["x-amz-metadata-directive", "x-amz-tagging-directive"].map(|name| text(headers, name) == "REPLACE");
-    let is_onto_itself = source.bucket.root.inode == bucket.root.inode && source.key == key;
+    key.require_writable()?;
     let destination = Destination { bucket: &bucket, key: &key, conditions: &conditions };
     let copy = retry_contended(|| async {
-        let (object, old) = source.describe().await?;
+        let (mut object, old) = source.describe().await?;
+        let is_onto_itself = source.is_at(&bucket, &key).await?;
         if is_onto_itself && !new_headers && !new_tags && algorithm.is_none() {
             refuse!(InvalidRequest, "This copy of an object onto itself changes nothing. Use the directive REPLACE.");
         }
@@ -107,8 +165,14 @@ pub(super) async fn copy_object(
             }
             return Ok(Object::new(destination.publish_directory(&metadata).await?, b""));
         }
+        if is_onto_itself {
+            conditions.require(Some(&object))?;
+            return source.update(object, metadata, algorithm).await;
+        }
         destination.check().await?;
-        let (staged, label) = source.copy((&object, 0..object.size()), algorithm, destination.create_file()).await?;
+        let reader = source.open(&mut object).await?;
+        let (staged, label) =
+            copy_range((&object, reader, 0..object.size()), algorithm, destination.create_file()).await?;
         Ok(Object::new(destination.publish(staged.content(), metadata.xattrs(), label.clone()).await?, &label))
     })
     .await?;
@@ -129,11 +193,12 @@ pub(super) async fn upload_part_copy(
     let (name, upload) = (part_name(input.part_number)?, Upload::open(&bucket, &input.key, &input.upload_id).await?);
     let source = Source::new(&input.copy_source, headers, files, catalog).await?;
     let part = retry_contended(|| async {
-        let (object, _) = source.describe().await?;
+        let (mut object, _) = source.describe().await?;
+        let reader = source.open(&mut object).await?;
         let range =
             input.copy_source_range.as_deref().map_or(Ok(0..object.size()), |text| range_in(text, object.size()))?;
         let algorithm = upload.scheme.map(|scheme| scheme.algorithm);
-        let (staged, label) = source.copy((&object, range), algorithm, upload.create_file(files)).await?;
+        let (staged, label) = copy_range((&object, reader, range), algorithm, upload.create_file(files)).await?;
         upload.add_part(files, &name, &staged, label).await
     })
     .await?;

@@ -17,7 +17,15 @@ pub(super) async fn delete_object(request: S3Request<DeleteObjectInput>, bucket:
     let input = request.input;
     let (modified_at, size) = (input.if_match_last_modified_time.map(seconds), input.if_match_size);
     let conditions = Conditions { modified_at, size, ..Conditions::from_headers(&request.headers, "")? };
-    delete(bucket, &Key::parse(&input.key)?, &conditions).await
+    delete_key(bucket, &input.key, &conditions).await
+}
+
+async fn delete_key(bucket: &OpenBucket, key: &str, conditions: &Conditions) -> Result<()> {
+    match Key::parse(key) {
+        Ok(key) => delete(bucket, &key, conditions).await,
+        // No object has a key that is not a path.
+        Err(_) => conditions.require(None),
+    }
 }
 
 pub(super) async fn delete_objects(
@@ -54,5 +62,5 @@ async fn delete_listed(bucket: &OpenBucket, object: &ObjectIdentifier) -> Result
         size: object.size,
         ..Conditions::default()
     };
-    delete(bucket, &Key::parse(&object.key)?, &conditions).await
+    delete_key(bucket, &object.key, &conditions).await
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -13,14 +14,14 @@ use s3s::{Body, S3Error, S3Request, S3Response, s3_error};
 
 use crate::accounts::Catalog;
 use crate::checksum::Checksum;
-use crate::failure::{Result, refuse};
+use crate::failure::{Result, invalid_range, refuse};
 use crate::limits::PIECES_AT_ONCE;
 use crate::request::signature::text;
 use crate::store::bucket::OpenBucket;
 use crate::store::conditions::{Conditions, contains, http_date};
 use crate::store::files::Files;
 use crate::store::key::Key;
-use crate::store::metadata::{CONTENT_HEADERS, decode_tags};
+use crate::store::metadata::{CONTENT_HEADERS, Metadata, decode_tags};
 use crate::store::object::{Object, Reader, describe, retry_contended, take_piece};
 use crate::store::part_table;
 
@@ -40,15 +41,25 @@ pub(super) async fn get_object(
     catalog: &dyn Catalog,
 ) -> Result<S3Response<GetObjectOutput>> {
     let S3Request { input, headers, uri, .. } = &request;
-    let bucket = OpenBucket::open(files, catalog, &input.bucket).await?;
-    let read = Read { bucket, key: Key::parse(&input.key)?, headers, uri, range: input.range, part: input.part_number };
+    let bucket = OpenBucket::open(files, catalog, &input.bucket).await?.with_snapshots();
+    let key = Key::of_object(&input.key)?;
+    let read = Read { bucket, key, headers, uri, range: input.range, part: input.part_number };
     // Until the first piece has been read, a change of the object only makes the request start again.
+    let has_started = AtomicBool::new(false);
     let (headers, body) = retry_contended(|| async {
-        let (object, mut range, headers) = read.prepare().await?;
+        let is_repeated = has_started.swap(true, Ordering::Relaxed);
+        let (object, metadata) = describe(&read.bucket, &read.key).await?;
+        let (mut range, mut headers) = read.prepare(&object, &metadata).await?;
         if range.is_empty() {
             return Ok((headers, None));
         }
-        let reader = Reader::open(files, &object.attributes).await?;
+        let mut reader = Reader::open(&read.bucket.files, &object.attributes).await?;
+        let may_advance = is_repeated && object.label.is_derived_from(&object.attributes);
+        if (is_repeated || take_piece(&mut range.clone()) != range)
+            && let Some(later) = reader.hold(&range, may_advance).await?
+        {
+            (range, headers) = read.prepare(&later, &metadata).await?;
+        }
         let first = reader.next_piece(&mut range).await?;
         Ok((headers, Some(if range.is_empty() { Body::from(first).into() } else { stream_from(reader, first, range) })))
     })
@@ -62,14 +73,19 @@ pub(super) async fn head_object(
     catalog: &dyn Catalog,
 ) -> Result<S3Response<HeadObjectOutput>> {
     let S3Request { input, headers, uri, .. } = &request;
-    let bucket = OpenBucket::open(files, catalog, &input.bucket).await?;
-    let read = Read { bucket, key: Key::parse(&input.key)?, headers, uri, range: input.range, part: input.part_number };
-    let (_, _, headers) = retry_contended(|| read.prepare()).await?;
+    let bucket = OpenBucket::open(files, catalog, &input.bucket).await?.with_snapshots();
+    let key = Key::of_object(&input.key)?;
+    let read = Read { bucket, key, headers, uri, range: input.range, part: input.part_number };
+    let (_, headers) = retry_contended(|| async {
+        let (object, metadata) = describe(&read.bucket, &read.key).await?;
+        read.prepare(&object, &metadata).await
+    })
+    .await?;
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
 
-/// Reads the next pieces in parallel while one is being sent. If the file changes, the stream fails, and the client
-/// receives fewer bytes than Content-Length has announced.
+/// Reads the next pieces in parallel while one is being sent. If a change of the file has destroyed them, the stream
+/// fails, and the client receives fewer bytes than Content-Length has announced.
 fn stream_from(reader: Reader, first: Bytes, mut range: Range<u64>) -> StreamingBlob {
     let reader = Arc::new(reader);
     let pieces = std::iter::from_fn(move || (!range.is_empty()).then(|| take_piece(&mut range)));
@@ -83,6 +99,11 @@ fn stream_from(reader: Reader, first: Bytes, mut range: Range<u64>) -> Streaming
     StreamingBlob::wrap(stream::iter([Ok(first)]).chain(rest))
 }
 
+/// Decodes a part of a query, which need not be UTF-8.
+fn decode(text: &str) -> Vec<u8> {
+    percent_encoding::percent_decode_str(&text.replace('+', " ")).collect()
+}
+
 fn set(headers: &mut HeaderMap, name: &'static str, value: impl Into<Vec<u8>>) -> Result<()> {
     let Ok(value) = HeaderValue::try_from(value.into()) else {
         refuse!(InvalidArgument, "The value for {name} contains control characters. Remove them.");
@@ -92,30 +113,35 @@ fn set(headers: &mut HeaderMap, name: &'static str, value: impl Into<Vec<u8>>) -
 }
 
 impl Read<'_> {
-    /// Returns the object, the range to send, and the headers of the response.
-    async fn prepare(&self) -> Result<(Object, Range<u64>, HeaderMap)> {
-        let (object, metadata) = describe(&self.bucket, &self.key).await?;
+    /// Returns the range to send, and the headers of the response.
+    async fn prepare(&self, object: &Object, metadata: &Metadata) -> Result<(Range<u64>, HeaderMap)> {
         let (mut headers, mut modified) = (HeaderMap::with_capacity(16), Vec::new());
         dto::Timestamp::from(object.modified())
             .format(dto::TimestampFormat::HttpDate, &mut modified)
             .map_err(S3Error::internal_error)?;
         set(&mut headers, "last-modified", modified)?;
         set(&mut headers, "etag", format!("\"{}\"", object.label.etag))?;
-        set(&mut headers, "content-type", "application/octet-stream")?;
         metadata.add_to(&mut headers);
-        for (name, value) in form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes()) {
-            if let Some(name) = CONTENT_HEADERS.iter().find(|header| name.strip_prefix("response-") == Some(header)) {
-                set(&mut headers, name, value.into_owned())?;
+        // Any website could otherwise choose how a browser treats a public object.
+        let query = self.uri.query().filter(|_| !self.bucket.files.user.is_anonymous).unwrap_or_default();
+        for (name, value) in query.split('&').filter_map(|parameter| parameter.split_once('=')) {
+            let name = decode(name);
+            let overridden = name.strip_prefix(b"response-").unwrap_or_default();
+            if let Some(name) = CONTENT_HEADERS.iter().find(|header| header.as_bytes() == overridden) {
+                set(&mut headers, name, decode(value))?;
             }
         }
-        if !Conditions::from_headers(self.headers, "")?.wants(&object)? {
+        if !headers.contains_key(header::CONTENT_TYPE) {
+            self.guess_type(&mut headers)?;
+        }
+        if !Conditions::from_headers(self.headers, "")?.wants(object)? {
             let mut unchanged = s3_error!(NotModified);
             let kept = [header::ETAG, header::LAST_MODIFIED, header::CACHE_CONTROL, header::EXPIRES];
             unchanged
                 .set_headers(kept.into_iter().filter_map(|name| Some((name.clone(), headers.remove(name)?))).collect());
             return Err(unchanged.into());
         }
-        let (range, checksum) = self.select(&object, &mut headers).await?;
+        let (range, checksum) = self.select(object, &mut headers).await?;
         if let Some(checksum) = checksum.filter(|_| self.headers.contains_key("x-amz-checksum-mode"))
             && let Some(whole) = &object.label.checksum
         {
@@ -131,7 +157,21 @@ impl Read<'_> {
         let range = range.unwrap_or(0..object.size());
         set(&mut headers, "accept-ranges", "bytes")?;
         headers.insert(header::CONTENT_LENGTH, (range.end - range.start).into());
-        Ok((object, range, headers))
+        Ok((range, headers))
+    }
+
+    /// Derives the content type from the extension. All buckets may share one origin, and nobody has asked for this
+    /// file to be a web page, so a browser must not run its scripts.
+    fn guess_type(&self, headers: &mut HeaderMap) -> Result<()> {
+        let name = String::from_utf8_lossy(self.key.name.as_bytes());
+        let guessed = mime_guess::from_path(&*name).first_raw().filter(|_| !self.key.is_directory);
+        let kind = guessed.unwrap_or("application/octet-stream");
+        if kind.contains("html") || kind.ends_with("xml") || kind.starts_with("text/x") || kind.starts_with("message/")
+        {
+            set(headers, "content-security-policy", "sandbox")?;
+        }
+        set(headers, "x-content-type-options", "nosniff")?;
+        set(headers, "content-type", kind)
     }
 
     /// Returns the requested range, unless it is the whole object, and the checksum of exactly the bytes to send.
@@ -142,7 +182,10 @@ impl Read<'_> {
             (Some(_), Some(_)) => refuse!(InvalidRequest, "The request has both a range and a part number. Send one."),
             (Some(range), None) => match range.check(object.size()) {
                 Ok(range) if !range.is_empty() => Ok((Some(range), None)),
-                _ => refuse!(InvalidRange, "The range lies outside the object, which has {} bytes.", object.size()),
+                _ => {
+                    let message = format!("The range lies outside the object, which has {} bytes.", object.size());
+                    Err(invalid_range(object.size(), message).into())
+                }
             },
             (None, Some(number)) => {
                 let Some(parts) = part_table::read(&self.bucket.files, object).await? else {
@@ -161,7 +204,7 @@ impl Read<'_> {
                     return if object.size() == 0 {
                         Ok(whole)
                     } else {
-                        refuse!(InvalidRange, "Part {number} is empty. Skip it.")
+                        Err(invalid_range(object.size(), format!("Part {number} is empty. Skip it.")).into())
                     };
                 }
                 let start: u64 = earlier.iter().map(|part| part.size).sum();

@@ -1,6 +1,7 @@
 //! Implements ListObjects, ListObjectsV2 and ListObjectVersions. Every object has the single version `null`.
 
 use data_encoding::BASE64URL_NOPAD;
+use futures::{StreamExt, TryStreamExt, stream};
 use s3s::S3Request;
 use s3s::dto::{
     self, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput, ListObjectsOutput, ListObjectsV2Input,
@@ -9,14 +10,30 @@ use s3s::dto::{
 
 use super::output::{KeyEncoding, owner, page_size};
 use crate::failure::{Result, refuse};
+use crate::limits::CALLS_AT_ONCE;
 use crate::listing::{Listed, Page, Selection, list};
 use crate::store::bucket::OpenBucket;
+use crate::store::files::Files;
+use crate::store::object::Object;
+use crate::store::permissions::{READ, permits_if_present};
 
 const NULL_VERSION: &str = "null";
 
 async fn page(bucket: &OpenBucket, [prefix, delimiter, after]: [&Option<String>; 3], limit: usize) -> Result<Page> {
     let [prefix, delimiter, after] = [prefix, delimiter, after].map(|text| text.as_deref().unwrap_or_default());
-    list(bucket, &Selection { prefix, delimiter, after, limit }).await
+    let bucket = bucket.with_snapshots();
+    let mut page = list(&bucket, &Selection { prefix, delimiter, after, limit }).await?;
+    let objects = stream::iter(page.objects).map(|listed| without_secrets(&bucket.files, listed));
+    page.objects = objects.buffered(CALLS_AT_ONCE).try_collect().await?;
+    Ok(page)
+}
+
+/// Hides the MD5 of a file that the user may not read. It would confirm a guess of the data.
+async fn without_secrets(files: &Files, mut listed: Listed) -> Result<Listed> {
+    if !permits_if_present(files, &listed.object.attributes, READ).await? {
+        listed.object = Object::new(listed.object.attributes, b"");
+    }
+    Ok(listed)
 }
 
 fn describe(Listed { key, object }: Listed, encoding: KeyEncoding, with_owner: bool) -> dto::Object {
@@ -43,8 +60,8 @@ pub(super) async fn list_objects(
     let page = page(bucket, [&input.prefix, &input.delimiter, &input.marker], limit).await?;
     Ok(ListObjectsOutput {
         name: Some(input.bucket),
-        // In this version of the listing, clients do not decode the prefix.
-        prefix: Some(input.prefix.unwrap_or_default()),
+        // boto3 does not decode this field, and a line feed means the same whether it is decoded or not.
+        prefix: Some(encoding.lines(&input.prefix.unwrap_or_default())),
         delimiter: encoding.argument(input.delimiter),
         marker: encoding.key(input.marker.unwrap_or_default()),
         max_keys: Some(limit as i32),

@@ -44,6 +44,11 @@ impl KeyEncoding {
         Some(if self.0 { url_encode(&key) } else { key })
     }
 
+    /// Encodes everything but line feeds.
+    pub(super) fn lines(self, text: &str) -> String {
+        text.split('\n').filter_map(|line| self.key(line.to_owned())).collect::<Vec<_>>().join("\n")
+    }
+
     /// Encodes an argument of the request. An empty argument is not repeated in the response.
     pub(super) fn argument(self, argument: Option<String>) -> Option<String> {
         self.key(argument.filter(|argument| !argument.is_empty())?)

@@ -20,7 +20,8 @@ async fn set_on_bucket(bucket: &OpenBucket, name: &str, value: Bytes) -> Result<
 }
 
 async fn set_object_tags(bucket: &OpenBucket, key: &str, tags: Bytes) -> Result<()> {
-    let key = Key::parse(key)?;
+    let key = Key::of_object(key)?;
+    key.require_writable()?;
     retry_contended(|| async {
         let object = find(bucket, &key).await?;
         require_xattr_change(&bucket.files, &object.attributes).await?;
@@ -71,8 +72,8 @@ pub(super) async fn get_object_tags(
     request: S3Request<GetObjectTaggingInput>,
     bucket: &OpenBucket,
 ) -> Result<GetObjectTaggingOutput> {
-    let key = Key::parse(&request.input.key)?;
-    let (_, metadata) = retry_contended(|| describe(bucket, &key)).await?;
+    let (key, bucket) = (Key::of_object(&request.input.key)?, bucket.with_snapshots());
+    let (_, metadata) = retry_contended(|| describe(&bucket, &key)).await?;
     Ok(GetObjectTaggingOutput { tag_set: decode_tags(&metadata.tags), version_id: None })
 }
 

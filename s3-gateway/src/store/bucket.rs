@@ -85,6 +85,11 @@ impl OpenBucket {
         Ok(Self { files: files.clone(), root })
     }
 
+    /// Returns the bucket for a request that only reads, and may therefore enter snapshots.
+    pub(crate) fn with_snapshots(&self) -> Self {
+        Self { files: self.files.with_snapshots(), root: self.root }
+    }
+
     /// Fails with `NoSuchBucket` if the bucket has been deleted since it was opened.
     pub(crate) async fn refresh(&mut self) -> Result<()> {
         let root = self.files.attributes(self.root.inode).await?;

@@ -6,27 +6,31 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_client::api::{Call, Client, OpenFile};
 use cairn_client::cluster::ClientError;
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::Attributes;
-use cairn_proto::protocol::publication::{Condition, Content, Publication};
+use cairn_proto::protocol::metadata::{Attributes, NodeKind, Query};
+use cairn_proto::protocol::publication::{Condition, Content, LABEL_XATTR, Publication, ScannedEntry, current_label};
+use cairn_proto::typed;
 
+use super::key::is_snapshots;
+use super::snapshots::{Place, Snapshots};
 use crate::accounts::AccessKey;
 use crate::failure::if_present;
 
 type Result<T> = std::result::Result<T, ClientError>;
 
 /// The permission bits that new files and directories lack, unless a default ACL applies.
-const UMASK: u32 = 0o022;
+pub(super) const UMASK: u32 = 0o022;
 const FILE_MODE: u32 = 0o666;
-const DIRECTORY_MODE: u32 = 0o777;
+pub(super) const DIRECTORY_MODE: u32 = 0o777;
 
 /// A client that acts as the user of an access key. Its own reads return `None` for what does not exist.
 #[derive(Clone)]
 pub(crate) struct Files {
     client: Client,
     pub(crate) user: Arc<AccessKey>,
+    snapshots: Option<Arc<Snapshots>>,
 }
 
 impl Deref for Files {
@@ -39,36 +43,100 @@ impl Deref for Files {
 
 impl Files {
     pub(crate) fn new(client: &Client, user: Arc<AccessKey>) -> Self {
-        Self { client: client.as_user(user.uid, user.gid), user }
+        Self { client: client.as_user(user.uid, user.gid), user, snapshots: None }
     }
 
     /// Returns the file system as root sees it, for work that belongs to no access key.
     pub(crate) fn of_gateway(client: &Client) -> Self {
-        let (secret, groups) = (String::new(), Vec::new());
-        let root = AccessKey { secret, uid: 0, gid: 0, groups, folder: InodeId::ROOT, read_only: false };
-        Self::new(client, Arc::new(root))
+        Self::new(client, Arc::new(AccessKey::of_user(0, 0, Vec::new())))
+    }
+
+    /// Returns a view for one read, in which the name `.snapshots` leads to snapshots unless the user is anonymous.
+    pub(crate) fn with_snapshots(&self) -> Self {
+        let snapshots = (!self.user.is_anonymous).then(|| Arc::new(Snapshots::new(self.client.clone())));
+        Self { snapshots, ..self.clone() }
+    }
+
+    fn place(&self, inode: InodeId) -> Option<(&Snapshots, Place)> {
+        let snapshots = self.snapshots.as_deref()?;
+        Some((snapshots, snapshots.place(inode)?))
+    }
+
+    /// Returns the snapshot that contains an inode, and the inode's number in the cluster, unless the inode is live.
+    pub(crate) fn origin(&self, inode: InodeId) -> Option<(SnapshotId, InodeId)> {
+        match self.place(inode)? {
+            (_, Place::Within(snapshot, inode)) => Some((snapshot, inode)),
+            (_, Place::Index(_)) => None,
+        }
     }
 
     pub(crate) async fn attributes(&self, inode: InodeId) -> Result<Option<Attributes>> {
-        if_present(self.client.attributes(inode).await)
+        if_present(match self.place(inode) {
+            Some((snapshots, place)) => Box::pin(snapshots.attributes(place)).await,
+            None => self.client.attributes(inode).await,
+        })
     }
 
+    /// As on a mount, a real entry with the name `.snapshots` takes precedence.
     pub(crate) async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Option<Attributes>> {
-        if_present(self.client.lookup(parent, name.clone()).await)
+        if let Some((snapshots, place)) = self.place(parent) {
+            return if_present(Box::pin(snapshots.lookup(place, name.clone())).await);
+        }
+        match (if_present(self.client.lookup(parent, name.clone()).await)?, &self.snapshots) {
+            (None, Some(snapshots)) if is_snapshots(name) => {
+                if_present(Box::pin(snapshots.attributes(Place::Index(parent))).await)
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    /// Returns up to `limit` entries from the name `from` on, and whether they are the last ones.
+    pub(crate) async fn scan(
+        &self,
+        directory: InodeId,
+        from: Bytes,
+        limit: usize,
+    ) -> Result<(Vec<ScannedEntry>, bool)> {
+        match self.place(directory) {
+            Some((snapshots, place)) => Box::pin(snapshots.scan(place, from, limit)).await,
+            None => self.client.scan(directory, from, limit).await,
+        }
     }
 
     pub(crate) async fn label(&self, inode: InodeId) -> Result<Option<(Attributes, Bytes)>> {
-        if_present(self.client.label(inode).await)
+        if self.place(inode).is_none() {
+            return if_present(self.client.label(inode).await);
+        }
+        let Some(attributes) = self.attributes(inode).await? else { return Ok(None) };
+        let stored = if_present(self.stored_label(&attributes).await)?;
+        Ok(stored.map(|stored| (attributes, current_label(&attributes, &stored.unwrap_or_default()))))
+    }
+
+    /// Returns the stored form of a label, even if the label has ended.
+    pub(crate) async fn stored_label(&self, of: &Attributes) -> Result<Option<Bytes>> {
+        if !of.xattrs.may_have(LABEL_XATTR) {
+            return Ok(None);
+        }
+        if_set(match self.place(of.inode) {
+            Some((snapshots, place)) => Box::pin(snapshots.xattr(place, LABEL_XATTR)).await,
+            None => self.query(None, typed!(Query::Xattr { inode: of.inode, name: LABEL_XATTR.into() })).await,
+        })
+    }
+
+    /// Saves the later queries for the label of a live file, these attributes and its first extent.
+    pub(crate) async fn prefetch(&self, file: &Attributes, xattrs: &[&'static str]) -> Result<()> {
+        let is_live_file = file.kind == NodeKind::File && self.place(file.inode).is_none();
+        if is_live_file { self.client.prefetch(file, xattrs).await } else { Ok(()) }
     }
 
     pub(crate) async fn xattr(&self, of: &Attributes, name: &str) -> Result<Option<Bytes>> {
         if !of.xattrs.may_have(name.as_bytes()) {
             return Ok(None);
         }
-        match self.client.xattr(of.inode, name.as_bytes()).await {
-            Err(ClientError::Fs(FsError::NoAttribute)) => Ok(None),
-            value => value.map(Some),
-        }
+        if_set(match self.place(of.inode) {
+            Some((snapshots, place)) => Box::pin(snapshots.xattr(place, name.as_bytes())).await,
+            None => self.client.xattr(of.inode, name.as_bytes()).await,
+        })
     }
 
     /// Sets an extended attribute, or removes it if the value is empty.
@@ -103,6 +171,13 @@ impl Files {
     /// Creates the file for an upload into a directory. It has no name yet.
     pub(crate) fn create_file(&self, directory: InodeId) -> Call<OpenFile> {
         self.create_unnamed(directory, FILE_MODE, UMASK)
+    }
+}
+
+fn if_set(value: Result<Bytes>) -> Result<Option<Bytes>> {
+    match value {
+        Err(ClientError::Fs(FsError::NoAttribute)) => Ok(None),
+        value => value.map(Some),
     }
 }
 

@@ -3,13 +3,16 @@
 
 use cairn_proto::limits::NAME_MAX_BYTES;
 use cairn_proto::name::Name;
+use s3s::{S3Error, s3_error};
 
-use crate::failure::{Result, refuse};
+use crate::failure::{Result, no_such_key, refuse};
 use crate::limits::KEY_BYTES;
 
 /// The directory of a bucket that holds its multipart uploads. The name is reserved at every depth, because a bucket
 /// may lie within another bucket.
 pub(crate) const UPLOADS_DIRECTORY: &str = ".cairn-uploads";
+/// The entry of a directory that leads to its snapshots.
+pub(crate) const SNAPSHOTS_DIRECTORY: &str = ".snapshots";
 
 /// A key that is a valid path.
 #[derive(PartialEq, Eq)]
@@ -31,6 +34,29 @@ impl Key {
         let name = component(components.next_back().unwrap_or_default())?;
         Ok(Self { parents: components.map(component).collect::<Result<_>>()?, name, is_directory })
     }
+
+    /// Parses the key of an object that must already exist. No object has a key that is not a path.
+    pub(crate) fn of_object(key: &str) -> Result<Self> {
+        Self::parse(key).map_err(|_| no_such_key().into())
+    }
+
+    /// Returns the names of the path.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
+        self.parents.iter().chain([&self.name])
+    }
+
+    /// Refuses a key below `.snapshots`. Such an entry would hide the snapshots of its directory, even future ones.
+    pub(crate) fn require_writable(&self) -> Result<()> {
+        if self.names().any(is_snapshots) { Err(snapshots_are_read_only().into()) } else { Ok(()) }
+    }
+}
+
+pub(crate) fn is_snapshots(name: &Name) -> bool {
+    name.as_bytes() == SNAPSHOTS_DIRECTORY.as_bytes()
+}
+
+pub(crate) fn snapshots_are_read_only() -> S3Error {
+    s3_error!(AccessDenied, "The name {SNAPSHOTS_DIRECTORY} leads to snapshots, which are read-only. Use another key.")
 }
 
 fn component(text: &str) -> Result<Name> {

@@ -3,17 +3,26 @@
 
 use bytes::Bytes;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
+use cairn_proto::protocol::publication::{DELETED_LABEL, IMPLICIT_LABEL};
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
+use super::snapshots::untagged;
 use crate::checksum::{Checksum, Digests};
 
-/// The label of a directory that exists only because a key leads through it. It is removed with its last entry.
-pub(crate) const IMPLICIT: Bytes = Bytes::from_static(b"implicit");
+/// The label of a directory that exists only because a key leads through it.
+pub(crate) const IMPLICIT: Bytes = Bytes::from_static(IMPLICIT_LABEL);
+/// The label of a directory whose own key was deleted while it had entries.
+pub(crate) const DELETED: Bytes = Bytes::from_static(DELETED_LABEL);
 /// The label of a directory that was uploaded as an object, under a key that ends with a slash.
 pub(crate) const EXPLICIT: Bytes = Bytes::from_static(b"explicit");
 /// The MD5 of no data.
 const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
+
+/// Returns whether a directory with this label is no object while it has entries, and is removed with the last one.
+pub(crate) fn is_transient(label: &[u8]) -> bool {
+    label == IMPLICIT_LABEL || label == DELETED_LABEL
+}
 
 /// What is known about the data of an object. It is stored as JSON, so later versions can add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,10 +62,15 @@ impl Label {
             return Self { etag: EMPTY_MD5.to_owned(), ..Self::default() };
         }
         Self::decode(stored).unwrap_or_else(|| {
-            let identity = [attributes.inode.0, attributes.data_version.0].map(u64::to_be_bytes);
+            let identity = [untagged(attributes.inode).0, attributes.data_version.0].map(u64::to_be_bytes);
             let hash = blake3::hash(identity.as_flattened());
             Self { etag: format!("{}-1", HEXLOWER.encode(&hash.as_bytes()[..16])), ..Self::default() }
         })
+    }
+
+    /// Returns whether this is the label that [`Self::of`] derives for a file without a stored label.
+    pub(crate) fn is_derived_from(&self, attributes: &Attributes) -> bool {
+        self.etag == Self::of(attributes, b"").etag
     }
 
     pub(crate) fn encode(&self) -> Bytes {

@@ -1,16 +1,20 @@
 //! Finds objects and reads them. A reader sees the data of one version, or fails.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use cairn_client::api::OpenFile;
+use cairn_client::api::{OpenFile, OpenSnapshotFile};
 use cairn_proto::clock::Timestamp;
+use cairn_proto::limits::FILE_MAX_BYTES;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 
+use super::binding;
 use super::bucket::OpenBucket;
 use super::files::Files;
 use super::key::Key;
-use super::label::{EXPLICIT, Label};
+use super::label::{Label, is_transient};
+use super::layout::Layout;
 use super::metadata::{HEADERS_XATTR, Metadata, TAGS_XATTR};
 use super::permissions::{READ, require};
 use crate::checksum::{Algorithm, Digester, Digests};
@@ -32,15 +36,15 @@ impl Object {
         Self { label: Label::of(&attributes, label), attributes }
     }
 
-    /// Returns the object that a directory entry stands for. A directory is an object if it was uploaded as one, or
-    /// while it is empty. Symbolic links and special files are not objects.
+    /// Returns the object that a directory entry stands for. A directory is an object unless it is transient and has
+    /// entries. Symbolic links and special files are not objects.
     pub(crate) async fn of_entry(files: &Files, entry: &Attributes, key: &Key) -> Result<Option<Self>> {
         if entry.kind != if key.is_directory { NodeKind::Directory } else { NodeKind::File } {
             return Ok(None);
         }
         // A caller that gets this error looks up the name again.
         let (attributes, label) = files.label(entry.inode).await?.ok_or_else(contended)?;
-        let is_object = !key.is_directory || label == EXPLICIT || files.is_empty(entry.inode).await?;
+        let is_object = !key.is_directory || !is_transient(&label) || files.is_empty(entry.inode).await?;
         Ok(is_object.then(|| Self::new(attributes, &label)))
     }
 
@@ -54,10 +58,9 @@ impl Object {
     }
 }
 
-/// Converts a time, which users of a mount can set to any value.
+/// Converts a time, which users of a mount can set to any value. Headers have only whole seconds.
 pub(crate) fn date(time: Timestamp) -> time::OffsetDateTime {
-    let since_epoch = time::Duration::new(time.seconds.clamp(0, LAST_SECOND), time.nanos.min(999_999_999) as i32);
-    time::OffsetDateTime::UNIX_EPOCH + since_epoch
+    time::OffsetDateTime::UNIX_EPOCH + time::Duration::seconds(time.seconds.clamp(0, LAST_SECOND))
 }
 
 /// Runs a call again if the object was replaced or changed while the call was reading it.
@@ -86,14 +89,16 @@ pub(crate) async fn find(bucket: &OpenBucket, key: &Key) -> Result<Object> {
     Ok(Object::of_entry(&bucket.files, &entry(bucket, key).await?, key).await?.ok_or_else(no_such_key)?)
 }
 
-/// Returns an object that the user may read, with its metadata.
+/// Returns an object that the user may read, with the metadata that holds for its data.
 pub(crate) async fn describe(bucket: &OpenBucket, key: &Key) -> Result<(Object, Metadata)> {
     let (files, entry) = (&bucket.files, entry(bucket, key).await?);
     files.prefetch(&entry, &[HEADERS_XATTR, TAGS_XATTR]).await?;
     let (object, metadata) = futures::join!(Object::of_entry(files, &entry, key), Metadata::of(files, &entry));
-    let object = object?.ok_or_else(no_such_key)?;
+    let mut object = object?.ok_or_else(no_such_key)?;
     require(files, &object.attributes, READ).await?;
-    Ok((object, metadata?))
+    let Metadata { headers, tags } = metadata?;
+    let headers = binding::current(files, &object.attributes, &mut object.label, &headers).await?;
+    Ok((object, Metadata { headers, tags }))
 }
 
 /// Removes the first piece from a range, and returns it. Pieces are aligned, so that they do not straddle blocks.
@@ -103,17 +108,48 @@ pub(crate) fn take_piece(range: &mut Range<u64>) -> Range<u64> {
     start..range.start
 }
 
-/// Reads one version of a file. Every call fails with [`contended`] once the file's data has changed.
+enum Source {
+    Live(OpenFile),
+    Snapshot(OpenSnapshotFile),
+}
+
+/// Reads one version of a file. Once the file's data has changed, every call fails with [`contended`], except for the
+/// reads that [`Self::hold`] has prepared.
 pub(crate) struct Reader {
     files: Files,
-    file: OpenFile,
+    source: Source,
     version: Attributes,
+    layout: Option<Layout>,
+    has_changed: AtomicBool,
 }
 
 impl Reader {
     pub(crate) async fn open(files: &Files, version: &Attributes) -> Result<Self> {
-        let file = if_present(files.open(version.inode, false).await)?.ok_or_else(contended)?;
-        Ok(Self { files: files.clone(), file, version: *version })
+        let opened = match files.origin(version.inode) {
+            Some((snapshot, inode)) => OpenSnapshotFile::open(files, snapshot, inode).await.map(Source::Snapshot),
+            None => files.open(version.inode, false).await.map(Source::Live),
+        };
+        let source = if_present(opened)?.ok_or_else(contended)?;
+        Ok(Self { files: files.clone(), source, version: *version, layout: None, has_changed: AtomicBool::new(false) })
+    }
+
+    /// Keeps a range readable while the file changes. If the file has changed already and `may_advance` is set, the
+    /// reader continues with the present version and returns it, so that a busy writer cannot make it start forever.
+    pub(crate) async fn hold(&mut self, range: &Range<u64>, may_advance: bool) -> Result<Option<Object>> {
+        let Source::Live(file) = &self.source else { return Ok(None) };
+        let end = if range.end == self.version.size { FILE_MAX_BYTES } else { range.end };
+        let layout = Layout::fetch(&self.files, file.inode, range.start..end).await?;
+        let has_advanced = layout.version != self.version.data_version;
+        if has_advanced && !may_advance {
+            return Err(contended().into());
+        }
+        self.version = Attributes { size: layout.size, data_version: layout.version, ..self.version };
+        self.layout = Some(layout);
+        Ok(has_advanced.then(|| Object::new(self.version, b"")))
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.layout.is_some()
     }
 
     /// Reads the beginning of a range, and removes it from the range.
@@ -124,20 +160,39 @@ impl Reader {
     /// Reads a range that [`take_piece`] has returned.
     pub(crate) async fn read(&self, piece: Range<u64>) -> Result<Bytes> {
         let length = piece.end - piece.start;
-        let data = self.file.read(piece.start, length as u32).await?;
-        self.check(data.len() as u64 == length).await?;
-        Ok(data.into())
+        if !self.has_changed.load(Ordering::Relaxed) {
+            let data = match &self.source {
+                Source::Live(file) => file.read(piece.start, length as u32).await?,
+                Source::Snapshot(file) => file.read(piece.start, length as u32).await?,
+            };
+            if data.len() as u64 == length && self.is_unchanged().await? {
+                return Ok(data.into());
+            }
+            self.has_changed.store(true, Ordering::Relaxed);
+        }
+        match (&self.source, &self.layout) {
+            (Source::Live(file), Some(layout)) => Box::pin(layout.read(&self.files, file, piece)).await,
+            _ => Err(contended().into()),
+        }
     }
 
     /// Makes another file share the blocks of a range.
     pub(crate) async fn share_with(&self, target: &OpenFile, mut offset: u64, mut range: Range<u64>) -> Result<()> {
         while !range.is_empty() {
-            match target.share(offset, (&self.file, range.start), range.end - range.start).await? {
+            let length = range.end - range.start;
+            let sharing = match &self.source {
+                Source::Live(file) => target.share(offset, (file, range.start), length),
+                Source::Snapshot(file) => {
+                    let (snapshot, inode) = file.origin();
+                    target.share_from_snapshot(offset, (snapshot, inode, range.start), length)
+                }
+            };
+            match sharing.await? {
                 0 => break,
                 done => (offset, range.start) = (offset + done, range.start + done),
             }
         }
-        self.check(range.is_empty()).await
+        if range.is_empty() && self.is_unchanged().await? { Ok(()) } else { Err(contended().into()) }
     }
 
     /// Reads a range in order to hash it.
@@ -151,9 +206,9 @@ impl Reader {
     }
 
     /// Versions only increase, so an unchanged version proves that all earlier reads saw this version.
-    async fn check(&self, is_complete: bool) -> Result<()> {
-        let now = self.files.attributes(self.file.inode).await?;
-        let is_unchanged = now.is_some_and(|now| now.data_version == self.version.data_version);
-        if is_complete && is_unchanged { Ok(()) } else { Err(contended().into()) }
+    async fn is_unchanged(&self) -> Result<bool> {
+        let Source::Live(file) = &self.source else { return Ok(true) };
+        let now = self.files.attributes(file.inode).await?;
+        Ok(now.is_some_and(|now| now.data_version == self.version.data_version))
     }
 }

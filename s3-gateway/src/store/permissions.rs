@@ -5,7 +5,7 @@ use cairn_proto::protocol::metadata::Attributes;
 
 use super::files::Files;
 use crate::accounts::AccessKey;
-use crate::failure::{Result, refuse};
+use crate::failure::{Failure, Result, if_present, refuse};
 
 pub(crate) const READ: u8 = 4;
 pub(crate) const WRITE: u8 = 2;
@@ -22,6 +22,14 @@ pub(crate) async fn permits(files: &Files, inode: &Attributes, wanted: u8) -> Re
         acl = PosixAcl::from_xattr(&value).map_err(s3s::S3Error::internal_error)?;
     }
     Ok(decide(user, (inode.uid, inode.gid, inode.mode), acl.as_ref(), wanted))
+}
+
+/// Works like [`permits`], but returns `false` if the inode has been removed.
+pub(crate) async fn permits_if_present(files: &Files, inode: &Attributes, wanted: u8) -> Result<bool> {
+    match permits(files, inode, wanted).await {
+        Err(Failure::Client(error)) => Ok(if_present(Err::<(), _>(error))?.is_some()),
+        result => result,
+    }
 }
 
 /// Fails with `AccessDenied` unless the user has all the permissions in `wanted`.
@@ -83,14 +91,12 @@ fn decide(user: &AccessKey, (uid, gid, mode): (u32, u32, u32), acl: Option<&Posi
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::ids::InodeId;
     use cairn_proto::posix_acl::AclEntry;
 
     use super::*;
 
     fn user(uid: u32, groups: &[u32]) -> AccessKey {
-        let (secret, groups) = (String::new(), groups.to_vec());
-        AccessKey { secret, uid, gid: 99, groups, folder: InodeId::ROOT, read_only: false }
+        AccessKey::of_user(uid, 99, groups.to_vec())
     }
 
     #[test]

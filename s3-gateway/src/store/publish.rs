@@ -10,6 +10,7 @@ use cairn_proto::protocol::publication::{Condition, Content, Publication};
 use hyper::StatusCode;
 use s3s::{S3Error, S3ErrorCode};
 
+use super::binding::label_with_headers;
 use super::bucket::{OpenBucket, Trail};
 use super::conditions::{Conditions, precondition_failed};
 use super::files::unchanged;
@@ -66,7 +67,7 @@ impl Destination<'_> {
         xattrs: Vec<(Bytes, Bytes)>,
         label: Bytes,
     ) -> Result<Attributes> {
-        let mut bucket = self.bucket.clone();
+        let (mut bucket, label) = (self.bucket.clone(), label_with_headers(label, &xattrs));
         for _ in 0..ATTEMPTS {
             let mut trail = self.follow(&bucket).await?;
             let existing = trail.directories.len();
@@ -113,6 +114,7 @@ impl Destination<'_> {
     }
 
     async fn follow(&self, bucket: &OpenBucket) -> Result<Trail> {
+        self.key.require_writable()?;
         let trail = bucket.follow(&self.key.parents).await?;
         if trail.is_blocked {
             return Err(clash().into());

@@ -1,20 +1,24 @@
-//! Deletes objects, and then the implicit directories that have become empty.
+//! Deletes objects, and then the transient directories that have become empty. A directory with settings always stays.
 
+use bytes::Bytes;
 use cairn_client::cluster::ClientError;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, NodeKind};
 use cairn_proto::protocol::publication::{Condition, Content, Publication};
+use cairn_runtime::boxed;
+use hyper::StatusCode;
 
-use super::bucket::OpenBucket;
+use super::bucket::{OpenBucket, Trail};
 use super::conditions::Conditions;
 use super::files::Files;
-use super::key::Key;
-use super::label::{EXPLICIT, IMPLICIT};
+use super::key::{Key, is_snapshots, snapshots_are_read_only};
+use super::label::{DELETED, IMPLICIT, is_transient};
 use super::metadata::Metadata;
 use super::object::{Object, retry_contended};
 use super::permissions::require_removal;
-use crate::failure::{Result, if_present};
+use super::protection::Candidate;
+use crate::failure::{Failure, Result, contended, custom};
 
 /// Deletes an object. A key that does not exist is no error, unless a condition needs it.
 pub(crate) async fn delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> Result<()> {
@@ -23,8 +27,12 @@ pub(crate) async fn delete(bucket: &OpenBucket, key: &Key, conditions: &Conditio
 
 async fn try_delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> Result<()> {
     let (files, trail) = (&bucket.files, bucket.follow(&key.parents).await?);
-    let Some(directory) = trail.end_of(&key.parents) else { return conditions.require(None) };
-    let Some(mut entry) = files.lookup(directory.inode, &key.name).await? else { return conditions.require(None) };
+    let absent = || match key.names().nth(trail.directories.len() - 1) {
+        Some(missing) if is_snapshots(missing) => Err(snapshots_are_read_only().into()),
+        _ => conditions.require(None),
+    };
+    let Some(directory) = trail.end_of(&key.parents) else { return absent() };
+    let Some(mut entry) = files.lookup(directory.inode, &key.name).await? else { return absent() };
     if key.is_directory || entry.kind != NodeKind::File || !conditions.is_empty() {
         let object = Object::of_entry(files, &entry, key).await?;
         conditions.require(object.as_ref())?;
@@ -32,59 +40,91 @@ async fn try_delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> 
         entry = object.attributes;
     }
     require_removal(files, directory, &entry).await?;
-    let removed = if key.is_directory {
-        // The data version of a directory changes with its entries, but the object that it stands for does not.
-        files.remove_directory(directory.inode, key.name.clone()).await
-    } else if !conditions.is_empty() || directory.mode & 0o1000 != 0 {
+    if key.is_directory {
+        return delete_directory(files, &trail, key, &entry).await;
+    }
+    let removed = if !conditions.is_empty() || directory.mode & 0o1000 != 0 {
         files.remove(directory.inode, &key.name, &entry).await
     } else {
         // A file that is being written must not make an unconditional DELETE fail.
         files.unlink(directory.inode, key.name.clone()).await
     };
     match removed {
-        Err(ClientError::Fs(FsError::NotEmpty)) => make_implicit(files, directory, &key.name, &entry).await?,
-        // An entry of the other kind has taken the name, so the object is gone.
-        Err(ClientError::Fs(FsError::IsDirectory | FsError::NotDirectory)) => {}
+        // A directory has taken the name, so the object is gone.
+        Err(ClientError::Fs(FsError::IsDirectory)) => {}
         removed => removed?,
     }
-    prune(files, &trail.directories, &key.parents).await;
+    prune_for(files, &trail.directories, &key.parents, entry.uid).await;
     Ok(())
 }
 
-/// Deletes the object `name/` from a directory that other objects still need.
-async fn make_implicit(files: &Files, parent: &Attributes, name: &Name, directory: &Attributes) -> Result<()> {
-    let publication = files.publication(parent.inode, name, Content::Directory, Condition::Labeled(EXPLICIT));
-    if if_present(files.publish(Publication { label: IMPLICIT, ..publication }).await)?.is_some() {
-        for (xattr, _) in Metadata::default().named() {
-            if directory.xattrs.others {
-                if_present(files.set_xattr(directory.inode, xattr, bytes::Bytes::new()).await)?;
+/// Deletes the object `name/`. If other objects still need the directory, it goes with the last of them.
+#[boxed]
+async fn delete_directory(files: &Files, trail: &Trail, key: &Key, entry: &Attributes) -> Result<()> {
+    let (parent, (directory, label)) = (trail.deepest(), files.label(entry.inode).await?.ok_or_else(contended)?);
+    if files.is_empty(directory.inode).await? {
+        let candidate = Candidate { directory: &directory, parent, is_top: key.parents.is_empty() };
+        if let Some(setting) = candidate.setting(files).await? {
+            return Err(protected(setting));
+        }
+        // The data version of a directory changes with its entries, but the object that it stands for does not.
+        match files.remove_if(parent.inode, key.name.clone(), Condition::Labeled(label.clone())).await {
+            Err(ClientError::Fs(FsError::NotEmpty)) => {}
+            Err(ClientError::Fs(FsError::NotPermitted)) => return Err(protected("settings of its own")),
+            removed => {
+                removed?;
+                prune_for(files, &trail.directories, &key.parents, directory.uid).await;
+                return Ok(());
             }
         }
-        // The last entry may have been removed while the directory was still explicit.
-        prune(files, &[*parent, *directory], std::slice::from_ref(name)).await;
     }
+    for (xattr, _) in Metadata::default().named() {
+        if files.xattr(&directory, xattr).await?.is_some() {
+            files.set_xattr(directory.inode, xattr, Bytes::new()).await?;
+        }
+    }
+    let publication = files.publication(parent.inode, &key.name, Content::Directory, Condition::Labeled(label));
+    let directory = files.publish(Publication { label: DELETED, ..publication }).await?;
+    // The last entry may have been removed in the meantime.
+    let names: Vec<Name> = key.names().cloned().collect();
+    prune(files, &[&trail.directories[..], &[directory]].concat(), &names).await;
     Ok(())
 }
 
-/// Removes the empty implicit directories at the end of a trail. A directory that stays is listed as an object, so the
-/// user can delete it.
+fn protected(setting: &str) -> Failure {
+    let message = format!("The directory has {setting}, so S3 does not remove it. Use `rmdir` on a mount.");
+    custom("DirectoryProtected", StatusCode::CONFLICT, message).into()
+}
+
+/// Removes the empty transient directories at the end of a trail. A directory that stays is listed as an object.
 pub(crate) async fn prune(files: &Files, directories: &[Attributes], names: &[Name]) {
-    for (pair, name) in directories.windows(2).zip(names).rev() {
-        match prune_one(files, &pair[0], name, &pair[1]).await {
-            Ok(true) => {}
+    prune_for(files, directories, names, files.user.uid).await;
+}
+
+/// Works like [`prune`] after the removal of an entry with this owner.
+async fn prune_for(files: &Files, directories: &[Attributes], names: &[Name], mut owner: u32) {
+    for depth in (0..names.len().min(directories.len().saturating_sub(1))).rev() {
+        let (name, parent, directory) = (&names[depth], &directories[depth], &directories[depth + 1]);
+        match prune_one(files, name, &Candidate { directory, parent, is_top: depth == 0 }, owner).await {
+            Ok(true) => owner = directory.uid,
             Ok(false) => return,
-            Err(error) => return tracing::debug!(%error, ?name, "an implicit directory was not removed"),
+            Err(error) => return tracing::debug!(%error, ?name, "a transient directory was not removed"),
         }
     }
 }
 
-async fn prune_one(files: &Files, parent: &Attributes, name: &Name, directory: &Attributes) -> Result<bool> {
-    let is_implicit = files.label(directory.inode).await?.is_some_and(|(_, label)| label == IMPLICIT);
+#[boxed]
+async fn prune_one(files: &Files, name: &Name, candidate: &Candidate<'_>, owner: u32) -> Result<bool> {
+    let Some((directory, label)) = files.label(candidate.directory.inode).await? else { return Ok(false) };
     // A query is cheaper than a removal that fails.
-    if !is_implicit || !files.is_empty(directory.inode).await? {
+    if !is_transient(&label) || !files.is_empty(directory.inode).await? {
         return Ok(false);
     }
-    require_removal(files, parent, directory).await?;
-    files.remove_if(parent.inode, name.clone(), Condition::Labeled(IMPLICIT)).await?;
+    let candidate = Candidate { directory: &directory, parent: candidate.parent, is_top: candidate.is_top };
+    require_removal(files, candidate.parent, &directory).await?;
+    if (label == IMPLICIT && !candidate.is_as_made(files, owner).await?) || candidate.setting(files).await?.is_some() {
+        return Ok(false);
+    }
+    files.remove_if(candidate.parent.inode, name.clone(), Condition::Labeled(label)).await?;
     Ok(true)
 }

@@ -62,7 +62,8 @@ impl Staged {
         Ok((Self::File(file), digester.finish()))
     }
 
-    /// Copies a range of a file by sharing its blocks.
+    /// Copies a range of a file by sharing its blocks. Only the present blocks can be shared, so the data of a held
+    /// version is read and written if the file has changed.
     pub(crate) async fn copy(
         source: &Reader,
         mut range: Range<u64>,
@@ -70,7 +71,16 @@ impl Staged {
     ) -> Result<Self> {
         if range.end - range.start > tunables().inline_bytes as u64 {
             let file = create.await?;
-            source.share_with(&file, 0, range).await?;
+            match source.share_with(&file, 0, range.clone()).await {
+                Err(failure) if source.is_held() && failure.has_code(&s3s::S3ErrorCode::SlowDown) => {
+                    let start = range.start;
+                    while !range.is_empty() {
+                        let offset = range.start - start;
+                        write(&file, offset, &[source.next_piece(&mut range).await?]).await?;
+                    }
+                }
+                shared => shared?,
+            }
             return Ok(Self::File(file));
         }
         let mut data = Vec::new();

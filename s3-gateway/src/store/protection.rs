@@ -1,0 +1,93 @@
+//! Finds the settings of a directory that would be lost if S3 removed the directory and an upload made it again.
+
+use cairn_client::cluster::ClientError;
+use cairn_proto::mode::SETGID;
+use cairn_proto::posix_acl::{AclKind, PosixAcl};
+use cairn_proto::protocol::catalog::GatewayRequest;
+use cairn_proto::protocol::metadata::{Attributes, Query};
+use cairn_proto::typed;
+
+use super::files::{DIRECTORY_MODE, Files, UMASK};
+use crate::failure::Result;
+
+/// The mode of the directories that an upload makes, unless a default ACL applies.
+const NEW_MODE: u32 = DIRECTORY_MODE & !UMASK;
+/// The permission of all other users to read and search a directory.
+const PUBLIC: u32 = 0o005;
+
+/// A directory that may be removed.
+pub(super) struct Candidate<'a> {
+    pub(super) directory: &'a Attributes,
+    pub(super) parent: &'a Attributes,
+    /// Whether the parent is the directory of the bucket.
+    pub(super) is_top: bool,
+}
+
+impl Candidate<'_> {
+    /// Names a setting of the directory, if it has one.
+    pub(super) async fn setting(&self, files: &Files) -> Result<Option<&'static str>> {
+        let [access, default] = AclKind::ALL.map(AclKind::xattr_name);
+        // The parent may have got its default ACL later.
+        let has_acl = self.directory.xattrs.access_acl || self.directory.xattrs.default_acl;
+        let inherited = if has_acl { files.xattr(self.parent, default).await? } else { None };
+        let (access, default) =
+            (files.xattr(self.directory, access).await?, files.xattr(self.directory, default).await?);
+        if default != inherited || (access.is_some() && access != inherited) {
+            return Ok(Some("an ACL of its own"));
+        }
+        let inherited = inherited.and_then(|acl| PosixAcl::from_xattr(&acl).ok().flatten());
+        if !self.has_usual_mode(inherited.map(|acl| acl.permission_bits())) {
+            return Ok(Some("a mode of its own"));
+        }
+        self.attachment(files).await
+    }
+
+    /// Returns whether `mkdir` would usually give the directory its mode, or the parent imposes the same restrictions.
+    fn has_usual_mode(&self, inherited: Option<u32>) -> bool {
+        let Self { directory, parent, is_top } = *self;
+        let (new, mode) = (inherited.unwrap_or(NEW_MODE), self.own_mode());
+        // Users with a group of their own commonly let that group write.
+        let is_new = mode == new || (mode == new | 0o020 && directory.gid == directory.uid);
+        // A new bucket is private until it is shared, so its mode does not stand in for the mode of a directory.
+        let is_covered = directory.mode & PUBLIC == PUBLIC || (directory.uid == parent.uid && !is_top);
+        is_new || (is_covered && (directory.mode, directory.gid) == (parent.mode, parent.gid))
+    }
+
+    /// Returns the mode without an inherited setgid bit.
+    fn own_mode(&self) -> u32 {
+        let inherited = if self.directory.gid == self.parent.gid { self.parent.mode & SETGID } else { 0 };
+        self.directory.mode & !inherited
+    }
+
+    /// Returns whether an implicit directory, whose last entry had this owner, is as an upload has made it. Below
+    /// feature level 7, a change does not end its label.
+    pub(super) async fn is_as_made(&self, files: &Files, owner: u32) -> Result<bool> {
+        let is_expected_owner = [owner, files.user.uid, self.parent.uid].contains(&self.directory.uid);
+        // With a default ACL, several users may have written to the directory.
+        if !(self.directory.xattrs.default_acl || (is_expected_owner && self.own_mode() == NEW_MODE)) {
+            return Ok(false);
+        }
+        let names = files.xattr_names(self.directory.inode).await?;
+        Ok(names.split(|byte| *byte == 0).all(|name| name.is_empty() || AclKind::of_xattr(name).is_some()))
+    }
+
+    /// Looks for what an administrator has attached to the directory, unless the cluster does so at the removal.
+    async fn attachment(&self, files: &Files) -> Result<Option<&'static str>> {
+        // The cluster serves this query from the same feature level on.
+        let probe = typed!(Query::UploadHolders { directory: self.directory.inode, from: u64::MAX });
+        if files.query(None, probe).await.is_ok() {
+            return Ok(None);
+        }
+        let (inode, fetch) = (self.directory.inode, typed!(GatewayRequest::Fetch { keys: None, buckets: None }));
+        let catalog = files.use_catalog("read the access keys and buckets", fetch.message);
+        let (usage, snapshots, catalog) = futures::try_join!(files.usage(inode), files.own_snapshots(inode), catalog)?;
+        let (keys, buckets) = fetch.expected.of(catalog).map_err(ClientError::from)?;
+        let found = [
+            (usage.quota.is_set(), "a quota"),
+            (!snapshots.is_empty(), "snapshots"),
+            (buckets.is_some_and(|(_, all)| all.iter().any(|bucket| bucket.directory == inode)), "a bucket"),
+            (keys.is_some_and(|(_, all)| all.iter().any(|key| key.folder == inode)), "an access key"),
+        ];
+        Ok(found.into_iter().find_map(|(is_found, what)| is_found.then_some(what)))
+    }
+}

@@ -207,7 +207,9 @@ impl Gateway {
                 *response.body_mut() = with_one_declaration(std::mem::take(response.body_mut()));
             }
             // Host names are compared with the cached buckets, which must include the new one.
-            StatusCode::OK if routed.0.get() == Some(&"CreateBucket") => drop(self.catalog.buckets().await),
+            StatusCode::OK if routed.0.get() == Some(&"CreateBucket") => {
+                drop(self.catalog.bucket(target.bucket.as_deref().unwrap_or_default(), true).await);
+            }
             status if status.is_success() => {}
             _ => {
                 if let Some(failure) = body.take_failure() {

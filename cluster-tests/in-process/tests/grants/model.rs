@@ -196,7 +196,8 @@ impl Model {
 
     fn query(&self, query: &Query) -> Verdict {
         match query {
-            Query::Lookup { parent, .. } => self.search(*parent),
+            Query::Lookup { parent, .. } | Query::UploadHolders { directory: parent, .. } => self.search(*parent),
+            Query::LiesWithin { inode, top } => self.stat(*inode).max(self.stat(*top)),
             Query::Neighbors { parent, .. } | Query::Scan { directory: parent, .. } => self.read(*parent),
             Query::Attributes { inode }
             | Query::ReadLink { inode }

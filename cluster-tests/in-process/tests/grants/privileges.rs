@@ -7,11 +7,13 @@ use cairn_in_process::memory_cluster::{MemoryCluster, name};
 use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 use cairn_proto::protocol::metadata::{
     Covered, MetadataReply, MetadataRequest, Mutation, MutationResult, NewNode, OpenMode, Query, QueryResult,
+    RenameMode,
 };
+use cairn_proto::protocol::publication::{Condition, Content};
 use cairn_proto::protocol::{FsError, ServiceError};
 
 use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod, create, open, rename};
-use super::requests::{commit, set_xattr, writes};
+use super::requests::{commit, publish, set_xattr, writes};
 
 /// Returns a cluster, a client without limits, the directory `/team`, and a client that is confined to it.
 async fn team(users: (u32, u32)) -> (Arc<MemoryCluster>, Client, InodeId, Client) {
@@ -136,4 +138,36 @@ async fn a_client_cannot_shorten_or_anticipate_the_session_of_another_certificat
     let session = SessionId(idle[2].session().0 + 1);
     let close = MetadataRequest::CloseSession { session, epoch: SessionEpoch(1) };
     assert_eq!(idle[2].ask(&close).await, Err(ServiceError::SessionFenced { session }), "it may be opened meanwhile");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_server_applies_the_rules_of_the_kernel_for_attributes_and_for_moving_directories() {
+    let (_cluster, mut owner, team, mut guest) = team(NOT_ROOT).await;
+    let nodes = [
+        (NewNode::Directory, 0o777, true),
+        (NewNode::Directory, 0o1777, false),
+        (NewNode::Symlink("target".into()), 0o777, false),
+        (NewNode::Fifo, 0o666, false),
+    ];
+    for (number, (node, mode, is_allowed)) in nodes.into_iter().enumerate() {
+        let inode = owner.make(team, &number.to_string(), node, 0, mode).await;
+        let removal = Mutation::RemoveXattr { inode, name: "user.a".into() };
+        for change in [set_xattr(inode, "user.a"), removal] {
+            assert_eq!(guest.mutate(change).await.err(), (!is_allowed).then_some(Failure::Forbidden), "node {number}");
+        }
+    }
+    let label = |text| publish(team, text, Content::Directory, Condition::Any);
+    assert!(guest.mutate(label("0")).await.is_ok());
+    assert_eq!(guest.mutate(label("1")).await, Err(Failure::Forbidden));
+
+    let own = guest.make(team, "own", NewNode::Directory, 1000, 0o755).await;
+    guest.make(own, "file", NewNode::File, 1000, 0o644).await;
+    owner.make(team, "of root", NewNode::Directory, 0, 0o755).await;
+    let (new_name, mode) = (name("of root"), RenameMode::Exchange);
+    let exchange = Mutation::Rename { parent: own, name: name("file"), new_parent: team, new_name, mode };
+    for taking in [rename(team, "of root", own, "taken"), exchange] {
+        assert_eq!(guest.mutate(taking).await, Err(Failure::Forbidden));
+    }
+    guest.mutate(rename(team, "of root", team, "renamed")).await.expect("it stays in its parent");
+    guest.mutate(rename(team, "0", own, "taken")).await.expect("it is writable");
 }

@@ -182,6 +182,8 @@ pub(super) fn queries(Site { directory, file: inode }: Site, session: SessionId)
         Query::SomeExtents { inode, from: 0, to: 10, needed_to: 1, spare: 1 },
         Query::Xattrs { inode },
         Query::Statfs,
+        Query::UploadHolders { directory, from: 0 },
+        Query::LiesWithin { inode, top: inode },
         Query::Parent { inode: directory },
         Query::LockInTheWay { session, lock: lock(inode, LockKind::Posix, true) },
         Query::KeptForReaders { session, after: InodeId(0), limit: 10 },

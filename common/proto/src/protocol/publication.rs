@@ -3,8 +3,8 @@
 //!
 //! A *label* consists of opaque bytes that are stored with an inode when the inode is published. The label of a file
 //! describes the published data, for example by a checksum, so it ends when the data changes. The label of a directory
-//! lasts until the directory is published again. A label is not listed among the extended attributes, so no copy of a
-//! file inherits it.
+//! lasts until the directory is published again, except for [`IMPLICIT_LABEL`] and [`DELETED_LABEL`]. A label is not
+//! listed among the extended attributes, so no copy of a file inherits it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,15 @@ pub const LABEL_MAX_BYTES: usize = 1 << 10;
 pub const CONTENTS_XATTRS_MAX: usize = 4;
 /// The hidden extended attribute that stores a label, in the form that [`stored_label`] returns.
 pub const LABEL_XATTR: &[u8] = b"system.cairn.label";
+/// The label of a directory that exists only because the key of an object leads through it. From feature level 7 on,
+/// the label ends when anybody changes or renames the directory.
+pub const IMPLICIT_LABEL: &[u8] = b"implicit";
+/// The label of a directory that was deleted as an object while it still had entries. It ends like [`IMPLICIT_LABEL`].
+pub const DELETED_LABEL: &[u8] = b"deleted";
+/// The umask with which a directory that has [`IMPLICIT_LABEL`] is made.
+pub const IMPLICIT_UMASK: u32 = 0o022;
+/// The name of the directories that hold multipart uploads. Each upload is a subdirectory, whose files are its parts.
+pub const UPLOADS_DIRECTORY: &str = ".cairn-uploads";
 
 /// What a directory entry must refer to for a change to take effect. The condition is checked when the change is
 /// applied, which is after other clients have stored their buffered changes.
@@ -36,7 +45,8 @@ pub enum Condition {
         /// The version of its data.
         data_version: DataVersion,
     },
-    /// The name must refer to an inode with this label. The errors are those of `Unchanged`.
+    /// The name must refer to an inode with this label. The errors are those of `Unchanged`. From feature level 7 on,
+    /// the removal of a directory on this condition fails with `NotPermitted` if a setting would be lost with it.
     Labeled(Bytes),
 }
 

@@ -137,6 +137,22 @@ pub enum Query {
         /// The names of the attributes. More than [`super::publication::CONTENTS_XATTRS_MAX`] are `Invalid`.
         xattrs: Vec<Bytes>,
     },
+    // The following variants were added in cairn/4.
+    /// Returns whether an inode is a directory or has a name below it. No lease covers the result.
+    LiesWithin {
+        /// The inode.
+        inode: InodeId,
+        /// The directory.
+        top: InodeId,
+    },
+    /// Lists the directories strictly below a directory that contain [`super::publication::UPLOADS_DIRECTORY`]. No
+    /// lease covers the result. The error is `NotSupported` below feature level 7.
+    UploadHolders {
+        /// The directory.
+        directory: InodeId,
+        /// 0, or the position that the previous page has returned.
+        from: u64,
+    },
 }
 
 crate::requests! {
@@ -157,6 +173,8 @@ crate::requests! {
     V3 Contents -> (Vec<Option<Bytes>>, Option<Vec<Extent>>, DataVersion): {
         Contents { values, extents, data_version } => (values, extents, data_version)
     }
+    V4 LiesWithin -> bool: { LiesWithin(is_inside) => is_inside }
+    V4 UploadHolders -> (Vec<(InodeId, u32)>, Option<u64>): { UploadHolders { found, next } => (found, next) }
 }
 
 impl Query {
@@ -164,13 +182,14 @@ impl Query {
     pub fn inode(&self) -> Option<InodeId> {
         match self {
             Self::Lookup { parent, .. } | Self::Neighbors { parent, .. } => Some(*parent),
-            Self::Scan { directory, .. } => Some(*directory),
+            Self::Scan { directory, .. } | Self::UploadHolders { directory, .. } => Some(*directory),
             Self::Attributes { inode }
             | Self::ReadLink { inode }
             | Self::ReadDirectory { inode, .. }
             | Self::Extents { inode, .. }
             | Self::SomeExtents { inode, .. }
             | Self::Contents { inode, .. }
+            | Self::LiesWithin { inode, .. }
             | Self::Xattr { inode, .. }
             | Self::Xattrs { inode }
             | Self::Parent { inode } => Some(*inode),
@@ -240,5 +259,15 @@ pub enum QueryResult {
         extents: Option<Vec<Extent>>,
         /// The version of the data.
         data_version: DataVersion,
+    },
+    // The following variants were added in cairn/4.
+    /// Whether the inode lies within the directory.
+    LiesWithin(bool),
+    /// A page of the directories that contain uploads. It can be empty even if another page follows.
+    UploadHolders {
+        /// Each directory, with the number of levels that it lies below the directory of the query.
+        found: Vec<(InodeId, u32)>,
+        /// The position of the next page, if there is one.
+        next: Option<u64>,
     },
 }

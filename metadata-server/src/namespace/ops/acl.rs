@@ -11,7 +11,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, NodeKind};
 
 use super::usage;
-use super::xattr::listed_bytes;
+use super::xattr::{end_implicit_label, listed_bytes};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -44,6 +44,7 @@ pub(super) fn set(
         }
         None | Some(_) => {}
     }
+    end_implicit_label(state, id, &mut inode)?;
     let kept = acl.filter(|acl| kind == AclKind::Default || !acl.is_minimal());
     keep(state, id, &mut inode, kind, kept.as_ref())?;
     inode.ctime = state.changed_at(inode.ctime);
@@ -76,7 +77,12 @@ pub(super) fn inherit(
 }
 
 /// Returns the inode's ACL of this kind, if it has one.
-fn stored(state: &State<'_, '_>, id: InodeId, inode: &Inode, kind: AclKind) -> Result<Option<PosixAcl>, Fault> {
+pub(super) fn stored(
+    state: &State<'_, '_>,
+    id: InodeId,
+    inode: &Inode,
+    kind: AclKind,
+) -> Result<Option<PosixAcl>, Fault> {
     if !inode.has_acl(kind) {
         return Ok(None);
     }

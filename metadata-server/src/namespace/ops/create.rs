@@ -9,7 +9,7 @@ use cairn_proto::protocol::metadata::{MutationResult, NewNode, NodeKind, OpenMod
 use super::acl;
 use super::directory::{self, NewEntry};
 use super::initialize::new_inode;
-use super::{inode_numbers, opens, usage};
+use super::{inode_numbers, opens, reserved_names, usage};
 use crate::namespace::fault::Fault;
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -30,7 +30,7 @@ pub(super) struct Create<'m> {
     pub(super) exclusive_lease: bool,
     /// An inode number that the session has reserved, or `None` to allocate the next number.
     pub(super) number: Option<InodeId>,
-    /// The position of the entry in the listing, or `None` for the next position.
+    /// The position in the listing of the entry that is replaced, or `None` if the name is new.
     pub(super) cookie: Option<u64>,
 }
 
@@ -49,6 +49,9 @@ pub(super) fn create(state: &mut State<'_, '_>, session: SessionId, new: &Create
         state.affected.returned.insert(existing.inode);
         let exclusive = opens::holds(state, session, existing.inode)?;
         return Ok(MutationResult::Node { attributes: inode.attributes(existing.inode), created: false, exclusive });
+    }
+    if new.cookie.is_none() {
+        reserved_names::check(state, session, new.parent, new.name)?;
     }
     let id = match new.number {
         Some(reserved) => inode_numbers::take(state, session, reserved)?,

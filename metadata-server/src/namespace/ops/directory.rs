@@ -6,7 +6,7 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::NodeKind;
 
-use super::{names, usage};
+use super::{names, uploads, usage};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -33,6 +33,7 @@ pub(super) fn insert(state: &mut State<'_, '_>, parent: InodeId, name: &[u8], ne
     directory.next_cookie = directory.next_cookie.max(next);
     state.put_inode(parent, &directory)?;
     names::added(state, new.inode, parent, cookie)?;
+    uploads::entry_changed(state, parent, name, true)?;
     usage::entry_changed(state, (new.inode, new.kind), (parent, cookie), true)?;
     state.put_versioned(keys::entry(parent, name), &Entry { inode: new.inode, kind: new.kind, cookie })?;
     let name = Bytes::copy_from_slice(name);
@@ -50,6 +51,7 @@ pub(super) fn remove(
     // The inode's snapshots are found through its names, so the search must happen while this name still exists.
     state.coverage(entry.inode)?;
     names::removed(state, entry.inode, parent, entry.cookie)?;
+    uploads::entry_changed(state, parent, name, false)?;
     usage::entry_changed(state, (entry.inode, entry.kind), (parent, entry.cookie), false)?;
     state.delete_versioned(keys::entry(parent, name))?;
     state.delete_versioned(keys::entry_order(parent, entry.cookie))?;

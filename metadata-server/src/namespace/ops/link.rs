@@ -7,7 +7,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::MutationResult;
 
 use super::directory::{self, NewEntry};
-use super::{conversion, opens, payers};
+use super::{conversion, opens, payers, reserved_names};
 use crate::namespace::fault::Fault;
 use crate::namespace::keys;
 use crate::namespace::read;
@@ -15,7 +15,7 @@ use crate::namespace::records::Orphan;
 use crate::namespace::state::State;
 
 /// Creates the link. Errors are checked in the same order as in Linux's link(2): first the file, then the new name, and
-/// then whether linking is allowed. `cookie` is the position of the entry in the listing, or `None` for the next one.
+/// then whether linking is allowed. `cookie` is the position of the entry that is replaced, if there is one.
 pub(super) fn link(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -28,6 +28,9 @@ pub(super) fn link(
     read::directory(state.view(), parent)?;
     if read::entry(state.view(), parent, name.as_bytes())?.is_some() {
         return Err(FsError::Exists.into());
+    }
+    if cookie.is_none() {
+        reserved_names::check(state, session, parent, name)?;
     }
     if inode.is_directory() {
         return Err(FsError::NotPermitted.into());

@@ -16,7 +16,7 @@ use super::create::{self, Create, CreateUnnamed};
 use super::ranges::{self, Range};
 use super::rename::{self, Place};
 use super::{
-    accessed, acl, claims, inode_numbers, link, locks, opens, publish, restores, set_attributes, unlink, xattr,
+    accessed, acl, claims, inode_numbers, link, locks, opens, publish, restores, set_attributes, unlink, uploads, xattr,
 };
 use crate::namespace::claims as claimed;
 use crate::namespace::command::Outcome;
@@ -213,7 +213,7 @@ pub(crate) fn perform(
         Mutation::RemoveDirectory { parent, name } => unlink::remove_directory(state, *parent, name),
         Mutation::Rename { parent, name, new_parent, new_name, mode } => {
             let (from, to) = (Place { parent: *parent, name }, Place { parent: *new_parent, name: new_name });
-            rename::rename(state, from, to, *mode, openers)
+            rename::rename(state, session, from, to, *mode, openers)
         }
         Mutation::Commit { inode, extents, append, minimum_size, mtime, clear_suid_sgid } => {
             let (append, minimum_size, mtime) = (*append, *minimum_size, *mtime);
@@ -240,6 +240,7 @@ pub(crate) fn perform(
         Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid } => {
             let (offset, length, clear_suid_sgid) = (*offset, *length, *clear_suid_sgid);
             let to = Range { inode: *inode, offset, length, clear_suid_sgid };
+            uploads::before_copy(state, session, *source, *inode)?;
             ranges::copy(state, *source, *source_offset, to)
         }
         Mutation::CopyFromSnapshot { snapshot, source, source_offset, inode, offset, length, clear_suid_sgid } => {

@@ -9,7 +9,7 @@ use crate::namespace::ancestry;
 use crate::namespace::read;
 use crate::namespace::records::Inode;
 use crate::namespace::state::State;
-use crate::namespace::usage::charges::Move;
+use crate::namespace::usage::charges::{Move, UNCHARGED};
 use crate::namespace::usage::rows;
 use crate::namespace::usage::walks::{Above, Walks};
 use crate::storage::{ReadView, StorageError};
@@ -104,7 +104,7 @@ pub(super) fn name_removed(
 
 /// Moves the charge of a file to a directory.
 fn charge(state: &mut State<'_, '_>, id: InodeId, inode: &mut Inode, to: InodeId) -> Result<(), StorageError> {
-    if let Some(from) = inode.charged_to.replace(to).filter(|from| *from != to)
+    if let Some(from) = inode.charged_to.replace(to).filter(|from| *from != to && *from != UNCHARGED)
         && !state.is_in_batch
         && (read::exclusive_holder(state.view(), id)?.is_some() || !read::claimants(state.view(), id)?.is_empty())
     {

@@ -7,7 +7,7 @@ use cairn_proto::protocol::metadata::{MutationResult, RenameMode};
 
 use super::directory::{self, NewEntry};
 use super::unlink::drop_name;
-use super::{conversion, names, usage};
+use super::{conversion, names, reserved_names, usage, xattr};
 use crate::namespace::ancestry::{self, Search};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::read;
@@ -24,6 +24,7 @@ pub(super) struct Place<'m> {
 
 pub(super) fn rename(
     state: &mut State<'_, '_>,
+    session: SessionId,
     from: Place<'_>,
     to: Place<'_>,
     mode: RenameMode,
@@ -38,7 +39,8 @@ pub(super) fn rename(
     match (mode, &target) {
         (RenameMode::NoReplace, Some(_)) => return Err(FsError::Exists.into()),
         (RenameMode::Exchange, None) => return Err(FsError::NotFound.into()),
-        _ => {}
+        (_, None) => reserved_names::check(state, session, to.parent, to.name)?,
+        (_, Some(_)) => {}
     }
     check_ancestry(state.view(), from, to, &source, target.as_ref(), mode)?;
     let exchanged = target.filter(|_| mode == RenameMode::Exchange);
@@ -171,6 +173,7 @@ fn update_moved_inode(
             )));
         }
         inode.parent = new_parent;
+        xattr::end_implicit_label(state, entry.inode, &mut inode)?;
     }
     usage::moved(state, entry.inode, &mut inode, (old_parent, new_parent))?;
     state.put_inode(entry.inode, &inode)?;

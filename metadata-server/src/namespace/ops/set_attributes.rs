@@ -7,7 +7,7 @@ use cairn_proto::name_rules::TICK;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{AttributeChanges, MutationResult, TimeChange};
 
-use super::{acl, privileges};
+use super::{acl, privileges, xattr};
 use crate::namespace::fault::Fault;
 use crate::namespace::file_map;
 use crate::namespace::read;
@@ -23,6 +23,7 @@ pub(super) fn set_attributes(
         Some(_) => read::file(state.view(), id)?,
         None => read::requested_inode(state.view(), id)?,
     };
+    xattr::end_implicit_label(state, id, &mut inode)?;
     let time = state.time;
     if let Some(size) = changes.size {
         resize(state, id, &mut inode, size)?;

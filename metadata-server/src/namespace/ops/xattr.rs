@@ -5,9 +5,11 @@ use cairn_proto::ids::InodeId;
 use cairn_proto::limits::{XATTR_LIST_MAX_BYTES, XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{MutationResult, XattrMode};
+use cairn_proto::protocol::publication::{DELETED_LABEL, IMPLICIT_LABEL, LABEL_XATTR};
 
 use super::usage;
 use crate::namespace::fault::{Fault, corrupt};
+use crate::namespace::feature_level::Feature;
 use crate::namespace::keys;
 use crate::namespace::read;
 use crate::namespace::records::{Inode, Opaque};
@@ -48,6 +50,7 @@ pub(super) fn set(
         (XattrMode::Replace | XattrMode::CreateAndReplace, false) => return Err(FsError::NoAttribute.into()),
         _ => {}
     }
+    end_implicit_label(state, id, &mut inode)?;
     if !exists {
         list(&mut inode, name)?;
     }
@@ -102,6 +105,22 @@ pub(super) fn take(
         .ok_or_else(|| corrupt(format!("inode {id} has more extended attributes than it records")))?;
     usage::replace_xattr(state, (id, inode), name, None)?;
     Ok(true)
+}
+
+/// Ends the label with which a directory would be removed together with its last entry, because somebody is changing
+/// the directory. The caller stores the inode.
+pub(super) fn end_implicit_label(
+    state: &mut State<'_, '_>,
+    id: InodeId,
+    inode: &mut Inode,
+) -> Result<(), StorageError> {
+    if inode.is_directory() && inode.xattr_list_bytes > 0 && state.features()?.has(Feature::ProtectedNames) {
+        let label = read::label(state.view(), &inode.attributes(id))?;
+        if label == IMPLICIT_LABEL || label == DELETED_LABEL {
+            take(state, id, inode, LABEL_XATTR)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the size of a name in a list of attributes, including its terminating NUL.

@@ -11,6 +11,10 @@ use super::{rows, totals};
 use crate::namespace::records::{Amount, Inode, Recount, UsageRow};
 use crate::storage::{ReadView, StorageError, Transaction};
 
+/// Stands for the charged directory of an unnamed file that counts nowhere, because it shares the blocks of the parts
+/// of a multipart upload. No inode has this number.
+pub(crate) const UNCHARGED: InodeId = InodeId(0);
+
 /// The move of a directory, or of the charge of a file whose writes a client may be buffering. It can bring more into a
 /// quota than the totals show.
 pub(crate) struct Move {
@@ -44,7 +48,9 @@ impl Charges {
     }
 
     pub(crate) fn add(&mut self, directory: InodeId, change: Amount) {
-        *self.changes.entry(directory).or_default() += change;
+        if directory != UNCHARGED {
+            *self.changes.entry(directory).or_default() += change;
+        }
     }
 
     /// Returns the state of the count that begins at feature level 7. Below that level, it has counted nothing.

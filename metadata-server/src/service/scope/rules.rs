@@ -3,13 +3,15 @@
 
 use cairn_proto::grant_rules::{
     Need, limit_changes, may_set_setgid, need_to_change, need_to_read_xattr, need_to_remove_xattr, need_to_set_xattr,
+    protects_entries,
 };
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::mode::SETGID;
+use cairn_proto::name::Name;
 use cairn_proto::protocol::access::{Grant, NOBODY};
 use cairn_proto::protocol::catalog::GatewayRequest;
 use cairn_proto::protocol::locks::{LockKind, LockRequest};
-use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query};
+use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query, RenameMode};
 use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, Publication};
 use cairn_proto::protocol::restores::RestoreRequest;
 
@@ -51,8 +53,12 @@ impl Check<'_> {
             MetadataRequest::Manage { .. } => self.ensure_writable(),
             // The same holds for the right of a gateway. The state machine checks where a bucket's directory is.
             MetadataRequest::Gateway { request, .. } => match request {
-                GatewayRequest::Fetch { .. } => Ok(()),
-                GatewayRequest::AddBucket { .. } => self.ensure_writable(),
+                GatewayRequest::Fetch { .. } | GatewayRequest::FetchAll { .. } | GatewayRequest::Settings { .. } => {
+                    Ok(())
+                }
+                GatewayRequest::AddBucket { .. }
+                | GatewayRequest::CreateBucket { .. }
+                | GatewayRequest::SetLifecycle { .. } => self.ensure_writable(),
             },
             MetadataRequest::Restore { request, .. } => {
                 self.ensure_writable()?;
@@ -101,7 +107,7 @@ impl Check<'_> {
 
     pub(super) fn query(&mut self, query: &mut Query) -> Result<(), Refusal> {
         let (inode, need) = match query {
-            Query::Lookup { parent, .. } => (parent, Need::Search),
+            Query::Lookup { parent, .. } | Query::UploadHolders { directory: parent, .. } => (parent, Need::Search),
             Query::Neighbors { parent, .. } | Query::Scan { directory: parent, .. } => (parent, Need::Read),
             Query::ReadDirectory { inode, .. } | Query::Extents { inode, .. } | Query::SomeExtents { inode, .. } => {
                 (inode, Need::Read)
@@ -124,6 +130,10 @@ impl Check<'_> {
             | Query::ReadLink { inode }
             | Query::Xattrs { inode }
             | Query::Parent { inode } => (inode, Need::Reach),
+            Query::LiesWithin { inode, top } => {
+                self.require(top, Need::Reach)?;
+                (inode, Need::Reach)
+            }
             Query::LockInTheWay { session, lock } => {
                 self.ensure_own_session(*session)?;
                 (&mut lock.inode, Need::ReadOrWrite)
@@ -170,8 +180,8 @@ impl Check<'_> {
                 *clear_sgid |= attributes.is_some_and(|inode| !may_set_setgid(&self.grant, inode.kind, inode.gid));
                 Ok(())
             }
-            Mutation::SetXattr { inode, name, .. } => self.change(inode, need_to_set_xattr(name)),
-            Mutation::RemoveXattr { inode, name } => self.change(inode, need_to_remove_xattr(name)),
+            Mutation::SetXattr { inode, name, .. } => self.change_xattr(inode, need_to_set_xattr(name)),
+            Mutation::RemoveXattr { inode, name } => self.change_xattr(inode, need_to_remove_xattr(name)),
             Mutation::Link { inode, parent, .. } => {
                 self.change(inode, Need::Link)?;
                 self.change(parent, Need::ChangeEntries)
@@ -183,10 +193,17 @@ impl Check<'_> {
                 self.ensure_writable()?;
                 self.require_removal(parent, name)
             }
-            Mutation::Rename { parent, name, new_parent, new_name, .. } => {
+            Mutation::Rename { parent, name, new_parent, new_name, mode } => {
                 self.ensure_writable()?;
                 self.require_removal(parent, name)?;
-                self.require_removal(new_parent, new_name)
+                self.require_removal(new_parent, new_name)?;
+                if parent != new_parent {
+                    self.move_away(*parent, name)?;
+                    if *mode == RenameMode::Exchange {
+                        self.move_away(*new_parent, new_name)?;
+                    }
+                }
+                Ok(())
             }
             Mutation::SetLock { lock, .. } => self.lock(lock),
             // These mutations release only the session's own leases and locks, and ignore anything else.
@@ -225,6 +242,27 @@ impl Check<'_> {
         self.require(inode, need).map(drop)
     }
 
+    /// Checks a change of extended attributes. As on Linux, the write permission on a sticky directory or on a special
+    /// file is not enough, because everybody may have it for other purposes.
+    fn change_xattr(&mut self, inode: &mut InodeId, need: Need) -> Result<(), Refusal> {
+        self.ensure_writable()?;
+        let Some(found) = self.require(inode, need)? else { return Ok(()) };
+        let is_open_to_writers = found.kind == NodeKind::File
+            || (found.kind == NodeKind::Directory && !protects_entries(&self.grant, &found));
+        if is_open_to_writers { Ok(()) } else { self.require(inode, Need::Own).map(drop) }
+    }
+
+    /// Checks the move of an entry to another directory. As on Linux, a directory must be writable to be moved.
+    fn move_away(&mut self, parent: InodeId, name: &Name) -> Result<(), Refusal> {
+        if !self.is_unlimited()
+            && let Some(mut moved) = access::named_by(self.view, parent, name)?
+            && self.require(&mut moved, Need::Reach)?.is_some_and(|found| found.kind == NodeKind::Directory)
+        {
+            self.require(&mut moved, Need::Write)?;
+        }
+        Ok(())
+    }
+
     /// Checks a write. Only root can modify a file without clearing its setuid and setgid bits.
     fn write(&mut self, inode: &mut InodeId, clear_suid_sgid: &mut bool) -> Result<(), Refusal> {
         *clear_suid_sgid |= !self.grant.has_root();
@@ -255,9 +293,11 @@ impl Check<'_> {
         if new.condition == Condition::Absent {
             return Ok(());
         }
-        if node == NewNode::Directory {
+        if node == NewNode::Directory
+            && let Some(mut existing) = access::named_by(self.view, new.parent, &new.name)?
+        {
             // An existing directory receives the label and the extended attributes.
-            self.require_all(access::named_by(self.view, new.parent, &new.name)?.into_iter(), Need::Write)?;
+            self.change_xattr(&mut existing, Need::Write)?;
         }
         self.require_removal(&mut new.parent, &new.name)
     }

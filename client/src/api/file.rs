@@ -66,6 +66,12 @@ impl OpenFile {
         })
     }
 
+    /// Shares the blocks of several whole files, each given by its offset in this file, its inode and its length. The
+    /// requests are in flight together. Fails with `Stale` if a file has been deleted or is shorter.
+    pub fn share_files(&self, sources: Vec<(u64, InodeId, u64)>) -> Call<()> {
+        self.run("copy", move |core, caller, file| async move { core.copy_files(caller, sources, &file).await })
+    }
+
     /// Works like [`Self::share`] for a file in a snapshot.
     pub fn share_from_snapshot(&self, offset: u64, source: (SnapshotId, InodeId, u64), length: u64) -> Call<u64> {
         self.run("copy", move |core, caller, file| async move {

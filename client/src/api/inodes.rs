@@ -10,8 +10,11 @@ use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, Attributes, NewNode, NodeKind, Query, RenameMode, XattrMode};
+use cairn_proto::protocol::metadata::{
+    AttributeChanges, Attributes, MetadataRequest, NewNode, NodeKind, Query, RenameMode, XattrMode,
+};
 use cairn_proto::protocol::publication::{Condition, Publication, ScannedEntry};
+use cairn_proto::protocol::quotas::InodeUsage;
 use cairn_proto::typed;
 
 use super::{Call, Client, OpenFile, Resolved, View, parts_of};
@@ -81,6 +84,14 @@ impl Client {
     /// Returns up to `limit` entries from the name `from` on, and whether they are the last ones.
     pub fn scan(&self, directory: InodeId, from: Bytes, limit: usize) -> Call<(Vec<ScannedEntry>, bool)> {
         self.run("list", move |core, caller| async move { core.scan(caller, directory, from, limit as u32).await })
+    }
+
+    /// Returns the usage of an inode and the quotas that apply to it. The cluster must know the inode.
+    pub fn usage_of(&self, inode: InodeId) -> Call<InodeUsage> {
+        self.run("statfs", move |core, caller| async move {
+            let message = typed!(MetadataRequest::Usage { session: core.backend().session(), inode });
+            Ok(core.backend().metadata().request(caller.request, "read the usage", message).await??)
+        })
     }
 
     /// Fetches the label of a file, these attributes and its first extent together, unless the label is cached.

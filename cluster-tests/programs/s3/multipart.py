@@ -4,55 +4,110 @@ import hashlib
 import os
 import time
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 
-from support import MIB, S3, SECOND, BucketTest, counter, encoded, wait_until
+from botocore.exceptions import ClientError
+from support import (
+    MIB,
+    S3,
+    SECOND,
+    BucketTest,
+    cairnctl,
+    client,
+    counter,
+    encoded,
+    new_key,
+    wait_until,
+)
 
 FIRST = os.urandom(5 * MIB)
 
 
 class UploadTest(BucketTest):
     def start(self, key="k", **more):
-        return {**self.at(key), "UploadId": S3.create_multipart_upload(**self.at(key), **more)["UploadId"]}
+        return {
+            **self.at(key),
+            "UploadId": S3.create_multipart_upload(**self.at(key), **more)["UploadId"],
+        }
 
     def add(self, upload, number, data, s3=S3, **more):
-        return {"PartNumber": number, "ETag": s3.upload_part(**upload, PartNumber=number, Body=data, **more)["ETag"]}
+        return {
+            "PartNumber": number,
+            "ETag": s3.upload_part(**upload, PartNumber=number, Body=data, **more)[
+                "ETag"
+            ],
+        }
 
     def complete(self, upload, parts, s3=S3, **more):
-        return s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts}, **more)
+        return s3.complete_multipart_upload(
+            **upload, MultipartUpload={"Parts": parts}, **more
+        )
 
     def uploads(self, **more):
-        pages = S3.get_paginator("list_multipart_uploads").paginate(Bucket=self.bucket, **more)
-        return [(entry["Key"], entry["UploadId"]) for page in pages for entry in page.get("Uploads", [])]
+        pages = S3.get_paginator("list_multipart_uploads").paginate(
+            Bucket=self.bucket, **more
+        )
+        return [
+            (entry["Key"], entry["UploadId"])
+            for page in pages
+            for entry in page.get("Uploads", [])
+        ]
 
 
 def transferred():
-    return counter("CHUNK", "cairn_chunk_puts_total"), counter("CHUNK", "cairn_chunk_gets_total")
+    return counter("CHUNK", "cairn_chunk_puts_total"), counter(
+        "CHUNK", "cairn_chunk_gets_total"
+    )
 
 
 class Uploads(UploadTest):
     def test_any_gateway_continues_an_upload_and_completes_it_without_a_transfer(self):
-        upload, pieces = self.start("d/k", Metadata={"a": "1"}, Tagging="t=1"), [FIRST + b"odd", FIRST[::-1], b"end"]
+        upload, pieces = (
+            self.start("d/k", Metadata={"a": "1"}, Tagging="t=1"),
+            [FIRST + b"odd", FIRST[::-1], b"end"],
+        )
         self.add(upload, 7, b"replaced")
         self.add(upload, 8, b"not listed")
-        parts = [self.add(upload, *part) for part in zip((1, 7, 10_000), pieces, (S3, SECOND, S3))]
-        pages = S3.get_paginator("list_parts").paginate(**upload, PaginationConfig={"PageSize": 3})
-        self.assertEqual([[part["PartNumber"] for part in page["Parts"]] for page in pages], [[1, 7, 8], [10_000]])
+        parts = [
+            self.add(upload, *part)
+            for part in zip((1, 7, 10_000), pieces, (S3, SECOND, S3))
+        ]
+        pages = S3.get_paginator("list_parts").paginate(
+            **upload, PaginationConfig={"PageSize": 3}
+        )
+        self.assertEqual(
+            [[part["PartNumber"] for part in page["Parts"]] for page in pages],
+            [[1, 7, 8], [10_000]],
+        )
         self.assertEqual(self.keys(), [])
         before = transferred()
         etag = self.complete(upload, parts, SECOND)["ETag"]
         S3.copy_object(**self.at("copy"), CopySource=self.at("d/k"))
         self.assertEqual(transferred(), before)
         self.assertEqual(
-            etag, f'"{hashlib.md5(b"".join(hashlib.md5(piece).digest() for piece in pieces)).hexdigest()}-3"'
+            etag,
+            f'"{hashlib.md5(b"".join(hashlib.md5(piece).digest() for piece in pieces)).hexdigest()}-3"',
         )
-        self.assertEqual(self.complete(upload, parts, IfNoneMatch="*")["ETag"], etag, "a repeated completion succeeds")
+        self.assertEqual(
+            self.complete(upload, parts, IfNoneMatch="*")["ETag"],
+            etag,
+            "a repeated completion succeeds",
+        )
         self.refused("NoSuchUpload", self.complete, upload, parts[:1])
         self.assertEqual(sorted(os.listdir(self.directory)), ["copy", "d"])
         self.assertEqual((self.directory / "d/k").read_bytes(), b"".join(pieces))
         self.assertEqual(self.get("copy"), b"".join(pieces))
-        self.assertEqual([self.get("d/k", PartNumber=number) for number in (1, 2, 3)], pieces)
+        self.assertEqual(
+            [self.get("d/k", PartNumber=number) for number in (1, 2, 3)], pieces
+        )
         self.refused("InvalidPart", self.get, "d/k", PartNumber=4)
-        self.assertEqual((self.head("d/k")["Metadata"], self.head("d/k", PartNumber=1)["PartsCount"]), ({"a": "1"}, 3))
+        self.assertEqual(
+            (
+                self.head("d/k")["Metadata"],
+                self.head("d/k", PartNumber=1)["PartsCount"],
+            ),
+            ({"a": "1"}, 3),
+        )
         with open(self.directory / "d/k", "ab") as file:
             file.write(b"more")
         self.refused("InvalidPart", self.get, "d/k", PartNumber=2)
@@ -61,17 +116,29 @@ class Uploads(UploadTest):
         upload = self.start()
         for number in (0, 10_001):
             self.refused("InvalidArgument", self.add, upload, number, b"")
-        small, first, last = self.add(upload, 1, FIRST[1:]), self.add(upload, 2, FIRST), self.add(upload, 3, b"")
+        small, first, last = (
+            self.add(upload, 1, FIRST[1:]),
+            self.add(upload, 2, FIRST),
+            self.add(upload, 3, b""),
+        )
         self.refused("EntityTooSmall", self.complete, upload, [small, last])
         self.refused("InvalidPartOrder", self.complete, upload, [last, first])
         self.refused("InvalidPartOrder", self.complete, upload, [first, first])
-        self.refused("InvalidPart", self.complete, upload, [{**first, "ETag": small["ETag"]}])
+        self.refused(
+            "InvalidPart", self.complete, upload, [{**first, "ETag": small["ETag"]}]
+        )
         self.refused("InvalidRequest", self.complete, upload, [first], MpuObjectSize=1)
         self.refused("NoSuchUpload", self.complete, {**upload, "Key": "other"}, [first])
-        self.refused("NoSuchUpload", self.complete, {**upload, "UploadId": ".."}, [first])
+        self.refused(
+            "NoSuchUpload", self.complete, {**upload, "UploadId": ".."}, [first]
+        )
         etag = self.put("k")["ETag"]
-        self.refused("PreconditionFailed", self.complete, upload, [first], IfNoneMatch="*")
-        (self.directory / ".cairn-uploads" / upload["UploadId"] / "00001").write_bytes(b"changed")
+        self.refused(
+            "PreconditionFailed", self.complete, upload, [first], IfNoneMatch="*"
+        )
+        (self.directory / ".cairn-uploads" / upload["UploadId"] / "00001").write_bytes(
+            b"changed"
+        )
         self.refused("InvalidPart", self.complete, upload, [small])
         self.assertEqual(self.get("k"), b"data")
         self.complete(upload, [first, last], IfMatch=etag, MpuObjectSize=len(FIRST))
@@ -81,20 +148,47 @@ class Uploads(UploadTest):
         pieces = [FIRST, b"end"]
         whole = encoded(zlib.crc32(b"".join(pieces)).to_bytes(4, "big"))
         composite = (
-            encoded(hashlib.sha256(b"".join(hashlib.sha256(piece).digest() for piece in pieces)).digest()) + "-2"
+            encoded(
+                hashlib.sha256(
+                    b"".join(hashlib.sha256(piece).digest() for piece in pieces)
+                ).digest()
+            )
+            + "-2"
         )
-        for name, kind, value in (("CRC32", "FULL_OBJECT", whole), ("SHA256", "COMPOSITE", composite)):
-            upload, field = self.start(ChecksumAlgorithm=name, ChecksumType=kind), "Checksum" + name
-            self.refused("InvalidRequest", self.add, upload, 1, b"", ChecksumAlgorithm="SHA1")
-            parts = [self.add(upload, number, piece, ChecksumAlgorithm=name) for number, piece in enumerate(pieces, 1)]
-            self.refused("BadDigest", self.complete, upload, parts, **{field: "AAAAAA=="})
-            self.assertEqual(self.complete(upload, parts, **{field: value})[field], value)
-            found = S3.get_object_attributes(**self.at("k"), ObjectAttributes=["Checksum", "ObjectParts", "ETag"])
+        for name, kind, value in (
+            ("CRC32", "FULL_OBJECT", whole),
+            ("SHA256", "COMPOSITE", composite),
+        ):
+            upload, field = (
+                self.start(ChecksumAlgorithm=name, ChecksumType=kind),
+                "Checksum" + name,
+            )
+            self.refused(
+                "InvalidRequest", self.add, upload, 1, b"", ChecksumAlgorithm="SHA1"
+            )
+            parts = [
+                self.add(upload, number, piece, ChecksumAlgorithm=name)
+                for number, piece in enumerate(pieces, 1)
+            ]
+            self.refused(
+                "BadDigest", self.complete, upload, parts, **{field: "AAAAAA=="}
+            )
+            self.assertEqual(
+                self.complete(upload, parts, **{field: value})[field], value
+            )
+            found = S3.get_object_attributes(
+                **self.at("k"), ObjectAttributes=["Checksum", "ObjectParts", "ETag"]
+            )
             self.assertEqual(found["ETag"], self.head("k")["ETag"].strip('"'))
             self.assertEqual(found["Checksum"], {field: value, "ChecksumType": kind})
-            self.assertEqual([part["Size"] for part in found["ObjectParts"]["Parts"]], [len(FIRST), 3])
+            self.assertEqual(
+                [part["Size"] for part in found["ObjectParts"]["Parts"]],
+                [len(FIRST), 3],
+            )
             # boto3 compares the data with the checksum in the response.
-            self.assertEqual((self.get("k"), self.get("k", PartNumber=2)), (b"".join(pieces), b"end"))
+            self.assertEqual(
+                (self.get("k"), self.get("k", PartNumber=2)), (b"".join(pieces), b"end")
+            )
 
     def test_parts_are_copied_from_any_offset(self):
         data = FIRST + FIRST[:100]
@@ -103,46 +197,162 @@ class Uploads(UploadTest):
             os.fsync(file.fileno())
 
         def copy(upload, number, first, last):
-            range_ = {"CopySource": self.at("source"), "CopySourceRange": f"bytes={first}-{last}"}
+            range_ = {
+                "CopySource": self.at("source"),
+                "CopySourceRange": f"bytes={first}-{last}",
+            }
             return {
                 "PartNumber": number,
-                "ETag": S3.upload_part_copy(**upload, PartNumber=number, **range_)["CopyPartResult"]["ETag"],
+                "ETag": S3.upload_part_copy(**upload, PartNumber=number, **range_)[
+                    "CopyPartResult"
+                ]["ETag"],
             }
 
         before, upload = transferred(), self.start()
         self.refused("InvalidRange", copy, upload, 1, 0, len(data))
-        self.complete(upload, [copy(upload, 1, 3, len(data) - 1), copy(upload, 2, 1, 9000)])
+        self.complete(
+            upload, [copy(upload, 1, 3, len(data) - 1), copy(upload, 2, 1, 9000)]
+        )
         self.assertEqual(transferred(), before)
         self.assertEqual(self.get("k"), data[3:] + data[1:9001])
         upload = self.start(ChecksumAlgorithm="CRC32", ChecksumType="FULL_OBJECT")
         result = self.complete(upload, [copy(upload, 1, 5, 7)])
-        self.assertEqual(result["ChecksumCRC32"], encoded(zlib.crc32(data[5:8]).to_bytes(4, "big")))
+        self.assertEqual(
+            result["ChecksumCRC32"], encoded(zlib.crc32(data[5:8]).to_bytes(4, "big"))
+        )
 
     def test_uploads_are_listed_by_key(self):
         longest = "/".join(["n" * 204] * 5)
         started = [self.start(key) for key in ("b", "a/2", longest, "b", "a-1", "a/1")]
         expected = sorted((upload["Key"], upload["UploadId"]) for upload in started)
         for size in (1, 4, 1000):
-            self.assertEqual(self.uploads(PaginationConfig={"PageSize": size}), expected)
+            self.assertEqual(
+                self.uploads(PaginationConfig={"PageSize": size}), expected
+            )
         page = S3.list_multipart_uploads(Bucket=self.bucket, Prefix="a", Delimiter="/")
         self.assertEqual(
-            ([entry["Key"] for entry in page["Uploads"]], page["CommonPrefixes"]), (["a-1"], [{"Prefix": "a/"}])
+            ([entry["Key"] for entry in page["Uploads"]], page["CommonPrefixes"]),
+            (["a-1"], [{"Prefix": "a/"}]),
         )
         for upload in started:
             SECOND.abort_multipart_upload(**upload)
         self.refused("NoSuchUpload", self.add, started[0], 1, b"late")
         self.assertEqual(os.listdir(self.directory), [])
 
+    def test_objects_fit_into_a_quota_together_with_their_parts(self):
+        cairnctl("quota", "set", f"/{self.bucket}", "--bytes", "11M")
+        uploads = [self.start(key, Metadata={"a": "1"}) for key in "ab"]
+        parts = [
+            [self.add(upload, 1, FIRST), self.add(upload, 2, b"end")]
+            for upload in uploads
+        ]
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(self.complete, uploads, parts))
+        self.assertEqual(
+            [self.get(key) == FIRST + b"end" for key in "ab"], [True, True]
+        )
+
+    def test_parts_count_towards_the_quota_of_their_destination(self):
+        inner = self.directory / "a/inner"
+        inner.mkdir(parents=True)
+        cairnctl("quota", "set", f"/{self.bucket}/a/inner", "--bytes", "6M")
+        self.put("source", FIRST)
+        upload, outer = self.start("a/inner/b/k"), self.start("a/k")
+        part = self.add(upload, 1, FIRST, SECOND)
+        self.refused(
+            "QuotaExceeded",
+            S3.upload_part_copy,
+            **upload,
+            PartNumber=2,
+            CopySource=self.at("source"),
+        )
+        self.assertEqual(
+            self.uploads(),
+            [(each["Key"], each["UploadId"]) for each in (upload, outer)],
+        )
+        self.complete(upload, [part])
+        self.assertEqual(
+            (self.get("a/inner/b/k") == FIRST, os.listdir(inner)), (True, ["b"])
+        )
+
+        moved = self.start("a/inner/k")
+        inner.rename(self.directory / "a/renamed")
+        SECOND.abort_multipart_upload(**moved)
+        self.assertEqual(os.listdir(self.directory / "a/renamed"), ["b"])
+
+    def test_a_repeated_completion_publishes_the_object_once(self):
+        upload = self.start()
+        self.put("source", FIRST)
+        copy = {**upload, "CopySource": self.at("source")}
+        parts = [
+            {
+                "PartNumber": number,
+                "ETag": S3.upload_part_copy(**copy, PartNumber=number)[
+                    "CopyPartResult"
+                ]["ETag"],
+            }
+            for number in range(1, 41)
+        ]
+        before = counter("META", "cairn_namespace_commands_total", "copy_range")
+        with ThreadPoolExecutor(4) as pool:
+            etags = set(
+                pool.map(lambda _: self.complete(upload, parts)["ETag"], range(4))
+            )
+        copies = (
+            counter("META", "cairn_namespace_commands_total", "copy_range") - before
+        )
+        self.assertEqual(
+            (len(etags), copies, self.get("k", PartNumber=40) == FIRST), (1, 40, True)
+        )
+
+
+class Restricted(UploadTest):
+    """This test takes root away from the gateways, so it needs a cluster of its own."""
+
+    def test_an_upload_works_wherever_a_put_works(self):
+        home = self.directory / "homes/ann"
+        home.mkdir(parents=True)
+        os.chown(home, 1000, 1000)
+        ann = client(key=new_key("--user", "1000"))
+        cairnctl("grant", "add", "gateway1", "--gateway", "--squash-root")
+
+        def is_restricted():
+            try:
+                self.put("homes/ann/small", s3=ann)
+            except ClientError:
+                return False
+            return self.raw("GET", "").status == 403
+
+        wait_until("the new grant", is_restricted)
+        at = self.at("homes/ann/new/k")
+        upload = {**at, "UploadId": ann.create_multipart_upload(**at)["UploadId"]}
+        parts = [self.add(upload, 1, FIRST, ann), self.add(upload, 2, b"end", ann)]
+        self.assertEqual(
+            [
+                each["Key"]
+                for each in ann.list_multipart_uploads(Bucket=self.bucket)["Uploads"]
+            ],
+            [at["Key"]],
+        )
+        self.complete(upload, parts, ann)
+        self.assertEqual((home / "new/k").read_bytes(), FIRST + b"end")
+        self.assertEqual(sorted(os.listdir(home)), ["new", "small"])
+
 
 class Expiry(UploadTest):
     """The second gateway removes uploads after four idle seconds."""
 
     def test_only_idle_uploads_are_removed(self):
-        idle, busy = self.start("idle"), self.start("busy")
+        (self.directory / "limited").mkdir()
+        cairnctl("quota", "set", f"/{self.bucket}/limited", "--bytes", "1M")
+        idle, busy = self.start("limited/idle"), self.start("busy")
         self.add(idle, 1, bytes(10_000))
         while len(self.uploads()) == 2:
             self.add(busy, 1, b"data")
             self.assertLess(time.time() - self.directory.stat().st_mtime, 60)
             time.sleep(0.2)
         self.assertEqual(self.uploads(), [("busy", busy["UploadId"])])
-        wait_until("the end of the uploads", lambda: not os.listdir(self.directory))
+        wait_until(
+            "the end of the uploads",
+            lambda: list(self.directory.rglob("*")) == [self.directory / "limited"],
+        )

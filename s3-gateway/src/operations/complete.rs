@@ -1,16 +1,18 @@
 //! Implements CompleteMultipartUpload. The object shares the blocks of its parts, so no data is transferred.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_client::api::OpenFile;
 use data_encoding::HEXLOWER;
-use futures::{StreamExt, TryStreamExt, stream};
-use s3s::S3Request;
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryStreamExt};
 use s3s::dto::{CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};
+use s3s::{S3ErrorCode, S3Request};
 
+use super::completions::{Identity, Running};
 use super::output::url_encode;
 use crate::checksum::{Checksum, Digester, Scheme, with_checksum};
-use crate::failure::{Result, refuse};
+use crate::failure::{Result, contended, refuse};
 use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
 use crate::request::payload::{Declared, checksum_in};
 use crate::store::bucket::OpenBucket;
@@ -19,21 +21,23 @@ use crate::store::files::Files;
 use crate::store::key::Key;
 use crate::store::label::{Label, Multipart};
 use crate::store::metadata::Metadata;
-use crate::store::object::{self, Object, Reader, retry_contended};
+use crate::store::object::{self, Object, retry_contended};
 use crate::store::part_table;
 use crate::store::permissions::{READ, permits, require};
 use crate::store::publish::Destination;
 use crate::store::staging::Staged;
-use crate::store::uploads::{Upload, tidy};
+use crate::store::uploads::Upload;
 
 /// A request to complete an upload.
-struct Completion<'a> {
-    input: &'a CompleteMultipartUploadInput,
+struct Completion {
+    input: CompleteMultipartUploadInput,
     /// The parts, in ascending order.
     listed: Vec<CompletedPart>,
     /// The checksum that the client expects for the object.
     expected: Option<Checksum>,
-    destination: Destination<'a>,
+    bucket: OpenBucket,
+    key: Key,
+    conditions: Conditions,
 }
 
 pub(super) async fn complete(
@@ -42,29 +46,32 @@ pub(super) async fn complete(
 ) -> Result<CompleteMultipartUploadOutput> {
     Declared::md5_of(&request)?.verify_document(&request)?;
     let listed = in_order(request.input.multipart_upload.take().and_then(|upload| upload.parts).unwrap_or_default())?;
-    let (input, expected) = (&request.input, checksum_in(&request.headers)?);
+    let (input, expected) = (request.input, checksum_in(&request.headers)?);
     let (key, conditions) = (Key::parse(&input.key)?, Conditions::from_headers(&request.headers, "")?);
-    let completion =
-        Completion { input, listed, expected, destination: Destination { bucket, key: &key, conditions: &conditions } };
-    let label = match retry_contended(|| completion.run()).await {
-        Ok(label) => label,
-        Err(failure) => match completion.earlier_result().await {
-            Some(label) => label,
-            None => return Err(failure),
-        },
-    };
+    let names = (input.bucket.clone(), input.key.clone());
+    let completion = Completion { input, listed, expected, bucket: bucket.clone(), key, conditions };
+    let mut running = Running::start_or_join(completion.identity(), completion.perform().boxed());
+    let is_prompt = running.is_prompt().await;
+    let result = async move { running.result().await.map(|label| output(names, &label)) };
+    if is_prompt {
+        return Ok(result.await?);
+    }
+    Ok(CompleteMultipartUploadOutput { future: Some(Box::pin(result)), ..Default::default() })
+}
+
+fn output((bucket, key): (String, String), label: &Label) -> CompleteMultipartUploadOutput {
     let checksum = label.checksum.as_ref();
-    Ok(with_checksum!(
+    with_checksum!(
         checksum,
         CompleteMultipartUploadOutput {
-            location: Some(format!("/{}/{}", input.bucket, url_encode(&input.key))),
-            bucket: Some(input.bucket.clone()),
-            key: Some(input.key.clone()),
+            location: Some(format!("/{bucket}/{}", url_encode(&key))),
+            bucket: Some(bucket),
+            key: Some(key),
             e_tag: label.e_tag(),
             checksum_type: checksum.map(|checksum| checksum.scheme().kind()),
             ..Default::default()
         }
-    ))
+    )
 }
 
 fn in_order(parts: Vec<CompletedPart>) -> Result<Vec<CompletedPart>> {
@@ -80,15 +87,47 @@ fn in_order(parts: Vec<CompletedPart>) -> Result<Vec<CompletedPart>> {
     Ok(parts)
 }
 
-impl Completion<'_> {
+impl Completion {
+    fn identity(&self) -> Identity {
+        let user = &self.bucket.files.user;
+        let request = (user.uid, user.gid, &user.groups, &self.input, &self.listed, &self.expected);
+        blake3::hash(format!("{request:?}").as_bytes()).into()
+    }
+
+    /// Returns the label of the object, and the removal of the parts.
+    async fn perform(self) -> Result<(Label, BoxFuture<'static, ()>)> {
+        // Parts that are left from an earlier success must not be published again.
+        let label = match self.earlier_result().await {
+            Some(label) => label,
+            None => match retry_contended(|| self.run()).await {
+                Ok(label) => label,
+                // Another gateway may have succeeded in the meantime.
+                Err(failure) => self.earlier_result().await.ok_or(failure)?,
+            },
+        };
+        Ok((label, self.remove_parts().boxed()))
+    }
+
+    /// The object exists, so the request has succeeded. Parts that are left expire later.
+    async fn remove_parts(self) {
+        let id = &self.input.upload_id;
+        let removal = async { Upload::open(&self.bucket, &self.input.key, id).await?.end(&self.bucket.files).await };
+        if let Err(error) = removal.await
+            && !error.has_code(&S3ErrorCode::NoSuchUpload)
+        {
+            tracing::warn!(%error, id, "the parts of a completed upload could not be removed");
+        }
+    }
+
     async fn run(&self) -> Result<Label> {
-        let bucket = self.destination.bucket;
-        let (files, upload) = (&bucket.files, Upload::open(bucket, &self.input.key, &self.input.upload_id).await?);
+        let (bucket, files) = (&self.bucket, &self.bucket.files);
+        let destination = Destination { bucket, key: &self.key, conditions: &self.conditions };
+        let upload = Upload::open(bucket, &self.input.key, &self.input.upload_id).await?;
         let parts = self.parts(&upload).await?;
         let (checksum, table) = self.checksum(upload.scheme, &parts)?;
-        self.destination.check().await?;
-        let file = self.destination.create_file().await?;
-        assemble(files, &file, parts).await?;
+        destination.check().await?;
+        let file = destination.create_file().await?;
+        assemble(files, &file, &upload, &parts).await?;
         let mut xattrs = Metadata::of(files, &upload.directory).await?.xattrs();
         let mut pages = part_table::encode(&table).into_iter();
         xattrs.extend(pages.next().map(|(name, value)| (name.into(), value)));
@@ -97,19 +136,14 @@ impl Completion<'_> {
         }
         let multipart = Some(Multipart { upload: upload.id.clone(), parts: table.len() as u32 });
         let (label, staged) = (Label { etag: self.etag(), checksum, multipart }, Staged::File(file));
-        self.destination.publish(staged.content(), xattrs, label.encode()).await?;
-        drop(staged);
-        // The object exists, so the request has succeeded. Parts that are left expire later.
-        if let Err(error) = upload.remove(files).await.and(tidy(bucket).await) {
-            tracing::warn!(%error, id = upload.id, "the parts of a completed upload could not be removed");
-        }
+        destination.publish(staged.content(), xattrs, label.encode()).await?;
         Ok(label)
     }
 
     /// Returns the label of the object if this completion has already succeeded, and the client has missed the
     /// response.
     async fn earlier_result(&self) -> Option<Label> {
-        let Destination { bucket, key, .. } = self.destination;
+        let Self { bucket, key, .. } = self;
         let Object { label, attributes } = object::find(bucket, key).await.ok()?;
         let is_same = label.multipart.as_ref()?.upload == self.input.upload_id && label.etag == self.etag();
         (is_same && permits(&bucket.files, &attributes, READ).await.ok()?).then_some(label)
@@ -126,7 +160,7 @@ impl Completion<'_> {
 
     /// Returns the stored parts that the request lists.
     async fn parts(&self, upload: &Upload) -> Result<Vec<Object>> {
-        let files = &self.destination.bucket.files;
+        let files = &self.bucket.files;
         let mut stored: BTreeMap<i32, Object> = upload.parts(files, 0).try_collect().await?;
         let mut parts: Vec<Object> = Vec::new();
         for listed in &self.listed {
@@ -206,14 +240,20 @@ fn is_listed_as(part: &Object, listed: &CompletedPart) -> bool {
         && checksums.iter().all(|(sent, stored)| sent.as_deref().unwrap_or_default().is_empty() || *sent == stored)
 }
 
-/// Makes the file share the blocks of all parts. Later parts are opened while earlier ones are being added.
-async fn assemble(files: &Files, file: &OpenFile, parts: Vec<Object>) -> Result<()> {
-    let open =
-        |part: Object| async move { Result::<_>::Ok((Reader::open(files, &part.attributes).await?, part.size())) };
-    let (mut readers, mut offset) = (stream::iter(parts).map(open).buffered(CALLS_AT_ONCE), 0);
-    while let Some((reader, size)) = readers.try_next().await? {
-        reader.share_with(file, offset, 0..size).await?;
-        offset += size;
+/// Makes the file share the blocks of all parts. Fails with [`contended`] if a part has changed in the meantime.
+async fn assemble(files: &Files, file: &OpenFile, upload: &Upload, parts: &[Object]) -> Result<()> {
+    let mut offset = 0_u64;
+    for batch in parts.chunks(CALLS_AT_ONCE) {
+        let mut sources = Vec::new();
+        for part in batch {
+            sources.push((offset, part.attributes.inode, part.size()));
+            offset = offset.saturating_add(part.size());
+        }
+        file.share_files(sources).await?;
     }
-    Ok(())
+    // Versions only increase, so an unchanged version proves that the copy has this version.
+    let stored: Vec<(i32, Object)> = upload.parts(files, 0).try_collect().await?;
+    let version = |part: &Object| (part.attributes.inode, part.attributes.data_version.0);
+    let versions: BTreeSet<_> = stored.iter().map(|(_, part)| version(part)).collect();
+    if parts.iter().all(|part| versions.contains(&version(part))) { Ok(()) } else { Err(contended().into()) }
 }

@@ -1,5 +1,5 @@
-//! Implements ListMultipartUploads. Uploads are stored in the order of their IDs, so each page reads all uploads of the
-//! bucket, and keeps the first ones in the order of keys.
+//! Implements ListMultipartUploads. Uploads are not stored in the order of keys, so each page reads all uploads of the
+//! bucket, and keeps the first ones.
 
 use std::collections::BTreeMap;
 

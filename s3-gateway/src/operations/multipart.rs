@@ -17,10 +17,9 @@ use crate::store::key::Key;
 use crate::store::label::Label;
 use crate::store::metadata::Metadata;
 use crate::store::object::Object;
-use crate::store::permissions::owns;
 use crate::store::publish::{DIRECTORIES_HAVE_NO_DATA, Destination};
 use crate::store::staging::Staged;
-use crate::store::uploads::{Upload, part_name, tidy};
+use crate::store::uploads::{Upload, part_name};
 
 pub(super) async fn create(
     request: S3Request<CreateMultipartUploadInput>,
@@ -99,11 +98,7 @@ fn describe((number, part): &(i32, Object)) -> Part {
 
 pub(super) async fn abort(request: S3Request<AbortMultipartUploadInput>, bucket: &OpenBucket) -> Result<()> {
     let AbortMultipartUploadInput { key, upload_id, .. } = &request.input;
-    let upload = if owns(&bucket.files.user, &bucket.root) {
-        Upload::find(bucket, key, upload_id).await?
-    } else {
-        Upload::open(bucket, key, upload_id).await?
-    };
-    upload.remove(&bucket.files).await?;
-    tidy(bucket).await
+    let upload = Upload::find(bucket, key, upload_id).await?;
+    upload.require(upload.may_be_aborted_in(bucket))?;
+    upload.end(&bucket.files).await
 }

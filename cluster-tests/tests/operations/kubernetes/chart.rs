@@ -1,16 +1,28 @@
 //! What the chart renders and what it refuses, without a node.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
-use cairn_cluster_tests::harness::{repository, said};
+use cairn_cluster_tests::harness::{repository, run, said};
 
-use super::node::{CHART, build_directory};
+use super::node::{CHART, build_directory, extract_released_chart};
+
+/// Renders a chart with the given options and the given content of a values file.
+fn render(chart: &Path, options: &str, values: &str) -> (i32, String) {
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    fs::write(&file, values).expect("write");
+    let mut helm = Command::new(build_directory().join("tools/kubernetes/conda/bin/helm"));
+    helm.args(["template", "cairn"]).arg(chart).args(["--set", "sidecars.registry=localhost", "--values"]);
+    said(helm.arg(file.path()).args(options.split_whitespace()))
+}
 
 fn template(options: &str) -> (i32, String) {
-    let mut helm = Command::new(build_directory().join("tools/kubernetes/conda/bin/helm"));
-    helm.args(["template", "cairn", CHART, "--set", "sidecars.registry=localhost"]);
-    said(helm.args(options.split_whitespace()).current_dir(repository("")))
+    render(&repository(CHART), options, "")
+}
+
+fn with_values(values: &str) -> (i32, String) {
+    render(&repository(CHART), &servers(1, 1, 0), values)
 }
 
 fn servers(meta: u32, chunk: u32, replicas: u32) -> String {
@@ -62,4 +74,104 @@ fn optional_parts_appear_only_where_they_can_work() {
             assert_eq!((status, text.contains(part)), (0, is_expected), "{part} with {options}: {text}");
         }
     }
+}
+
+#[test]
+fn numbers_keep_their_meaning_or_are_refused() {
+    let parameter = |given: &str| format!("storageClass: {{parameters: {{{given}}}}}");
+    for (values, expected) in [
+        (parameter("inodes: 1000000"), r#"inodes: "1000000""#),
+        (parameter("uid: 1000680000"), r#"uid: "1000680000""#),
+        (parameter("mode: '0777'"), r#"mode: "0777""#),
+        (parameter("mode: 777"), r#"mode: "777""#),
+        (parameter("mode: 2770"), r#"mode: "2770""#),
+        (parameter("mode: 555"), r#"mode: "555""#),
+        ("image: {tag: 20260101}".to_owned(), "cairn:20260101"),
+        ("image: {tag: 24.04}".to_owned(), "cairn:24.04"),
+        ("node: {nodeSelector: {fast: true, rack: 1000000}}".to_owned(), r#"{"fast":"true","rack":"1000000"}"#),
+        ("servers: {chunk: {capacityBytes: 4000000000000}}".to_owned(), r#"BYTES, value: "4000000000000""#),
+        ("servers: {chunk: {keepFreePercent: 0}}".to_owned(), r#"PERCENT, value: "0""#),
+        ("servers: {chunk: {keepFreePercent: 90}}".to_owned(), r#"PERCENT, value: "90""#),
+    ] {
+        let (status, text) = with_values(&values);
+        assert!(status == 0 && text.contains(expected), "{values}: {text}");
+    }
+    let modes = ["0777", "0770", "0755", "0700", "0555", "0400", "01777", "02770", "02775"];
+    let ambiguous = modes.map(|mode| parameter(&format!("mode: {mode}")));
+    for values in ambiguous.iter().map(String::as_str).chain(["image: {tag: 1.10}"]) {
+        let (status, text) = with_values(values);
+        assert!(status != 0 && text.contains("Put it in quotes"), "{values}: {text}");
+    }
+}
+
+#[test]
+fn the_schema_names_a_wrong_value() {
+    for (values, name) in [
+        ("servers: {enable: true}", "enable"),
+        ("storageClass: {create: 'false'}", "create"),
+        ("storageClass: {reclaimPolicy: retain}", "reclaimPolicy"),
+        ("storageClass: {parameters: {mode: '0778'}}", "mode"),
+        ("storageClass: {parameters: {inodes: 1.5}}", "inodes"),
+        ("storageClass: {parameters: {owner: '1'}}", "owner"),
+        ("servers: {chunk: {keepFreePercent: 91}}", "keepFreePercent"),
+        ("servers: {chunk: {capacityBytes: 100Gi}}", "capacityBytes"),
+        ("servers: {meta: {directory: cairn}}", "directory"),
+        ("mounts: {resources: {request: {cpu: 1}}}", "request"),
+    ] {
+        let (status, text) = with_values(values);
+        assert!(status != 0 && text.contains("schema") && text.contains(name), "{values}: {text}");
+    }
+}
+
+#[test]
+fn the_values_of_the_previous_release_stay_valid() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    run(Command::new("sh").arg("-ec").arg(extract_released_chart(directory.path())).current_dir(repository("")));
+    let (released, current) = (directory.path().join(CHART), repository(CHART));
+    for values in [
+        "{tokenSecret: own, global: {a: 1}, shared: &any [{operator: Exists}], controller: {tolerations: *any}}",
+        "{tokenSecret: own, imagePullSecrets: null, image: {tag: 7, pullPolicy: ''}, mounts: {resources: null}}",
+        "{tokenSecret: own, node: {metricsPort: '9500', priorityClassName: '', tolerations: null}}",
+        "{tokenSecret: own, storageClass: {create: 'true', isDefault: 'true', mountOptions: null, parameters: null}}",
+        "{tokenSecret: own, storageClass: {parameters: {uid: 0, gid: '7', csi.storage.k8s.io/fstype: cairn}}}",
+        "servers: {enabled: 'true', replicas: '', tolerations: null, meta: {count: '3'}, chunk: {count: 2}}",
+    ] {
+        for chart in [&released, &current] {
+            let (status, text) = render(chart, "", values);
+            assert_eq!(status, 0, "{values}: {text}");
+        }
+    }
+
+    // With --reuse-values, Helm takes the defaults from the previous chart.
+    let reused = directory.path().join("reused");
+    run(Command::new("cp").arg("-R").arg(&current).arg(&reused));
+    fs::copy(released.join("values.yaml"), reused.join("values.yaml")).expect("copy");
+    assert_eq!(render(&reused, &servers(3, 3, 0), ""), (0, template(&servers(3, 3, 0)).1));
+}
+
+#[test]
+fn a_server_may_be_evicted_only_if_a_quorum_remains() {
+    for ((meta, chunk, replicas), expected) in [
+        ((1, 1, 0), ["0", "0"]),
+        ((3, 2, 0), ["1", "0"]),
+        ((1, 3, 0), ["0", "1"]),
+        ((5, 9, 1), ["1", "0"]),
+        ((3, 9, 2), ["1", "0"]),
+        ((3, 9, 3), ["1", "1"]),
+    ] {
+        let (_, text) = template(&servers(meta, chunk, replicas));
+        let budget = |role: &str| {
+            let start = format!("kind: PodDisruptionBudget\nmetadata:\n  name: cairn-{role}\n");
+            text.split_once(&start)?.1.split_once("maxUnavailable: ")?.1.lines().next()
+        };
+        assert_eq!(["meta", "chunk"].map(budget), expected.map(Some), "{meta}, {chunk} and {replicas}");
+    }
+}
+
+#[test]
+fn every_pod_has_a_critical_priority_and_resource_requests() {
+    let (_, text) = template(&format!("{} -a snapshot.storage.k8s.io/v1", servers(3, 3, 0)));
+    let count = |part: &str| text.matches(part).count();
+    assert_eq!((count("\n  template:"), count("priorityClassName: \"system-")), (7, 7), "{text}");
+    assert_eq!((count(" image: "), count("resources: {\"requests\"")), (10, 10), "{text}");
 }

@@ -29,8 +29,11 @@ impl<'a> Claims<'a> {
         node.await_rollout(&["deploy/cairn-controller"]);
         // The socket's own path is too long for a socket address.
         let pod = node.pod_ids("controller");
-        let (directory, link) = (format!("node/lib/kubelet/pods/{pod}/volumes"), node.path(&pod[..8]));
-        symlink(node.path(&directory).join("kubernetes.io~empty-dir/socket"), &link).expect("symlink");
+        // The chart of release 0.3.0 keeps the socket in a volume of the pod.
+        let released = node.path(&format!("node/lib/kubelet/pods/{pod}/volumes/kubernetes.io~empty-dir/socket"));
+        let directory = if released.exists() { released } else { node.path("node/lib/cairn-csi/controller-socket") };
+        let link = node.path(&pod[..8]);
+        symlink(directory, &link).expect("symlink");
         let controller = CsiClient::new(&link.join("csi.sock"));
         wait_until("the controller", BOUND, || controller.is_ready());
         Self { node, controller }
@@ -59,7 +62,7 @@ impl<'a> Claims<'a> {
             "storageClassName": "cairn",
             "accessModes": ["ReadWriteMany"],
             "capacity": {"storage": bytes.to_string()},
-            "claimRef": {"namespace": "default", "name": name, "uid": claim["metadata"]["uid"]},
+            "claimRef": {"namespace": claim["metadata"]["namespace"], "name": name, "uid": claim["metadata"]["uid"]},
             "csi": csi,
         });
         let metadata = json!({"name": volume, "annotations": {"pv.kubernetes.io/provisioned-by": "csi.cairn.dev"}});

@@ -35,7 +35,8 @@ impl<'a> ExistingCluster<'a> {
 
         let create = "token create --for mount --folder /volumes --uses 1000";
         let [token, node_token] = ["--manage", ""].map(|more| node.run(&cluster.cairnctl(&format!("{create} {more}"))));
-        node.helm("install", &format!("--wait --set token={token},nodeToken={node_token}"));
+        let tag = node.image_tag();
+        node.helm("install", &format!("--wait --set image.tag={tag},token={token},nodeToken={node_token}"));
         cluster
     }
 

@@ -1,6 +1,7 @@
 //! A Kubernetes node from `deploy/kubernetes-node` that has Cairn's image.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -18,20 +19,41 @@ pub(super) fn build_directory() -> PathBuf {
     release_directory().parent().expect("a profile lies in the build directory").to_owned()
 }
 
+/// Returns the shell command that extracts the chart of release 0.3.0 to `DIRECTORY/deploy/helm/cairn`.
+pub(super) fn extract_released_chart(directory: &Path) -> String {
+    format!("git archive a51d6af3 {CHART} | tar -x -C {}", directory.display())
+}
+
 /// A running node, which is removed when this value is dropped.
 pub(super) struct Node {
     directory: TempDir,
 }
 
 impl Node {
+    /// Starts a node whose current namespace is the one that the manual creates.
     pub(super) fn start() -> Self {
         let node = Self { directory: tempfile::tempdir().expect("a temporary directory") };
-        let (archive, driver) = (node.path("image.tar"), program("cairn-csi"));
-        let mut image = Command::new(repository("deploy/image"));
-        run(image.arg("--programs").arg(driver.parent().expect("a directory")).arg(&archive));
         run(&mut node.script("up"));
-        run(node.script("load").arg(archive).arg("localhost/cairn"));
+        node.load_image(&program("cairn-mount"));
+        node.run("kubectl apply -f deploy/helm/namespace.yaml; kubectl config set-context --current --namespace cairn");
+        node.eventually("kubectl get serviceaccount/default configmap/kube-root-ca.crt");
         node
+    }
+
+    /// Builds and imports an image that has the given program as its client.
+    pub(super) fn load_image(&self, client: &Path) {
+        let (programs, archive) = (tempfile::tempdir().expect("a temporary directory"), self.path("image.tar"));
+        for name in ["cairn-meta", "cairn-chunk", "cairn-s3", "cairn-csi", "cairnctl"] {
+            symlink(program(name), programs.path().join(name)).expect("symlink");
+        }
+        symlink(client, programs.path().join("cairn-mount")).expect("symlink");
+        run(Command::new(repository("deploy/image")).arg("--programs").arg(programs.path()).arg(&archive));
+        run(self.script("load").arg(archive).arg("localhost/cairn"));
+    }
+
+    /// Returns the tag that only the newest image has.
+    pub(super) fn image_tag(&self) -> String {
+        fs::read_to_string(self.path("image.tar.tag")).expect("the image's tag").trim().to_owned()
     }
 
     /// Returns a path that is the same on the node and outside. `node/lib` is the node's `/var/lib`.
@@ -78,10 +100,14 @@ impl Node {
         self.json(&format!("kubectl create --validate=false -o json -f {}", file.display()))
     }
 
-    /// Runs `helm install` or `helm upgrade`, with idle containers in place of the sidecars.
+    /// Runs `helm install` or `helm upgrade`, which must succeed.
     pub(super) fn helm(&self, action: &str, options: &str) {
-        let sidecars = "sidecars.registry=localhost,sidecars.provisioner=busybox:test,sidecars.resizer=busybox:test";
-        self.run(&format!("helm {action} cairn {CHART} --timeout {}s --set {sidecars} {options}", BOUND.as_secs()));
+        self.run(&helm_command(action, CHART, options));
+    }
+
+    pub(super) fn assert_helm_fails(&self, action: &str, options: &str, reason: &str) {
+        let (status, text) = self.attempt(&helm_command(action, CHART, options));
+        assert!(status != 0 && text.contains(reason), "helm {action} {options}: {text}");
     }
 
     /// Waits until the given workloads run only ready pods of their current version.
@@ -124,6 +150,12 @@ impl Node {
     pub(super) fn pod_ids(&self, component: &str) -> String {
         self.run(&format!("kubectl get pods {} -o jsonpath={{.items[*].metadata.uid}}", selector(component)))
     }
+}
+
+/// Returns a command line of Helm, with idle containers in place of the sidecars.
+pub(super) fn helm_command(action: &str, chart: &str, options: &str) -> String {
+    let sidecars = "sidecars.registry=localhost,sidecars.provisioner=busybox:test,sidecars.resizer=busybox:test";
+    format!("helm {action} cairn {chart} --timeout {}s --set {sidecars} {options}", BOUND.as_secs())
 }
 
 /// Returns the option of `kubectl` that selects one of the chart's components.

@@ -1,4 +1,6 @@
-//! A pod keeps writing while the driver's pods are replaced.
+//! A pod keeps writing while the driver's pods are replaced, and while an upgrade fails.
+
+use std::path::Path;
 
 use cairn_cluster_tests::harness::{wait_for, wait_until};
 use serde_json::json;
@@ -19,6 +21,7 @@ fn a_writing_pod_survives_upgrades_and_the_deletion_of_either_pod() {
     let cluster = ExistingCluster::with_chart(&node);
     let claims = Claims::new(&node);
     let claim = claims.create("data", 64 * MIB, None);
+    claims.create("other", 16 * MIB, None);
     node.start_pod("writer", "data", |pod| pod["containers"][0]["command"] = json!(["sh", "-ec", WRITER]));
     let log = format!("{}/{}/log", cluster.volumes, claim.volume);
     node.eventually(&format!("test -s {log}"));
@@ -55,6 +58,36 @@ fn a_writing_pod_survives_upgrades_and_the_deletion_of_either_pod() {
             replace(&format!("the deletion of the {component} pod"), &[component], &delete);
         }
     }
+
+    // The client of this release cannot run. The old pod must stay for longer than its probe takes to fail.
+    let (good, old) = (node.image_tag(), node.pod_ids("mounts"));
+    node.load_image(Path::new("/bin/false"));
+    let bad = node.image_tag();
+    assert_ne!(bad, good, "another program must give the image another tag");
+    let upgrade = format!("--reuse-values --set image.tag={bad} --wait --timeout 70s");
+    node.assert_helm_fails("upgrade", &upgrade, "cairn-mounts");
+    let pods = node.json(&format!("kubectl get pods {} -o json", selector("mounts")));
+    let mut states: Vec<_> = pods["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .map(|pod| {
+            let (metadata, container) = (&pod["metadata"], &pod["status"]["containerStatuses"][0]);
+            assert!(metadata["deletionTimestamp"].is_null() && container["started"] == true, "{pod}");
+            (metadata["uid"] == old.as_str(), container["ready"] == true)
+        })
+        .collect();
+    states.sort_unstable();
+    assert_eq!(states, [(false, false), (true, true)], "only the old pod must be ready: {pods}");
+    continues("a failed upgrade");
+    node.start_pod("other", "other", |_| {});
+    node.exec("other", "echo stalled >/data/file; sync /data/file");
+    node.run(&format!("helm rollback cairn --wait --timeout {}s", BOUND.as_secs()));
+    wait_until("the end of the bad pod", BOUND, || node.pod_ids("mounts") == old);
+    continues("a rollback");
+    assert_eq!(node.exec("other", "cat /data/file"), "stalled");
+    node.run("kubectl delete pod/other");
+    node.eventually("[ $(pgrep -fc '^/usr/local/bin/cairn-mount ') = 1 ]");
 
     // The successors can publish and remove a volume that their predecessors mounted.
     node.start_pod("reader", "data", |_| {});

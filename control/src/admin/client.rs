@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_admin::cluster_report::Details;
+use cairn_admin::cluster_report::{Details, MissingDetail};
 use cairn_net::membership::{KnownServers, Round};
 use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::ids::{MetadataNodeId, RequestId};
@@ -94,7 +94,11 @@ impl AdminClient {
     /// Fetches additional details about the cluster from the leader. Waits at most `timeout`.
     #[boxed(?Send)]
     pub(crate) async fn details(&self, leader: SocketAddr, timeout: Duration) -> Details {
-        Details::ask(|message| async move { self.send(leader, &message, timeout).await.ok() }).await
+        let reason = |error| match error {
+            TransportError::NoAnswer { .. } | TransportError::Unreachable { .. } => MissingDetail::Unanswered,
+            _ => MissingDetail::Unsupported,
+        };
+        Details::ask(|message| async move { self.send(leader, &message, timeout).await.map_err(reason) }).await
     }
 
     /// Returns the status and its details. The leader answers each of these two requests only after it has waited for

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cairn_admin::cluster_report::{Assessed, Details, Report, json_text};
+use cairn_admin::cluster_report::{Assessed, Details, MissingDetail, Report, json_text};
 use cairn_admin::may_stop::{Verdict, chunk_servers, server_names};
-use cairn_net::transport::{ask, request};
+use cairn_net::transport::{TransportError, ask, request};
 use cairn_proto::ids::RequestId;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::{Service, Typed};
@@ -61,7 +61,12 @@ impl StatusPage {
                     let id = RequestId::random();
                     let response =
                         request(transport, leader.address, Service::Admin, id, REQUEST_TIMEOUT, &message, Vec::new());
-                    response.await.ok().map(|(reply, _)| reply)
+                    response.await.map(|(reply, _)| reply).map_err(|error| match error {
+                        TransportError::NoAnswer { .. } | TransportError::Unreachable { .. } => {
+                            MissingDetail::Unanswered
+                        }
+                        _ => MissingDetail::Unsupported,
+                    })
                 };
                 match tokio::join!(self.ask(leader.address, typed!(AdminRequest::Status)), Details::ask(detail)) {
                     (Ok(status), details) => return Report::of(&status, &details),

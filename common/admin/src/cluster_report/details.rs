@@ -1,6 +1,8 @@
 //! The details that the leader provides in addition to the basic status. Each detail is fetched with a separate
 //! request, because a leader of an older version supports only some of the requests.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::access_list::AccessStatus;
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest};
@@ -19,6 +21,15 @@ use cairn_proto::protocol::snapshots::{SnapshotRequest, SnapshotSummary};
 use cairn_proto::protocol::weights::WeightStatus;
 use cairn_proto::protocol::workers::FailingWorker;
 use cairn_proto::typed;
+
+/// The reason why a detail is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissingDetail {
+    /// The leader does not provide it, for example because the leader is too old.
+    Unsupported,
+    /// The leader has not answered.
+    Unanswered,
+}
 
 /// The details beyond the basic status. A field is `None` if the leader is too old to provide it or does not respond in
 /// time.
@@ -54,13 +65,22 @@ pub struct Details {
     pub snapshot_health: Option<SnapshotHealth>,
     /// The leader's workers that keep failing.
     pub failing_workers: Option<Vec<FailingWorker>>,
+    /// The number of requests that the leader has not answered.
+    pub unanswered: u64,
 }
 
 impl Details {
-    /// Fetches all details concurrently. `ask` sends one request to the leader, and returns `None` if there was no
-    /// response.
-    pub async fn ask<F: Future<Output = Option<AdminReply>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
-        let mut all = Self::default();
+    /// Fetches all details concurrently. `ask` sends one request to the leader.
+    pub async fn ask<F: Future<Output = Result<AdminReply, MissingDetail>>>(ask: impl Fn(AdminRequest) -> F) -> Self {
+        let (mut all, unanswered) = (Self::default(), AtomicU64::new(0));
+        let ask = |message| {
+            let (reply, unanswered) = (ask(message), &unanswered);
+            async move {
+                let reply = reply.await;
+                unanswered.fetch_add(matches!(reply, Err(MissingDetail::Unanswered)).into(), Ordering::Relaxed);
+                reply.ok()
+            }
+        };
         tokio::join!(
             fetch(&ask, typed!(AdminRequest::Redundancy), &mut all.redundancy),
             fetch(&ask, typed!(AdminRequest::Certificates), &mut all.certificates),
@@ -78,7 +98,7 @@ impl Details {
             fetch(&ask, typed!(AdminRequest::SnapshotHealth), &mut all.snapshot_health),
             fetch(&ask, typed!(AdminRequest::FailingWorkers), &mut all.failing_workers)
         );
-        all
+        Self { unanswered: unanswered.load(Ordering::Relaxed), ..all }
     }
 }
 

@@ -19,7 +19,7 @@ mod snapshots;
 mod space;
 pub mod text;
 
-pub use details::Details;
+pub use details::{Details, MissingDetail};
 pub use health::{Assessed, Health, assess};
 pub use quotas::{QuotasView, UsageView};
 pub use report::{LocalGatewayReport, MountReport, NodeReport, Report};

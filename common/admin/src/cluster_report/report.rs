@@ -97,6 +97,9 @@ pub struct Report {
     /// The option that selects this cluster in a suggested command, such as `--data DIR`. It may be empty.
     #[serde(skip)]
     pub target: String,
+    /// The number of requests for details that the leader has not answered.
+    #[serde(skip)]
+    pub unanswered: u64,
     /// The reason why the leader's information is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -289,6 +292,7 @@ impl Report {
             sessions,
             programs: Programs::of(details.members.as_deref().unwrap_or_default()),
             target: String::new(),
+            unanswered: details.unanswered,
             problem: None,
         }
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_admin::cluster_report::Details;
+use cairn_admin::cluster_report::{Details, MissingDetail};
 use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::block::{BlockHash, BlockId};
@@ -160,11 +160,13 @@ async fn every_part_of_the_status_arrives_within_a_second_with_a_server_down() {
     // The leader first waits for the server's heartbeat, and later knows that the server is down.
     for is_known in [false, true] {
         let begun = Instant::now();
-        let details = Details::ask(|message| async move { admin.admin(message).await.ok() });
+        let details =
+            Details::ask(|message| async move { admin.admin(message).await.or(Err(MissingDetail::Unsupported)) });
         let (status, details) = tokio::join!(admin.admin(AdminRequest::Status), details);
         assert!(begun.elapsed() < SECOND, "{:?}", begun.elapsed());
         assert!(status.is_ok() && details.members.is_some() && details.availability.is_some());
-        assert_eq!(details.redundancy.unwrap().is_complete, is_known);
+        assert_eq!((details.unanswered, details.redundancy.unwrap().is_complete), (0, is_known));
+        assert!(Details::ask(|_| async { Err(MissingDetail::Unanswered) }).await.unanswered > 0);
         sleep(SECOND * 4).await;
     }
 }

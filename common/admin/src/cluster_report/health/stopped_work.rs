@@ -48,6 +48,18 @@ pub(super) fn add_workers(report: &Report, findings: &mut Vec<Finding>) {
     }
 }
 
+/// A missing detail may hide any other finding, so an incomplete report is never OK.
+pub(super) fn add_unanswered(report: &Report, findings: &mut Vec<Finding>) {
+    if report.unanswered > 0 {
+        let text = format!(
+            "this report is incomplete, because the leader left {} of its requests unanswered.",
+            report.unanswered
+        );
+        let action = "run the command again; if this continues, look for stalls in the leader's log";
+        findings.push(Finding::new("status-incomplete", Severity::Degraded, Vec::new(), text, action));
+    }
+}
+
 /// Lists the first of `count` descriptions.
 fn first_of(descriptions: impl Iterator<Item = String>, count: u64) -> String {
     let first = Vec::from_iter(descriptions.take(DESCRIBED_DIRECTORIES));

@@ -76,3 +76,10 @@ fn a_failing_worker_is_named_with_its_error() {
     assert!(health.state == "degraded" && health.has("worker-failing"), "{health}");
     assert!(health.to_string().contains("repair has failed to assign repairs for 10 minutes: bad record."), "{health}");
 }
+
+#[test]
+fn a_report_with_unanswered_requests_is_not_ok() {
+    let health = assess(&Report { unanswered: 1, ..well() });
+    assert!(health.state == "degraded" && health.has("status-incomplete"), "{health}");
+    assert_eq!(assess(&well()).state, "ok");
+}

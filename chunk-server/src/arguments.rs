@@ -50,6 +50,11 @@ pub struct Arguments {
     /// [default: `capacity_bytes` in the configuration, or 0]
     #[arg(long, value_name = "BYTES", help_heading = "Storage")]
     pub capacity_bytes: Option<u64>,
+    /// The share of each disk's file system to leave free, from 0 to 90 percent. The disk counts as full when no more
+    /// than this share is free, even if other programs have used the space
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, help_heading = "Storage")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=90))]
+    pub keep_free_percent: u8,
     /// The rate of scrubbing, in bytes per second for each disk. Scrubbing reads stored blocks in the background to
     /// detect corruption. A rate of 0 disables it [default: 8388608]
     #[arg(long, value_name = "BYTES", help_heading = "Storage")]

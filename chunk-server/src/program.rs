@@ -50,7 +50,7 @@ fn is_final(error: &anyhow::Error) -> bool {
 fn start() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     let mut config = config::load(&arguments.config)?;
-    let mut options = StoreOptions::default();
+    let mut options = StoreOptions { keep_free_percent: arguments.keep_free_percent, ..StoreOptions::default() };
     if let Some(rate) = arguments.scrub_bytes_per_second {
         options.scrub_bytes_per_second = rate;
     }

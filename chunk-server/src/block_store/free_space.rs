@@ -14,6 +14,9 @@ pub(super) struct FreeSpace {
     pub(super) total_bytes: u64,
     /// The free space, including the write reserve.
     pub(super) free_bytes: u64,
+    /// The further free space that [`StoreOptions::keep_free_percent`] withholds. A put that may use the write reserve
+    /// may use this too, so that a disk that is already too full still stores buffered data and reclaims space.
+    pub(super) withheld_bytes: u64,
     /// The size of the write reserve.
     pub(super) reserve_bytes: u64,
     /// See [`Space::file_system`].
@@ -24,21 +27,28 @@ impl FreeSpace {
     /// Computes the space for a store that occupies `used` bytes of a file system.
     pub(super) fn of(space: Space, used: u64, options: &StoreOptions) -> Self {
         let total_bytes = options.capacity(space.total_bytes);
-        let free_bytes = match options.capacity_bytes {
+        let usable = space.free_bytes.saturating_sub(options.kept_free(space.total_bytes));
+        let allowed = match options.capacity_bytes {
             0 => space.free_bytes,
             limit => limit.saturating_sub(used).min(space.free_bytes),
         };
-        Self { total_bytes, free_bytes, reserve_bytes: options.reserve(total_bytes), file_system: space.file_system }
+        let (free_bytes, reserve_bytes) = (allowed.min(usable), options.reserve(total_bytes));
+        let withheld_bytes = allowed - free_bytes;
+        Self { total_bytes, free_bytes, withheld_bytes, reserve_bytes, file_system: space.file_system }
     }
 
     /// Returns the number of bytes that are available to a put, depending on whether the put may use the write reserve.
     pub(super) fn for_puts(&self, may_use_reserve: bool) -> u64 {
-        let kept = if may_use_reserve { (self.reserve_bytes / 4).min(FLOOR_BYTES) } else { self.reserve_bytes };
-        self.free_bytes.saturating_sub(kept)
+        if may_use_reserve {
+            (self.free_bytes + self.withheld_bytes).saturating_sub((self.reserve_bytes / 4).min(FLOOR_BYTES))
+        } else {
+            self.free_bytes.saturating_sub(self.reserve_bytes)
+        }
     }
 
     /// Subtracts `bytes` from the free space.
     pub(super) fn take(&mut self, bytes: u64) {
+        self.withheld_bytes = self.withheld_bytes.saturating_sub(bytes.saturating_sub(self.free_bytes));
         self.free_bytes = self.free_bytes.saturating_sub(bytes);
     }
 }
@@ -58,5 +68,25 @@ mod tests {
         assert_eq!((free_space.for_puts(false), free_space.for_puts(true)), (0, 25));
         let free_space = FreeSpace::of(Space { free_bytes: 90, ..space }, 600, &options);
         assert_eq!(free_space.for_puts(false), 0, "the file system is full with something else");
+    }
+
+    #[test]
+    fn only_a_put_that_may_use_the_reserve_borrows_the_kept_share() {
+        let options = StoreOptions { keep_free_percent: 20, reserve_bytes: Some(100), ..StoreOptions::default() };
+        let mut free_space = FreeSpace::of(Space { total_bytes: 5000, free_bytes: 1150, file_system: 7 }, 0, &options);
+        assert_eq!((free_space.for_puts(false), free_space.for_puts(true)), (50, 1125));
+        free_space.take(1100);
+        assert_eq!((free_space.for_puts(false), free_space.for_puts(true)), (0, 25));
+    }
+
+    #[test]
+    fn the_kept_share_stays_free_whoever_has_filled_the_file_system() {
+        let of = |capacity_bytes, free_bytes| {
+            let options = StoreOptions { capacity_bytes, keep_free_percent: 20, ..StoreOptions::default() };
+            let free_space = FreeSpace::of(Space { total_bytes: 5000, free_bytes, file_system: 7 }, 600, &options);
+            (free_space.total_bytes, free_space.free_bytes)
+        };
+        assert_eq!([4400, 1001, 1000, 10].map(|free| of(0, free)), [(4000, 3400), (4000, 1), (4000, 0), (4000, 0)]);
+        assert_eq!([of(1000, 4400), of(1000, 1100), of(4500, 4400)], [(1000, 400), (1000, 100), (4000, 3400)]);
     }
 }

@@ -26,6 +26,8 @@ pub struct StoreOptions {
     pub segment_bytes: u64,
     /// The capacity in bytes, or 0 for the size of the file system.
     pub capacity_bytes: u64,
+    /// The share of the file system that the store leaves free, in percent, whatever else is stored there.
+    pub keep_free_percent: u8,
     /// The size of the write reserve in bytes, which is kept for writes that clients have already acknowledged to
     /// applications. `None` selects 1% of the capacity, limited to between 64 MiB and 64 GiB and to at most a quarter
     /// of the capacity.
@@ -44,6 +46,7 @@ impl Default for StoreOptions {
         Self {
             segment_bytes: 256 << 20,
             capacity_bytes: 0,
+            keep_free_percent: 0,
             reserve_bytes: None,
             scrub_bytes_per_second: 8 << 20,
             index_flush_interval: Duration::from_secs(5),
@@ -55,7 +58,13 @@ impl Default for StoreOptions {
 impl StoreOptions {
     /// Returns the capacity of a disk on a file system of this size, in bytes.
     pub fn capacity(&self, total_bytes: u64) -> u64 {
-        if self.capacity_bytes == 0 { total_bytes } else { self.capacity_bytes.min(total_bytes) }
+        let usable = total_bytes.saturating_sub(self.kept_free(total_bytes));
+        if self.capacity_bytes == 0 { usable } else { self.capacity_bytes.min(usable) }
+    }
+
+    /// Returns the number of bytes that the store leaves free on a file system of this size.
+    pub(super) fn kept_free(&self, total_bytes: u64) -> u64 {
+        total_bytes / 100 * u64::from(self.keep_free_percent)
     }
 
     /// Returns the size of the write reserve for a disk of this capacity, in bytes.

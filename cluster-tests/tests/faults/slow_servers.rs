@@ -6,14 +6,14 @@ use std::time::Duration;
 use cairn_cluster_tests::harness::{DevCluster, Slowed, wait_for};
 use rustix::process::{Pid, Resource, Rlimit, getpriority_process, getrlimit, prlimit};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const BOUND: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_slow_leader_hands_over() {
     let cluster = DevCluster::start();
     let leader = cluster.leader();
     let slowed = Slowed::new(cluster.pid(&leader).expect("the leader runs"));
-    wait_for("another leader", PATIENCE, || cluster.try_status()?.leader.filter(|now| *now != leader).map(|_| ()));
+    wait_for("another leader", BOUND, || cluster.try_status()?.leader.filter(|now| *now != leader).map(|_| ()));
     fs::write(cluster.mount(1).join("file"), b"as if nothing had been").expect("write");
     drop(slowed);
 }
@@ -36,7 +36,7 @@ fn a_moment_without_descriptors_is_a_moment() {
         }
     }
     prlimit(Some(pid), Resource::Nofile, whole).expect("prlimit");
-    wait_for("the cluster to be whole again", PATIENCE, || cluster.try_status()?.is_healthy().then_some(()));
+    wait_for("the cluster to be whole again", BOUND, || cluster.try_status()?.is_healthy().then_some(()));
     assert_eq!(fs::read(folder.join("before")).expect("read"), vec![7; 1 << 20]);
 }
 

@@ -14,12 +14,12 @@ use cairn_runtime::mount_table;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 /// Longest time until a mount is there, or gone, or back.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BOUND: Duration = Duration::from_secs(30);
 
 /// Starts a client, and waits until it has logged that it serves the mount.
 fn start(cluster: &DevCluster, name: &str) -> OwnMount {
     let own = OwnMount::with_flags(cluster, name, &[]);
-    wait_until("the mount", PATIENCE, || own.log().contains(" mounted "));
+    wait_until("the mount", BOUND, || own.log().contains(" mounted "));
     own
 }
 
@@ -58,16 +58,16 @@ fn a_mount_says_how_it_has_ended() {
         fs::metadata(&file).expect("the mount answers");
     }
     assert!(run("umount", &[], own.point()));
-    assert_eq!(own.process.exit(PATIENCE).code(), Some(0));
+    assert_eq!(own.process.exit(BOUND).code(), Some(0));
 
     let mut own = start(&cluster, "forced");
     assert!(run("umount", &["-f"], own.point()));
-    assert_eq!(own.process.exit(PATIENCE).code(), Some(0));
+    assert_eq!(own.process.exit(BOUND).code(), Some(0));
 
     let mut own = start(&cluster, "aborted");
     let device = mount_table::at(own.point()).expect("the mount table").expect("it is mounted").device;
     abort(&cluster, device.trim_start_matches("0:")).expect("its connection is cut");
-    assert!(own.process.exit(PATIENCE).code().is_some_and(|code| code != 0));
+    assert!(own.process.exit(BOUND).code().is_some_and(|code| code != 0));
     assert!(own.log().contains("FUSE connection was aborted"));
     fs::write(own.point().join("file"), b"lost").expect_err("the mount point is still taken");
 
@@ -78,11 +78,11 @@ fn a_mount_says_how_it_has_ended() {
     let config = cluster.config("admin");
     let cairnctl = program("cairnctl").into_os_string().into_string().expect("paths of tests are UTF-8");
     assert!(run("timeout", &["60", &cairnctl, "session", "evict", "--session", &session, "--config"], &config));
-    wait_until("another session", PATIENCE, || newest_session(&own) != session);
+    wait_until("another session", BOUND, || newest_session(&own) != session);
     fs::write(own.point().join("evicted"), b"it is back").expect("write");
     (&held).write_all(b"as if nothing had been").expect("a file that was open all the time");
     held.sync_all().expect("fsync");
     drop(held);
     assert!(run("umount", &[], own.point()));
-    assert_eq!(own.process.exit(PATIENCE).code(), Some(0));
+    assert_eq!(own.process.exit(BOUND).code(), Some(0));
 }

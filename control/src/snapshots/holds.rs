@@ -13,6 +13,7 @@ use cairn_runtime::boxed;
 use clap::Args;
 use serde::Serialize;
 
+use super::ListArguments;
 use super::connection::{Connection, Selection, Wanted};
 use crate::error::ControlError;
 use crate::output;
@@ -34,19 +35,6 @@ pub(crate) struct HoldArguments {
     /// A text that tells this hold apart from the certificate's other holds on the snapshot.
     #[arg(long, default_value = "manual", value_parser = parse_tag)]
     tag: String,
-    /// Print the output as JSON.
-    #[arg(long)]
-    json: bool,
-}
-
-/// `cairnctl snapshot holds`
-#[derive(Args)]
-pub(crate) struct HoldsArguments {
-    #[command(flatten)]
-    selection: Selection,
-    /// The directory, given as a path from the root of the Cairn file system [default: all directories]
-    #[arg(value_name = "DIR")]
-    directory: Option<PathBuf>,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
@@ -154,7 +142,7 @@ pub(super) async fn hold(arguments: &HoldArguments) -> Result<(), ControlError> 
 }
 
 #[boxed(?Send)]
-pub(super) async fn list(arguments: &HoldsArguments) -> Result<(), ControlError> {
+pub(super) async fn list(arguments: &ListArguments) -> Result<(), ControlError> {
     let find = async |connection: &mut Connection<'_>| {
         let directory = match &arguments.directory {
             Some(path) => connection.directories(Some(path)).await?.first().map(|found| InodeId(found.inode)),

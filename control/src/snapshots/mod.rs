@@ -70,7 +70,7 @@ pub(crate) enum SnapshotCommand {
         ("List all holds", "cairnctl snapshot holds"),
         ("List the holds on the snapshots of one directory", "cairnctl snapshot holds /home"),
     ]))]
-    Holds(holds::HoldsArguments),
+    Holds(ListArguments),
     /// Release the holds that match all arguments.
     ///
     /// A client can release only its own holds. Without the hold of a transfer, a schedule may delete the snapshot on
@@ -123,7 +123,7 @@ pub(crate) struct CreateArguments {
     json: bool,
 }
 
-/// `cairnctl snapshot list`
+/// `cairnctl snapshot list` and `holds`
 #[derive(Args)]
 pub(crate) struct ListArguments {
     #[command(flatten)]

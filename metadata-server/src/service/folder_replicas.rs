@@ -95,7 +95,7 @@ pub(super) async fn report(context: &Context, leader: &Leader) -> Result<Replica
 pub(super) fn pool_of(view: &dyn ReadView, granted: InodeId, inodes: &[InodeId]) -> Result<PoolId, StorageError> {
     for inode in inodes {
         if let Some(pool) = folder_pools::pool_of(view, *inode)?
-            && ancestry::lies_within(view, *inode, granted, &|_| false)?
+            && ancestry::lies_within(view, *inode, granted)?
         {
             return Ok(pool);
         }

@@ -135,7 +135,7 @@ fn own_page(
     for (id, directory) in own {
         let is_above = match is_above.entry(directory) {
             Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(new) => *new.insert(ancestry::lies_within(view, grant.folder, directory, &|_| false)?),
+            Entry::Vacant(new) => *new.insert(ancestry::lies_within(view, grant.folder, directory)?),
         };
         let directory = if is_above { grant.folder } else { directory };
         if wanted.is_none_or(|wanted| wanted == directory) {

@@ -17,7 +17,7 @@ use super::queries::recall_exclusive;
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::leader::sessions::session_end;
 use crate::namespace::{cluster, locks};
 
@@ -47,7 +47,7 @@ pub(super) async fn expire_silent_holders(
 pub(super) async fn await_releases(
     context: &Context,
     leader: &Arc<Leader>,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     session: SessionId,
     lock: &LockRequest,
 ) -> Result<(), ServiceError> {
@@ -55,7 +55,7 @@ pub(super) async fn await_releases(
     if let Some(holder) = exclusive.filter(|holder| *holder != session) {
         // The client that holds the exclusive lease may have granted locks locally. The recall makes the client report
         // these locks.
-        recall_exclusive(context, leader, patience, session, lock.inode, holder).await?;
+        recall_exclusive(context, leader, wait_limit, session, lock.inode, holder).await?;
     }
     let held = expire_silent_holders(context, leader, session, lock).await?;
     let may_be_closed = |held: &&HeldLock| {
@@ -75,7 +75,7 @@ pub(super) async fn await_releases(
         biased;
         _ = tokio::time::timeout(RESPONSE_TIMEOUT, join_all(holders.into_iter().map(ask))) => Ok(()),
         () = leader.ended() => Err(ServiceError::NotLeader { leader: None }),
-        () = tokio::time::sleep_until(patience.deadline) => {
+        () = tokio::time::sleep_until(wait_limit.deadline) => {
             Err(unavailable("the holder of a lock has not responded yet; try again"))
         }
     }

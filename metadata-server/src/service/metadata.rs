@@ -36,7 +36,7 @@ use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
 use crate::leader::replication::repair;
-use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::usage::reports;
 use crate::raft::callers::CallerReport;
@@ -59,13 +59,13 @@ pub(super) async fn handle(
     // If a request has to wait for other clients and cannot be parked, the leader lets it wait until the requesting
     // client has timed out. An earlier error response would make the requesting client search for another leader.
     let deadline = Instant::now() + incoming.timeout;
-    let patience = match message.session().filter(|_| incoming.version >= WireVersion::V4 && may_park(&message)) {
-        Some(session) => Patience::or_parked(&leader, deadline, (session, wake_ticket(incoming.request))),
-        None => Patience::until(deadline),
+    let wait_limit = match message.session().filter(|_| incoming.version >= WireVersion::V4 && may_park(&message)) {
+        Some(session) => WaitLimit::or_parked(&leader, deadline, (session, wake_ticket(incoming.request))),
+        None => WaitLimit::until(deadline),
     };
-    match serve(context, &leader, (peer, grant), incoming, &patience, message).await {
+    match serve(context, &leader, (peer, grant), incoming, &wait_limit, message).await {
         Ok(reply) => with_root(grant.folder, || Answer::message(&reply)),
-        Err(_) if patience.is_parked() => Answer::message(&MetadataReply::Busy),
+        Err(_) if wait_limit.is_parked() => Answer::message(&MetadataReply::Busy),
         // The client discards or replays its changes when it is told that its session has ended. A leader without a
         // quorum cannot know that.
         Err(fenced @ ServiceError::SessionFenced { .. }) => context.group.linearize().await.and(Err(fenced)),
@@ -90,16 +90,16 @@ async fn serve(
     leader: &Arc<Leader>,
     (peer, grant): (&PeerIdentity, Grant),
     incoming: &Incoming,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let (message, in_turn) = message.without_turn();
     let (mut message, user) = message.without_user();
     let session = message.session();
     checks::check(&message)?;
-    let admission = scope::admit(context, leader, patience, (&peer.name, grant), &mut message).await?;
-    moved_directories::flush_holders(context, leader, patience, &message).await?;
-    let mut reply = answer(context, leader, (peer, grant), incoming, patience, (user, in_turn), message).await?;
+    let admission = scope::admit(context, leader, wait_limit, (&peer.name, grant), &mut message).await?;
+    moved_directories::flush_holders(context, leader, wait_limit, &message).await?;
+    let mut reply = answer(context, leader, (peer, grant), incoming, wait_limit, (user, in_turn), message).await?;
     if let MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } = &mut reply {
         *statfs = reports::tightest(&*context.group.view(), grant.folder).map_err(broken)?.apply_to(*statfs);
     }
@@ -118,7 +118,7 @@ async fn answer(
     leader: &Arc<Leader>,
     (peer, grant): (&PeerIdentity, Grant),
     incoming: &Incoming,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     (user, in_turn): (Option<u32>, bool),
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
@@ -136,7 +136,7 @@ async fn answer(
             leader.access.record_address(session, incoming.from);
             let reserve = checks::bounded(reserve);
             let sent = KeepAlive { session, epoch, leases, reserve, received };
-            sessions::keep_alive(context, leader, patience.deadline, sent).await
+            sessions::keep_alive(context, leader, wait_limit.deadline, sent).await
         }
         MetadataRequest::CloseSession { session, epoch } => {
             sessions::close(context, leader, request, session, epoch).await
@@ -161,22 +161,22 @@ async fn answer(
             // (`ticket` is 0) waits here until that release is complete. A blocking request waits in the lock queue
             // instead, and is woken when the conflicting lock is released.
             if let Mutation::SetLock { lock, ticket: 0, .. } = &mutation {
-                await_releases(context, leader, patience, stamp.session, lock).await?;
+                await_releases(context, leader, wait_limit, stamp.session, lock).await?;
             }
             let mutation = leader.locks.enqueue(context, stamp.session, mutation);
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
             let sent =
                 MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for, in_turn };
-            let reply = mutations::mutate(context, leader, request, patience, sent).await?;
+            let reply = mutations::mutate(context, leader, request, wait_limit, sent).await?;
             if is_v1_commit { compat::v1::commit_reply(context, leader, reply).await } else { Ok(reply) }
         }
         MetadataRequest::Query { session, query, lease } => {
             leader.sessions.renew_if_known(session, received);
             if let Query::LockInTheWay { lock, .. } = &query {
-                await_releases(context, leader, patience, session, lock).await?;
+                await_releases(context, leader, wait_limit, session, lock).await?;
             }
             let sent = QueryRequest { session, query: &query, lease };
-            queries::answer(context, leader, patience, &sent).await
+            queries::answer(context, leader, wait_limit, &sent).await
         }
         MetadataRequest::Reclaim { session, inodes } => {
             leader.sessions.renew_if_known(session, received);

@@ -12,7 +12,7 @@ use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NodeKind, Query
 use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::namespace::{self, access, cluster};
 use crate::storage::{ReadView, StorageError};
 
@@ -20,7 +20,7 @@ use crate::storage::{ReadView, StorageError};
 pub(super) async fn flush_holders(
     context: &Context,
     leader: &Arc<Leader>,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     message: &MetadataRequest,
 ) -> Result<(), ServiceError> {
     let MetadataRequest::Mutate { stamp, mutation, .. } = message else { return Ok(()) };
@@ -29,7 +29,7 @@ pub(super) async fn flush_holders(
     }
     let holders = holders(&*context.group.view(), leader, mutation).map_err(broken)?;
     for (holder, directory) in holders.into_iter().filter(|(holder, _)| *holder != stamp.session) {
-        recall_exclusive(context, leader, patience, stamp.session, directory, holder).await?;
+        recall_exclusive(context, leader, wait_limit, stamp.session, directory, holder).await?;
     }
     Ok(())
 }

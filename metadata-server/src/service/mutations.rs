@@ -26,7 +26,7 @@ use crate::errors::{internal, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::quotas::withdrawal;
-use crate::leader::sessions::mutation_fence::{MutationFence, Patience, deadline_missed};
+use crate::leader::sessions::mutation_fence::{MutationFence, WaitLimit, deadline_missed};
 use crate::leader::sessions::turn_queues::QueuePlace;
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
 use crate::namespace::command::{Action, Outcome};
@@ -78,10 +78,10 @@ pub(super) async fn mutate(
     context: &Arc<Context>,
     leader: &Arc<Leader>,
     request: RequestId,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     sent: MutationRequest,
 ) -> Result<MetadataReply, ServiceError> {
-    let (session, deadline) = (sent.stamp.session, patience.deadline);
+    let (session, deadline) = (sent.stamp.session, wait_limit.deadline);
     let mut first_place = wait_for_turn(context, leader, deadline, &sent).await?;
     let source = snapshot_reads::find_source(context, &sent.mutation).await?;
     let mut refused = BTreeSet::new();
@@ -94,7 +94,7 @@ pub(super) async fn mutate(
             return Ok(MetadataReply::NotCovered { inodes });
         }
         let removes_last_name = affected.iter().any(|known| known.last_name);
-        let keep_open = fence.ready(context, patience).await?;
+        let keep_open = fence.ready(context, wait_limit).await?;
         let removed = affected.iter().filter(|known| known.last_name).map(|known| known.inode);
         let keep_open = scope::permitted_readers(context, leader, keep_open, removed).map_err(broken)?;
         if sent.is_hold() {

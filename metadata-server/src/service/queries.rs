@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken, read_state, require_session};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::{MutationFence, Patience, still_held};
+use crate::leader::sessions::mutation_fence::{MutationFence, WaitLimit, still_held};
 use crate::namespace::{self, cluster};
 use crate::storage::{ReadView, StorageError};
 
@@ -34,7 +34,7 @@ pub(super) struct QueryRequest<'q> {
 pub(super) async fn answer(
     context: &Context,
     leader: &Arc<Leader>,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     sent: &QueryRequest<'_>,
 ) -> Result<MetadataReply, ServiceError> {
     // The leader recalls another client's exclusive lease before it grants any shared lease. In the opposite order, the
@@ -44,7 +44,7 @@ pub(super) async fn answer(
     if let Some(inode) = needs_of_holder(sent.query)
         && let Some(holder) = other_exclusive_holder(&*context.group.view(), sent.session, inode).map_err(broken)?
     {
-        recall_exclusive(context, leader, patience, sent.session, inode, holder).await?;
+        recall_exclusive(context, leader, wait_limit, sent.session, inode, holder).await?;
     }
     loop {
         let mut grants = LeaseGrants::new(context, leader, sent);
@@ -66,10 +66,10 @@ pub(super) async fn answer(
                 return Ok(MetadataReply::Answered { answer: complete(leader, answer), sequence, grant });
             }
             Read::Exclusive { inode, holder } => {
-                recall_exclusive(context, leader, patience, sent.session, inode, holder).await?;
+                recall_exclusive(context, leader, wait_limit, sent.session, inode, holder).await?;
             }
         }
-        if Instant::now() >= patience.deadline {
+        if Instant::now() >= wait_limit.deadline {
             return Err(unavailable("other clients are continuously writing to the file"));
         }
     }
@@ -80,7 +80,7 @@ pub(super) async fn answer(
 pub(super) async fn recall_exclusive(
     context: &Context,
     leader: &Arc<Leader>,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     session: SessionId,
     inode: InodeId,
     holder: SessionId,
@@ -90,7 +90,7 @@ pub(super) async fn recall_exclusive(
         table.need(id, &still_held(&*context.group.view(), &[(inode, holder)])?, now);
         Ok(table.poll(id, now))
     })?;
-    fence.ready(context, patience).await.map(drop)
+    fence.ready(context, wait_limit).await.map(drop)
 }
 
 /// The result of reading the state.

@@ -11,7 +11,7 @@ use cairn_proto::protocol::ServiceError;
 use super::queries::recall_exclusive;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::namespace::cluster;
 use crate::storage::{ReadView, StorageError};
 
@@ -21,7 +21,7 @@ use crate::storage::{ReadView, StorageError};
 pub(super) async fn flush_creators(
     context: &Context,
     leader: &Arc<Leader>,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     (session, granted): (SessionId, InodeId),
     absent: &[InodeId],
 ) -> Result<(), ServiceError> {
@@ -31,7 +31,7 @@ pub(super) async fn flush_creators(
         creators.filter_map(Result::transpose).collect::<Result<_, _>>().map_err(broken)?
     };
     for (creator, directory) in creators {
-        recall_exclusive(context, leader, patience, session, directory, creator).await?;
+        recall_exclusive(context, leader, wait_limit, session, directory, creator).await?;
     }
     Ok(())
 }

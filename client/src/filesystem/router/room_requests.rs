@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 /// The longest time that a refused call waits for the release.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The calls that wait for the task which releases closed files.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ impl RoomRequests {
         let (sender, released) = oneshot::channel();
         self.waiting.lock().push(sender);
         self.arrived.notify_one();
-        let _ = tokio::time::timeout(PATIENCE, released).await;
+        let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
     }
 
     /// Waits for a request, but at most for `interval`. The calls continue when the result is dropped.

@@ -18,7 +18,7 @@ use parking_lot::{Condvar, Mutex};
 const INIT: u32 = 26;
 const DESTROY: u32 = 38;
 /// No request takes longer: the longest waits for a lock, and is bounded.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BOUND: Duration = Duration::from_secs(30);
 
 /// An answer: the error (0 or a positive errno) and what follows it.
 pub type Answer = (i32, Vec<u8>);
@@ -72,7 +72,7 @@ impl Kernel {
 
     /// Waits for the answer to a request; None if it has none within 30 s.
     pub fn answer(&self, unique: u64) -> Option<Answer> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + BOUND;
         let mut come = self.answers.come.lock();
         while !come.contains_key(&unique) {
             if self.answers.changed.wait_until(&mut come, until).timed_out() {

@@ -30,7 +30,7 @@ const REPEAT_WITHIN: Duration = Duration::from_millis(500);
 pub(crate) const RECALLS_PER_LOCK: usize = 256;
 
 /// How a request waits for other clients.
-pub(crate) struct Patience {
+pub(crate) struct WaitLimit {
     /// The time at which the caller gives up.
     pub(crate) deadline: Instant,
     /// The key under which the request may be parked, if its client understands the response `Busy`.
@@ -38,7 +38,7 @@ pub(crate) struct Patience {
     is_parked: AtomicBool,
 }
 
-impl Patience {
+impl WaitLimit {
     /// The request waits until the deadline.
     pub(crate) fn until(deadline: Instant) -> Self {
         Self { deadline, key: None, is_parked: AtomicBool::new(false) }
@@ -117,19 +117,19 @@ impl MutationFence {
     pub(crate) async fn ready(
         &mut self,
         context: &Context,
-        patience: &Patience,
+        wait_limit: &WaitLimit,
     ) -> Result<Vec<SessionId>, ServiceError> {
         if let Readiness::Ready { keep_open } = &mut self.readiness {
             return Ok(std::mem::take(keep_open));
         }
         // A client takes a mutation back with an empty batch, which needs the operation log.
-        let may_park = patience.key.is_some() && context.features()?.has(Feature::OperationLog);
-        match (self.wait(&*context.clock, patience.deadline, may_park).await?, patience.key) {
+        let may_park = wait_limit.key.is_some() && context.features()?.has(Feature::OperationLog);
+        match (self.wait(&*context.clock, wait_limit.deadline, may_park).await?, wait_limit.key) {
             (Some(keep_open), _) => return Ok(keep_open),
             (None, Some(key)) => self.park(context, key),
             (None, None) => {}
         }
-        patience.is_parked.store(true, Ordering::Relaxed);
+        wait_limit.is_parked.store(true, Ordering::Relaxed);
         Err(deadline_missed())
     }
 
@@ -239,7 +239,7 @@ pub(crate) async fn recall_all(
         })?;
         tokio::task::yield_now().await;
     }
-    fence.ready(context, &Patience::until(deadline)).await.map(drop)
+    fence.ready(context, &WaitLimit::until(deadline)).await.map(drop)
 }
 
 /// Recalls exclusive leases for background work. A holder that does not respond keeps its leases.

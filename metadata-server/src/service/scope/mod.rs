@@ -21,7 +21,7 @@ use super::unsent_inodes;
 use crate::errors::forbidden;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
-use crate::leader::sessions::mutation_fence::Patience;
+use crate::leader::sessions::mutation_fence::WaitLimit;
 use crate::namespace::access;
 use crate::namespace::snapshots::SnapshotView;
 use crate::storage::StorageError;
@@ -39,7 +39,7 @@ pub(super) struct Admission {
 pub(super) async fn admit(
     context: &Context,
     leader: &Arc<Leader>,
-    patience: &Patience,
+    wait_limit: &WaitLimit,
     (certificate, grant): (&str, Grant),
     message: &mut MetadataRequest,
 ) -> Result<Admission, ServiceError> {
@@ -52,7 +52,7 @@ pub(super) async fn admit(
         // The request has passed the check for all existing inodes, but also refers to inodes that the leader does not
         // know. Another client may have created these inodes without sending them yet. The leader makes such clients
         // send their changes. If the grant has restrictions, the leader then checks the request again.
-        unsent_inodes::flush_creators(context, leader, patience, (admission.session, grant.folder), &absent).await?;
+        unsent_inodes::flush_creators(context, leader, wait_limit, (admission.session, grant.folder), &absent).await?;
         if grant != Grant::ALL {
             decide(context, leader, &mut admission, message, true)?;
         }

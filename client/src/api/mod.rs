@@ -9,6 +9,7 @@ mod file;
 mod inodes;
 mod path;
 mod requests;
+mod snapshot_file;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use tokio::task::AbortHandle;
 
 pub use self::file::OpenFile;
 pub use self::path::{Resolved, View, parts_of};
+pub use self::snapshot_file::OpenSnapshotFile;
 use crate::cluster::ClientError;
 use crate::detached_call::{keep, run_detached};
 use crate::filesystem::shutdown::Unstored;

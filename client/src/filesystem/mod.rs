@@ -394,6 +394,7 @@ forward! { directories: Directories {
     fn list_for_kernel(caller: Caller, handle: u64, after: u64, counting: impl Fn(bool) + Send + Sync,
         take: impl FnMut(&ListedEntry<'_>) -> bool + Send) -> impl Future<Output = Result<()>>;
     async fn parent(request: RequestId, inode: InodeId) -> Result<InodeId>;
+    async fn check_in_root(request: RequestId, inode: InodeId) -> Result<()>;
     async fn check_listing(request: RequestId, directory: InodeId) -> Result<()>;
 }}
 
@@ -419,6 +420,7 @@ forward! { updates: Updates {
     async fn allocate_ranges(caller: Caller, handle: &FileHandle, ranges: Vec<(u64, u64)>, mode: AllocateMode,
         keep_size: bool) -> Result<()>;
     async fn copy_range(caller: Caller, source: (&FileHandle, u64), to: (&FileHandle, u64), length: u64) -> Result<u64>;
+    async fn copy_files(caller: Caller, sources: Vec<(u64, InodeId, u64)>, to: &FileHandle) -> Result<()>;
     async fn copy_from_snapshot(caller: Caller, source: (SnapshotId, InodeId, u64), to: (&FileHandle, u64), length: u64)
         -> Result<u64>;
     async fn leaves_copy_to_kernel(source: &FileHandle, to: &FileHandle) -> bool;

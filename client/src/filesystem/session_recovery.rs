@@ -37,7 +37,7 @@ use crate::open_files::{FileHandle, OpenReference};
 use crate::settings::MountSettings;
 use crate::snapshots::SnapshotTree;
 
-pub use super::handover::replay::save_abandoned_changes;
+pub use super::handover::replay::{has_abandoned_changes, save_abandoned_changes};
 
 /// The number of files that are recovered concurrently.
 const FILES_AT_ONCE: usize = 64;

@@ -7,7 +7,7 @@ use cairn_proto::mode::CAPABILITY_XATTR;
 use cairn_proto::name::Name;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, Mutation, MutationResult, NewNode, RenameMode};
-use cairn_proto::protocol::publication::Content;
+use cairn_proto::protocol::publication::{Content, DELETED_LABEL, IMPLICIT_LABEL, LABEL_XATTR};
 
 use super::cached_inode::{CachedInode, KnownName};
 use super::in_flight_requests::InFlightRequest;
@@ -391,6 +391,11 @@ impl LeaseCache {
                 0
             }
             NameEffect::Xattr(_, name, value) => {
+                // The cluster ends these labels when it sets an attribute.
+                let label = cached.xattr(LABEL_XATTR).flatten().unwrap_or_default();
+                if name != LABEL_XATTR && (label.ends_with(IMPLICIT_LABEL) || label.ends_with(DELETED_LABEL)) {
+                    cached.forget_xattr(LABEL_XATTR);
+                }
                 cached.forget_xattr(&name);
                 cached.set_xattr(name, value);
                 0

@@ -68,6 +68,21 @@ impl SnapshotReader {
         self.query_attributes(request, snapshot, typed!(Query::Parent { inode })).await
     }
 
+    /// Fails with `Stale` if an inode lies outside a directory. A leader that speaks only `cairn/3` cannot tell.
+    pub(super) async fn check_within(
+        &self,
+        request: RequestId,
+        snapshot: SnapshotId,
+        inode: InodeId,
+        top: InodeId,
+    ) -> Result<()> {
+        match self.ask(request, snapshot, typed!(Query::LiesWithin { inode, top })).await {
+            Ok(false) => Err(FsError::Stale.into()),
+            Err(error) if !error.is_unsupported() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     async fn ask<T>(&self, request: RequestId, snapshot: SnapshotId, query: Typed<Query, T>) -> Result<T> {
         Ok(query.expected.of(self.backend.query_at(request, snapshot, query.message).await?)?)
     }

@@ -113,6 +113,13 @@ impl SnapshotTree {
         Ok(tag.node(reader.attributes(request, tag.snapshot, inode).await?))
     }
 
+    /// Fails with `Stale` if the number in a file handle names an inode that its `.snapshots` directory does not show.
+    /// The snapshot of an ancestor contains more than that directory.
+    pub async fn check_handle(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<()> {
+        let (tag, inode) = self.tags.resolve(number)?;
+        reader.check_within(request, tag.snapshot, inode, tag.top).await
+    }
+
     /// Returns the parent of a directory in a snapshot. The parent of the topmost directory is `.snapshots`, even if
     /// the snapshot belongs to an ancestor.
     pub async fn parent(&self, reader: &SnapshotReader, request: RequestId, number: InodeId) -> Result<Node> {

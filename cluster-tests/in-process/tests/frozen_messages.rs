@@ -18,7 +18,7 @@ use cairn_proto::extent::ExtentContent;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
-use cairn_proto::protocol::catalog::{CatalogReply, CatalogRequest, GatewayReply, GatewayRequest};
+use cairn_proto::protocol::catalog::{BucketCreation, CatalogReply, CatalogRequest, GatewayReply, GatewayRequest};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GotRange, PutOutcome};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest};
 use cairn_proto::protocol::holds::{HoldError, HoldMode, HoldReply, HoldRequest};
@@ -109,6 +109,7 @@ fn service_messages() -> Tracer {
         Condition,
         PublishedContent,
         ManageReply,
+        BucketCreation,
         GatewayRequest,
         GatewayReply,
         HoldMode,
@@ -172,6 +173,7 @@ fn log_entries() -> Tracer {
         MutationResult,
         Weighed,
         DefragItem,
+        BucketCreation,
         CatalogChange,
         HoldMode,
         cairn_meta::namespace::command::RestoreChange,

@@ -10,6 +10,7 @@ mod defrag;
 mod drained_server;
 mod encryption;
 mod exit_status;
+mod file_handles;
 mod folder_replicas;
 mod former_servers;
 mod grants;

@@ -17,6 +17,8 @@ use crate::mount_control::{self, Watch};
 pub const TAKE_OVER: &str = "--take-over";
 /// The flag of the process that [`save_changes`] starts.
 pub const SAVE_CHANGES: &str = "--save-changes";
+/// The flag of a process that exits with status 0 if the mount that it is given has no changes that are not stored.
+pub const CHECK_STORED: &str = "--check-stored";
 /// How long a process that saves changes may go without reading or writing anything. Its longest silent step is a sync,
 /// and a disk that writes 6 MB/s syncs the data of a full journal within this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);

@@ -52,6 +52,10 @@ pub(crate) enum DevCommand {
         /// again.
         #[arg(long)]
         s3: bool,
+        /// Let the S3 gateway serve the bucket BUCKET at the host name BUCKET.NAME, such as demo.localhost. Can be
+        /// repeated [default: the names from earlier runs]
+        #[arg(long, requires = "s3", value_parser = gateway::domain, value_name = "NAME")]
+        domain: Vec<String>,
         #[command(flatten)]
         requested: RequestedSettings,
     },
@@ -106,7 +110,9 @@ pub(crate) struct DataDirectory {
 /// Runs a `dev` command.
 pub(crate) async fn run(command: &DevCommand) -> Result<(), ControlError> {
     match command {
-        DevCommand::Up { data, mount, s3, requested } => up::up(&data.data, mount.as_deref(), *s3, *requested).await,
+        DevCommand::Up { data, mount, s3, domain, requested } => {
+            up::up(&data.data, mount.as_deref(), *s3, domain, *requested).await
+        }
         DevCommand::Mount { data, mount } => up::mount(&data.data, mount).await,
         DevCommand::Status { data, json } => status::status(&data.data, *json).await,
         DevCommand::Down { data } => down::down(&data.data),

@@ -54,6 +54,9 @@ pub(crate) struct Settings {
     /// The S3 gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gateway: Option<ServerEntry>,
+    /// The host names below which the S3 gateway serves buckets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) domains: Vec<String>,
 }
 
 /// A metadata server.
@@ -151,6 +154,7 @@ impl Settings {
             chunk,
             mount: Vec::new(),
             gateway: None,
+            domains: Vec::new(),
         })
     }
 

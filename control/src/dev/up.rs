@@ -30,6 +30,7 @@ pub(crate) async fn up(
     data: &Path,
     mount: Option<&Path>,
     s3: bool,
+    domains: &[String],
     requested: RequestedSettings,
 ) -> Result<(), ControlError> {
     let mut progress = Progress::new();
@@ -50,6 +51,7 @@ pub(crate) async fn up(
     if s3 {
         program("cairn-s3")?;
         settings.remember_gateway()?;
+        gateway::set_domains(&layout, &mut settings, domains)?;
     }
     settings.save(&layout)?;
     servers::prepare(&layout, &settings)?;
@@ -74,7 +76,7 @@ pub(crate) async fn up(
     let mut s3_usage = None;
     if let Some(entry) = &settings.gateway {
         progress.step("starting the S3 gateway");
-        match gateway::start(&layout, entry, &client).await {
+        match gateway::start(&layout, entry, &settings.domains, &client).await {
             Ok(usage) => s3_usage = Some(usage),
             Err(ControlError::NotReady(failed)) => failures.extend(failed),
             Err(error) => failures.push(Failure::new(&entry.name, error)),

@@ -114,6 +114,7 @@ impl FuseAdapter {
         let work = async move {
             let filesystem = serving.ready().await;
             let found = if goes_up { filesystem.parent(caller.request, inode(ino)).await? } else { inode(ino) };
+            filesystem.check_in_root(caller.request, found).await?;
             let attributes = filesystem.attributes(caller.request, found).await?;
             // An unlinked file is reported as stale. No application on this client can have the file open. The kernel
             // sends this lookup only for an inode that it has dropped from its cache, and it never drops the inode of

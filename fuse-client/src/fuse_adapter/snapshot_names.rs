@@ -82,7 +82,13 @@ impl FuseAdapter {
             match child {
                 Some(child) => tree.lookup(filesystem.snapshots(), request, parent, child).await,
                 None if goes_up => tree.parent(filesystem.snapshots(), request, parent).await,
-                None => tree.node(filesystem.snapshots(), request, parent).await,
+                None => {
+                    match owner_of_snapshots(parent) {
+                        Some(live) => filesystem.check_in_root(request, live).await?,
+                        None => tree.check_handle(filesystem.snapshots(), request, parent).await?,
+                    }
+                    tree.node(filesystem.snapshots(), request, parent).await
+                }
             }
         };
         self.run("lookup", request, work, |result| match result {

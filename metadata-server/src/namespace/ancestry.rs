@@ -148,14 +148,8 @@ pub(super) fn parents_of(view: &dyn ReadView, id: InodeId, limit: usize) -> Resu
 }
 
 /// Returns whether an inode is the directory `top`, or has a directory entry in the subtree of `top`. An inode that is
-/// nested more than 65,536 directories below `top` counts as outside. `is_known` may return true for directories that
-/// are already known to be within `top`, which ends the search early.
-pub fn lies_within(
-    view: &dyn ReadView,
-    inode: InodeId,
-    top: InodeId,
-    is_known: &dyn Fn(InodeId) -> bool,
-) -> Result<bool, StorageError> {
+/// nested more than 65,536 directories below `top` counts as outside.
+pub fn lies_within(view: &dyn ReadView, inode: InodeId, top: InodeId) -> Result<bool, StorageError> {
     if top == InodeId::ROOT || inode == top {
         return Ok(true);
     }
@@ -165,7 +159,7 @@ pub fn lies_within(
         let mut visited = Vec::new();
         let end = search(view, parent, |at| {
             visited.push(at);
-            Ok(if at == top || is_known(at) { Some(true) } else { outside.contains(&at).then_some(false) })
+            Ok(if at == top { Some(true) } else { outside.contains(&at).then_some(false) })
         })?;
         if matches!(end, Search::Found(false) | Search::NotFound) {
             outside.extend(visited);
@@ -183,7 +177,7 @@ pub fn lies_within(
 /// administrator, who manages every directory.
 pub fn is_managed_by(view: &dyn ReadView, directory: InodeId, manager: Option<InodeId>) -> Result<bool, StorageError> {
     let Some(granted) = manager else { return Ok(true) };
-    Ok(directory != granted && lies_within(view, directory, granted, &|_| false)?)
+    Ok(directory != granted && lies_within(view, directory, granted)?)
 }
 
 /// Builds the path of an inode by walking towards the root, using at most `max_names` path components. `entry_of`

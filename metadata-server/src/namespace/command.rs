@@ -17,7 +17,7 @@ use cairn_proto::partition_table::PartitionRow;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::NamedKey;
-use cairn_proto::protocol::catalog::AccessKey;
+use cairn_proto::protocol::catalog::{AccessKey, AnonymousReads, BucketCreation, LifecycleRules};
 use cairn_proto::protocol::chunk_control::Registration;
 use cairn_proto::protocol::holds::{HoldError, HoldId, Holder, NewHolds};
 use cairn_proto::protocol::joining::TokenTerms;
@@ -469,6 +469,49 @@ pub enum CatalogChange {
         token: TokenId,
         /// The terms.
         terms: TokenTerms,
+    },
+    /// Works like `CreateKey`, and says whether the key may create buckets.
+    CreateKeyWith {
+        /// The name of the key.
+        name: String,
+        /// The key.
+        key: AccessKey,
+        /// Whether the key may create buckets.
+        creation: BucketCreation,
+    },
+    /// Adds an empty directory as a bucket, as `GatewayRequest::CreateBucket` describes.
+    CreateBucket {
+        /// The name of the bucket.
+        name: String,
+        /// The directory.
+        directory: InodeId,
+        /// The granted directory of the sender.
+        within: InodeId,
+        /// The name of the access key, which an older gateway does not tell.
+        key: Option<String>,
+    },
+    /// Replaces or ends the anonymous reads of a bucket. Fails with `NotFound` if there is no such bucket.
+    SetAnonymous {
+        /// The name of the bucket.
+        bucket: String,
+        /// What anonymous readers may do.
+        anonymous: Option<AnonymousReads>,
+    },
+    /// Allows or forbids expiry, as `CatalogRequest::SetExpiry` describes.
+    SetExpiry {
+        /// The name of the bucket.
+        bucket: String,
+        /// The length of a day in seconds, if expiry is allowed.
+        day_s: Option<u32>,
+    },
+    /// Replaces or removes the lifecycle rules of a bucket, as `GatewayRequest::SetLifecycle` describes.
+    SetLifecycle {
+        /// The directory of the bucket.
+        directory: InodeId,
+        /// The granted directory of the sender.
+        within: InodeId,
+        /// The name of the rules' access key, and the rules.
+        lifecycle: Option<(String, LifecycleRules)>,
     },
 }
 

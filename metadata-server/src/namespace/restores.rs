@@ -24,7 +24,7 @@ pub fn survey(view: &dyn ReadView, directory: InodeId) -> Result<Survey, Storage
         let limited = InodeId(KeyFields::of(key).u64()?);
         examined += 1;
         has_nested_quotas = examined > tunables().server_page_entries
-            || limited != directory && ancestry::lies_within(view, limited, directory, &|_| false)?;
+            || limited != directory && ancestry::lies_within(view, limited, directory)?;
         Ok(if has_nested_quotas { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(Survey { is_supported: Features::read(view)?.has(Feature::Restores), has_nested_quotas })

@@ -1,6 +1,7 @@
 //! Performs mutations locally in delegated directories, and appends those mutations to the operation log.
 
 use cairn_proto::protocol::metadata::{ChangeEffects, LoggedOperation, Mutation, MutationResult, OpenMode, TakenFor};
+use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
 use cairn_runtime::boxed;
 
 use super::Delegations;
@@ -96,6 +97,13 @@ impl Delegations {
     /// Finds the files that a mutation may affect, and returns the state of each one that is in use. Returns `None` if
     /// only the cluster can perform the mutation correctly.
     fn files_concerned(&self, mutation: &Mutation) -> Option<Vec<InUse>> {
+        // Only the cluster knows whether an entry of this name would hide snapshots.
+        if let Mutation::Create { name, .. } | Mutation::Link { name, .. } | Mutation::Rename { new_name: name, .. } =
+            mutation
+            && name.as_bytes() == SNAPSHOTS_DIRECTORY.as_bytes()
+        {
+            return None;
+        }
         let (inodes, removed) = {
             let cache = self.shared.leases.lock();
             match mutation {

@@ -492,6 +492,19 @@ impl Directories {
         Ok(self.router.ask(request, typed!(Query::Parent { inode })).await?.inode)
     }
 
+    /// Fails with `Stale` if an inode lies outside the directory that this client has chosen as its root. The number in
+    /// a file handle can come from any other mount. A leader that speaks only `cairn/3` cannot tell.
+    pub async fn check_in_root(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
+        if inode == InodeId::ROOT || self.shared.backend.metadata().key().root == InodeId::ROOT {
+            return Ok(());
+        }
+        match self.router.ask(request, typed!(Query::LiesWithin { inode, top: InodeId::ROOT })).await {
+            Ok(false) => Err(FsError::Stale.into()),
+            Err(error) if !error.is_unsupported() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns a page with the entries that follow `after`. A page from the cache also includes the earlier entries.
     #[boxed]
     async fn page(

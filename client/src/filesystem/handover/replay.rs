@@ -66,6 +66,13 @@ pub async fn save_abandoned_changes(remains: &Remains, settings: &MountSettings)
     loss_reports::report_without_session(remains.session.id, settings, reason, losses(operations, files)).await;
 }
 
+/// Returns whether a client has left changes that are not stored, or losses that no fsync has reported.
+pub fn has_abandoned_changes(remains: &Remains) -> bool {
+    let (operations, files) = unstored(remains);
+    let is_marked = remains.changes.iter().any(|(_, changes)| changes.is_unstored);
+    is_marked || !(operations.is_empty() && files.is_empty() && remains.losses.is_empty())
+}
+
 /// Returns the name that a namespace operation assigns.
 pub(crate) fn assigned_name(mutation: Mutation) -> Option<LostName> {
     match mutation {

@@ -57,7 +57,11 @@ impl Router {
         forbid_in_release("a query");
         let lease = !matches!(
             query,
-            Query::Statfs | Query::LockInTheWay { .. } | Query::KeptForReaders { .. } | Query::Scan { .. }
+            Query::Statfs
+                | Query::LockInTheWay { .. }
+                | Query::KeptForReaders { .. }
+                | Query::Scan { .. }
+                | Query::LiesWithin { .. }
         );
         loop {
             self.delegations.store_log_for(&query).await?;

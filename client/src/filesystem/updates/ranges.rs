@@ -105,6 +105,40 @@ impl Updates {
         self.change_range(caller.request, file, mutation).await
     }
 
+    /// Copies several files in which this client has buffered nothing. Each is given by the offset of its copy, its
+    /// inode and its length. The requests are in flight together, so after an error any of the copies may exist.
+    ///
+    /// # Errors
+    /// Returns `Stale` if a file has been deleted, or is shorter than its length.
+    pub async fn copy_files(
+        &self,
+        caller: Caller,
+        sources: Vec<(u64, InodeId, u64)>,
+        to: &FileHandle,
+    ) -> Result<(), ClientError> {
+        to.check_intact()?;
+        let (file, clear_suid_sgid) = (to.file(), !caller.keeps_suid_sgid);
+        let copy = |(start, source, size): (u64, InodeId, u64)| async move {
+            let mut source_offset = 0;
+            while source_offset < size {
+                let (inode, offset, length) = (file.inode, start.saturating_add(source_offset), size - source_offset);
+                let mutation =
+                    typed!(Mutation::CopyRange { source, source_offset, inode, offset, length, clear_suid_sgid });
+                let done: u64 =
+                    mutation.expected.of(self.change_in_order(caller.request, file, mutation.message).await?)?;
+                if done == 0 {
+                    return Err(ClientError::Fs(FsError::Stale));
+                }
+                source_offset += done;
+            }
+            Ok(())
+        };
+        let _ordering = self.delegations.hurry(&file.ordering).await;
+        self.flush_before_change(caller.request, file).await?;
+        // Every mutation must be polled to completion, even if another one has failed.
+        futures::future::join_all(sources.into_iter().map(copy)).await.into_iter().collect()
+    }
+
     /// Works like [`Self::copy_range`], but the source is a file in a snapshot. Its inode number has no tag.
     ///
     /// # Errors

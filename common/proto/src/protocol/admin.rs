@@ -18,7 +18,9 @@ use crate::protocol::access_list::{AccessStatus, Identities, NamedKey};
 use crate::protocol::availability::Availability;
 use crate::protocol::backups::{BackupHead, BackupPage, BackupStatus};
 use crate::protocol::block_report::{CheckedPage, SpaceReport};
-use crate::protocol::catalog::{Bucket, CatalogReply, CatalogRequest, CatalogSummary, KeyStatus};
+use crate::protocol::catalog::{
+    Bucket, BucketCreation, BucketSettings, CatalogReply, CatalogRequest, CatalogSummary, KeyStatus,
+};
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
 use crate::protocol::defrag::DefragStatus;
@@ -383,6 +385,9 @@ crate::requests! {
     V3 Buckets -> Vec<(Bucket, Option<Vec<u8>>)>: { Buckets(page) => page }
     V3 CreateToken -> JoinToken: { Token(token) => *token }
     V3 Summary -> CatalogSummary: { Summary(summary) => summary }
+    V4 CreateKeyWith | SetAnonymous | SetExpiry -> (): { Done => () }
+    V4 KeyCreations -> Vec<(String, BucketCreation)>: { KeyCreations(keys) => keys }
+    V4 Settings -> Vec<(String, BucketSettings)>: { Settings(page) => page }
 }
 
 /// A position in the sequence of all directory entries of the file system.

@@ -156,6 +156,8 @@ metrics! {
     S3_BYTES = "cairn_s3_bytes_total", Counter, Bytes, "Bytes of HTTP traffic, including headers, by direction (received, sent).";
     S3_CONNECTIONS = "cairn_s3_connections", Gauge, Count, "Open connections of S3 clients.";
     S3_LIMITS = "cairn_s3_limits_total", Counter, Count, "Connections that the gateway refused or closed, by limit (connections, header_size, header_time, idle_time).";
+    S3_EXPIRED = "cairn_s3_expired_total", Counter, Count, "Deletions by lifecycle rules, by kind (object, upload).";
+    S3_EXPIRY_FAILURES = "cairn_s3_expiry_failures_total", Counter, Count, "Times that lifecycle rules could not be applied, by reason (denied, no_key, error).";
     S3_CATALOG_FETCHES = "cairn_s3_catalog_fetches_total", Counter, Count, "Requests for the access keys and buckets that the gateway sent to the leader.";
 }
 

@@ -11,5 +11,5 @@ mod transferable;
 
 pub use self::control::{Control, Order};
 pub use self::socket::check_is_free;
-pub use self::successor::{TakeOverError, save_changes, take_over};
+pub use self::successor::{TakeOverError, has_changes, save_changes, take_over};
 pub use self::transferable::{Transferable, mount_transferable};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_client::filesystem::Filesystem;
-use cairn_client::filesystem::session_recovery::{KernelLeftovers, save_abandoned_changes};
+use cairn_client::filesystem::session_recovery::{KernelLeftovers, has_abandoned_changes, save_abandoned_changes};
 use cairn_client::handover::{Journal, Record};
 use cairn_client::settings::MountSettings;
 use cairn_client::snapshots::SnapshotTree;
@@ -122,6 +122,15 @@ pub async fn save_changes(settings: &MountSettings) -> io::Result<()> {
     let remains = Journal::new(files.journal.try_clone()?).and_then(|journal| journal.remains());
     save_abandoned_changes(&remains.map_err(io::Error::other)?, settings).await;
     Ok(())
+}
+
+/// Returns whether the journal of a mount has changes that are not stored. The parent process has passed the
+/// descriptors. This takes no lock, because a successor may be waiting for the cluster.
+pub fn has_changes() -> io::Result<bool> {
+    let held = HeldMount::passed()?.ok_or_else(|| io::Error::other("the parent process has passed no mount"))?;
+    let (_, files) = MemoryFiles::of(held)?;
+    let remains = Journal::new(files.journal.try_clone()?).and_then(|journal| journal.remains());
+    Ok(has_abandoned_changes(&remains.map_err(io::Error::other)?))
 }
 
 /// Waits for the right to serve the mount, which the previous client has until it exits.

@@ -14,6 +14,7 @@ mod restores;
 mod sessions;
 mod snapshots;
 mod transfers;
+mod uploads;
 mod usage;
 
 use std::ops::ControlFlow;
@@ -44,6 +45,7 @@ pub fn check(view: &dyn ReadView) -> Result<Vec<String>, StorageError> {
     pools::check(view, &mut findings)?;
     snapshots::check(view, &mut findings)?;
     transfers::check(view, &mut findings)?;
+    uploads::check(view, &mut findings)?;
     usage::check(view, &mut findings)?;
     catalog::check(view, &mut findings)?;
     Ok(findings.violations)

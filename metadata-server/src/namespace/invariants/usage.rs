@@ -11,6 +11,7 @@ use crate::namespace::ancestry;
 use crate::namespace::keys::{self, Counter, Table};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Amount, Inode, Marker, Opaque, Recount, UsageRow};
+use crate::namespace::usage::charges::UNCHARGED;
 use crate::namespace::usage::rows::{self, Stage};
 use crate::storage::{ReadView, StorageError};
 
@@ -23,6 +24,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         key.end()
     })?;
     let mut counted = recount(view, findings, stage, &rows)?;
+    counted.remove(&UNCHARGED);
     for (id, row) in rows.iter().filter(|(id, _)| **id != InodeId::ROOT) {
         *counted.entry(row.parent).or_default() += row.reported;
         let is_queued = read::raw(view, &keys::unreported_usage(*id))?.is_some();

@@ -11,6 +11,7 @@ mod restores;
 mod snapshots;
 mod tables;
 mod transfers;
+mod uploads;
 mod usage;
 
 pub(crate) use claims::*;
@@ -20,6 +21,7 @@ pub(crate) use restores::*;
 pub(crate) use snapshots::*;
 pub(crate) use tables::*;
 pub(crate) use transfers::*;
+pub(crate) use uploads::*;
 pub(crate) use usage::*;
 
 use cairn_proto::block::{BlockHash, BlockId};
@@ -346,6 +348,10 @@ pub(crate) fn access_key(name: &str) -> Vec<u8> {
 
 pub(crate) fn bucket(name: &str) -> Vec<u8> {
     key(Table::Bucket, CLUSTER_WIDE, &[name.as_bytes()])
+}
+
+pub(crate) fn bucket_settings(directory: InodeId) -> Vec<u8> {
+    key(Table::BucketSettings, VOLUME, &[&directory.0.to_be_bytes()])
 }
 
 pub(crate) fn bucket_by_directory(directory: InodeId) -> Vec<u8> {

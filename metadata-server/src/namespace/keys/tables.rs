@@ -140,11 +140,15 @@ pub(crate) enum Table {
     Transfers = 0x88,
     /// `{snapshot u64}{inode}{offset}`: the file ranges whose defragmentation waits until the snapshot is deleted.
     DeferredDefrag = 0x89,
+    /// `{directory}`: the directories that have got an entry named `.cairn-uploads` from feature level 7 on.
+    UploadHolder = 0xa0,
+    /// `{directory}` → the settings of the directory's bucket.
+    BucketSettings = 0xa8,
 }
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 64] = [
+    pub(crate) const ALL: [Self; 66] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -209,6 +213,8 @@ impl Table {
         Self::DeferredDefrag,
         Self::Hold,
         Self::HoldByHolder,
+        Self::UploadHolder,
+        Self::BucketSettings,
     ];
 }
 
@@ -275,7 +281,7 @@ pub(crate) enum Counter {
     AccessKeyChanges = 27,
     /// The number of buckets.
     Buckets = 28,
-    /// A counter that increases whenever a bucket is added or removed.
+    /// A counter that increases whenever a bucket is added or removed, or its settings change.
     BucketChanges = 29,
     /// The old versions of extended attributes that end at or after this command count in the size of a history.
     XattrsCountedFrom = 46,

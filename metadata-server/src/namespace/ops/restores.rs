@@ -51,7 +51,7 @@ pub(super) fn end(state: &mut State<'_, '_>, session: SessionId) -> Result<(), S
 
 fn is_directory_within(view: &dyn ReadView, directory: InodeId, top: InodeId) -> Result<bool, StorageError> {
     Ok(read::inode(view, directory)?.is_some_and(|inode| inode.is_directory())
-        && ancestry::lies_within(view, directory, top, &|_| false)?)
+        && ancestry::lies_within(view, directory, top)?)
 }
 
 /// Returns the largest amounts by which the quotas on and above a directory would be exceeded after some growth.
@@ -74,7 +74,7 @@ pub(super) fn exempts(state: &State<'_, '_>, session: SessionId) -> Result<bool,
     let view = state.view();
     let Some(restore) = read::plain::<Restore>(view, &keys::restore(session))? else { return Ok(false) };
     for inode in &state.affected.changed {
-        if !ancestry::lies_within(view, *inode, restore.directory, &|_| false)? {
+        if !ancestry::lies_within(view, *inode, restore.directory)? {
             return Ok(false);
         }
     }

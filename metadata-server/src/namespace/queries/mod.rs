@@ -4,6 +4,7 @@ mod contents;
 mod extents;
 mod names;
 mod opens;
+mod places;
 mod read_directory;
 mod scan;
 mod xattrs;
@@ -38,6 +39,8 @@ pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryR
         Query::Xattr { inode, name } => xattrs::value(view, *inode, name),
         Query::Xattrs { inode } => xattrs::names(view, *inode),
         Query::Statfs => statfs(view),
+        Query::LiesWithin { inode, top } => places::lies_within(view, *inode, *top),
+        Query::UploadHolders { directory, from } => places::upload_holders(view, *directory, *from),
         Query::Parent { inode } => names::parent(view, *inode),
         Query::LockInTheWay { session, lock } => {
             let other = locks::conflicting_lock(view, *session, lock)?;

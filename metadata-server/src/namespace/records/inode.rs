@@ -53,7 +53,7 @@ pub(crate) struct Inode {
     /// For a directory, the cookie of the next new entry.
     pub(crate) next_cookie: u64,
     /// For any other inode, the directory in whose usage it counts. This is `None` until the inode has been counted at
-    /// feature level 6.
+    /// feature level 6. A file that is being assembled from the parts of an upload has `UNCHARGED`.
     pub(crate) charged_to: Option<InodeId>,
     /// What the extended attributes count as. From feature level 7 on, they are added as they are counted.
     pub(crate) xattr_bytes: u64,

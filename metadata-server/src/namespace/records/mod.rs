@@ -27,7 +27,7 @@ mod wire;
 
 pub(crate) use access::{Granted, Indexed, RecordedKey, RevokedCertificates};
 pub(crate) use backup::{Backup, KeptBlock};
-pub(crate) use catalog::{StoredBucket, StoredKey};
+pub(crate) use catalog::{StoredBucket, StoredKey, StoredSettings};
 pub(crate) use chunk_server::{ChunkNode, Disk};
 pub(crate) use claim::{Claim, Claimants, ExpiredSession, Lapse};
 pub(crate) use cluster::{Cluster, Number};

@@ -86,7 +86,7 @@ impl<'v> SnapshotView<'v> {
         if let Some(is_inside) = self.cache.and_then(|cache| cache.get(subtree, self.directory)) {
             return Ok(is_inside);
         }
-        let is_inside = ancestry::lies_within(live, self.directory, top, &|_| false)?;
+        let is_inside = ancestry::lies_within(live, self.directory, top)?;
         if let Some(cache) = self.cache {
             cache.extend(subtree, [(self.directory, is_inside)]);
         }

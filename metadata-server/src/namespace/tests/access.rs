@@ -16,7 +16,7 @@ use crate::namespace::feature_level::Feature;
 use crate::namespace::{access, ancestry, tokens};
 
 fn lies(machine: &Machine, inode: InodeId, folder: InodeId) -> bool {
-    ancestry::lies_within(&machine.base, inode, folder, &|_| false).unwrap()
+    ancestry::lies_within(&machine.base, inode, folder).unwrap()
 }
 
 #[test]

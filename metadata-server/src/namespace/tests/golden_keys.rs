@@ -118,6 +118,8 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::access_key("a"), "70 00000000 61");
     assert_golden(&keys::bucket("a"), "71 00000000 61");
     assert_golden(&keys::bucket_by_directory(directory), &format!("72 {of}"));
+    assert_golden(&keys::bucket_settings(directory), &format!("a8 {of}"));
+    assert_golden(&keys::upload_holder(directory), &format!("a0 {of}"));
     assert_golden(&keys::counter(Counter::AccessKeys), "02 00000000 1a");
     assert_golden(&keys::counter(Counter::AccessKeyChanges), "02 00000000 1b");
     assert_golden(&keys::counter(Counter::Buckets), "02 00000000 1c");

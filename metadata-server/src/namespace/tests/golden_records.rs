@@ -370,9 +370,26 @@ fn the_records_of_gateways_are_what_they_were() {
     plain(&StoredBucket { directory: folder, created }, "01 0000000000000007 0000000000000005 00000006");
     let credentials = Credentials { id: "a".into(), secret: "b".into() };
     let key = AccessKey { credentials, user: KeyUser { uid: 1, gid: 2, groups: vec![3], read_only: true }, folder };
+    use cairn_proto::protocol::catalog::{AnonymousReads, BucketCreation, BucketSettings, LifecycleRules};
+    let user = "01 00000001 00000002 00000001 00000003";
+    let fields = format!("0000000000000005 00000006 0000000000000007 {user} 00000001 61 00000001 62");
+    for (creation, bytes) in [
+        (BucketCreation::Allowed, format!("01 {fields}")),
+        (BucketCreation::Refused, format!("02 {fields} 01")),
+        (BucketCreation::WithExpiry { day_s: 9 }, format!("02 {fields} 02 00000009")),
+    ] {
+        plain(&StoredKey { key: key.clone(), created, creation }, &bytes);
+    }
+    let settings = BucketSettings {
+        anonymous: Some(AnonymousReads { user: key.user, prefixes: vec!["p".into()], may_list: true }),
+        day_s: Some(9),
+        lifecycle: Some(LifecycleRules { key: "a".into(), rules: "r".into() }),
+    };
     plain(
-        &StoredKey { key, created },
-        "01 0000000000000005 00000006 0000000000000007 01 00000001 00000002 00000001 00000003 00000001 61 00000001 62",
+        &crate::namespace::records::StoredSettings { revision: (4, created), settings },
+        &format!(
+            "01 0000000000000004 0000000000000005 00000006 00000009 01 {user} 01 00000001 00000001 70 01 00000001 61 00000001 72"
+        ),
     );
     let grant = Some(Grant { folder, read_only: false, users: (0, 9) });
     let gateway = Granted { grant, at: created, is_manager: false, is_gateway: true };

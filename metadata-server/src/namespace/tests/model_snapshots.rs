@@ -73,7 +73,7 @@ impl Copies {
             }
             // The newest directory of the tree stands for a grant below the snapshot's directory, or for one on it.
             let (lower, _) = tree.iter().rfind(|(_, node)| node.attributes.kind == NodeKind::Directory).unwrap();
-            let is_above_now = crate::namespace::ancestry::lies_within(live, *directory, *lower, &|_| false).unwrap();
+            let is_above_now = crate::namespace::ancestry::lies_within(live, *directory, *lower).unwrap();
             let granted = subtree(tree, if is_above_now { *directory } else { *lower });
             for inode in (0..=access::last_inode(live).unwrap().0 + 1).map(InodeId) {
                 let is_visible = |granted| view.is_visible(inode, granted).unwrap();

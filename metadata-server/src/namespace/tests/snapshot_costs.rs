@@ -113,7 +113,7 @@ fn the_names_of_a_file_share_one_search_for_a_granted_directory() {
         chain.iter().for_each(|directory| files.mutate(link(file, *directory, "link")));
         let granted = files.directory(ROOT, "granted");
         for is_inside in [false, true] {
-            let lies_within = |live: &dyn ReadView| ancestry::lies_within(live, file, granted, &|_| false).unwrap();
+            let lies_within = |live: &dyn ReadView| ancestry::lies_within(live, file, granted).unwrap();
             let reads = cost(&files, |live| assert_eq!(lies_within(live), is_inside));
             assert!(reads <= 3 * size, "{reads} reads for {size} names");
             files.mutate(link(file, granted, &is_inside.to_string()));

@@ -79,7 +79,7 @@ impl Files {
                 bytes += if record.kind == NodeKind::Symlink { record.size } else { 0 };
             }
             for top in directories.iter().filter(|_| record.links > 0) {
-                if ancestry::lies_within(base, inode, *top, &|_| false).unwrap() {
+                if ancestry::lies_within(base, inode, *top).unwrap() {
                     let sum = walked.entry(*top).or_default();
                     *sum = (sum.0 + bytes, sum.1 + u64::from(*top != inode));
                 }

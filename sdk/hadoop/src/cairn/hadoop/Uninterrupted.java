@@ -1,13 +1,14 @@
 package cairn.hadoop;
 
 import java.io.IOException;
+import java.io.InterruptedIOException;
 import java.nio.ByteBuffer;
 import java.nio.channels.AsynchronousFileChannel;
-import java.nio.channels.CompletionHandler;
 import java.nio.file.Path;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.SynchronousQueue;
@@ -35,18 +36,6 @@ final class Uninterrupted {
                 }
             };
 
-    private static final CompletionHandler<Integer, CompletableFuture<Integer>> COMPLETE = new CompletionHandler<>() {
-        @Override
-        public void completed(Integer count, CompletableFuture<Integer> outcome) {
-            outcome.complete(count);
-        }
-
-        @Override
-        public void failed(Throwable failure, CompletableFuture<Integer> outcome) {
-            outcome.completeExceptionally(failure);
-        }
-    };
-
     interface Work {
         void run() throws IOException;
     }
@@ -55,13 +44,18 @@ final class Uninterrupted {
 
     /** Does the work on another thread, and waits for its end. */
     static void run(Work work) throws IOException {
-        await(CompletableFuture.runAsync(() -> {
+        Runnable task = () -> {
             try {
                 work.run();
             } catch (IOException failure) {
                 throw new CompletionException(failure);
             }
-        }, THREADS));
+        };
+        try {
+            CompletableFuture.runAsync(task, THREADS).join();
+        } catch (CompletionException wrapped) {
+            throw causeOf(wrapped);
+        }
     }
 
     /** Opens a file or a directory for reading. This kind of channel ignores interrupts, but it cannot append. */
@@ -71,19 +65,19 @@ final class Uninterrupted {
 
     /** Returns the number of bytes read, or -1 at the end of the file. */
     static int read(AsynchronousFileChannel file, ByteBuffer buffer, long from) throws IOException {
-        CompletableFuture<Integer> outcome = new CompletableFuture<>();
-        file.read(buffer, from, outcome, COMPLETE);
-        return await(outcome);
+        try {
+            // The read has ended before `get` is called. With a completion handler, Java would clear the interrupt.
+            return file.read(buffer, from).get();
+        } catch (ExecutionException wrapped) {
+            throw causeOf(wrapped);
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            throw new InterruptedIOException("The read was interrupted");
+        }
     }
 
-    private static <T> T await(CompletableFuture<T> outcome) throws IOException {
-        try {
-            return outcome.join();
-        } catch (CompletionException wrapped) {
-            if (wrapped.getCause() instanceof IOException) {
-                throw (IOException) wrapped.getCause();
-            }
-            throw wrapped;
-        }
+    private static IOException causeOf(Exception wrapped) {
+        Throwable cause = wrapped.getCause();
+        return cause instanceof IOException ? (IOException) cause : new IOException(cause);
     }
 }

@@ -252,6 +252,16 @@ class Uploads(UploadTest):
             [self.get(key) == FIRST + b"end" for key in "ab"], [True, True]
         )
 
+    def test_an_object_that_cannot_fit_keeps_its_parts(self):
+        upload = self.start()
+        parts = [self.add(upload, 1, FIRST, SECOND)]
+        # The table of the parts needs a few bytes more than the data.
+        cairnctl("quota", "set", f"/{self.bucket}", "--bytes", "5M")
+        self.refused("QuotaExceeded", self.complete, upload, parts)
+        cairnctl("quota", "set", f"/{self.bucket}", "--bytes", "5121K")
+        self.complete(upload, parts)
+        self.assertTrue(self.get("k") == FIRST)
+
     def test_parts_count_towards_the_quota_of_their_destination(self):
         inner = self.directory / "a/inner"
         inner.mkdir(parents=True)

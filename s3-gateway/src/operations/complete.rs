@@ -1,8 +1,12 @@
 //! Implements CompleteMultipartUpload. The object shares the blocks of its parts, so no data is transferred.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use cairn_client::api::OpenFile;
+use cairn_client::cluster::ClientError;
+use cairn_proto::charge;
+use cairn_proto::protocol::FsError;
 use data_encoding::HEXLOWER;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
@@ -12,7 +16,7 @@ use s3s::{S3ErrorCode, S3Request};
 use super::completions::{Identity, Running};
 use super::output::url_encode;
 use crate::checksum::{Checksum, Digester, Scheme, with_checksum};
-use crate::failure::{Result, contended, refuse};
+use crate::failure::{Failure, Result, contended, refuse};
 use crate::limits::{CALLS_AT_ONCE, PART_MIN_BYTES};
 use crate::request::payload::{Declared, checksum_in};
 use crate::store::bucket::OpenBucket;
@@ -27,6 +31,12 @@ use crate::store::permissions::{READ, permits, require};
 use crate::store::publish::Destination;
 use crate::store::staging::Staged;
 use crate::store::uploads::Upload;
+
+/// How often an object is published again after its parts were removed. They count until the gateways that have
+/// received them have released them, which takes about two seconds.
+const ROOM_ATTEMPTS: usize = 40;
+/// The pause between two such attempts.
+const ROOM_PAUSE: Duration = Duration::from_millis(250);
 
 /// A request to complete an upload.
 struct Completion {
@@ -129,15 +139,45 @@ impl Completion {
         let file = destination.create_file().await?;
         assemble(files, &file, &upload, &parts).await?;
         let mut xattrs = Metadata::of(files, &upload.directory).await?.xattrs();
-        let mut pages = part_table::encode(&table).into_iter();
+        let pages = part_table::encode(&table);
+        let stored = xattrs.iter().map(|(name, value)| charge::of_xattr(name, value.len()));
+        let stored = stored.chain(pages.iter().map(|(name, value)| charge::of_xattr(name.as_bytes(), value.len())));
+        let attribute_bytes: u64 = stored.sum();
+        let mut pages = pages.into_iter();
         xattrs.extend(pages.next().map(|(name, value)| (name.into(), value)));
         for (name, value) in pages {
             files.set_xattr(file.inode, &name, value).await?;
         }
         let multipart = Some(Multipart { upload: upload.id.clone(), parts: table.len() as u32 });
         let (label, staged) = (Label { etag: self.etag(), checksum, multipart }, Staged::File(file));
-        destination.publish(staged.content(), xattrs, label.encode()).await?;
-        Ok(label)
+        let mut result = destination.publish(staged.content(), xattrs.clone(), label.encode()).await;
+        if exceeds_quota(&result) && self.fits_instead_of_parts(&upload, attribute_bytes, parts.len()).await? {
+            // From here on, a failure loses the parts, so the conditions are checked once more.
+            destination.check().await?;
+            if let Err(error) = upload.remove_parts(files).await {
+                tracing::warn!(%error, id = upload.id, "the parts of an upload could not make room for its object");
+            }
+            for _ in 0..ROOM_ATTEMPTS {
+                result = destination.publish(staged.content(), xattrs.clone(), label.encode()).await;
+                if !exceeds_quota(&result) {
+                    break;
+                }
+                tokio::time::sleep(ROOM_PAUSE).await;
+            }
+        }
+        result.map(|_| label)
+    }
+
+    /// Returns whether the quotas have room for the object once the parts are gone. The data needs no more than the
+    /// parts do, but the attributes and the missing directories are new.
+    async fn fits_instead_of_parts(&self, upload: &Upload, attribute_bytes: u64, parts: usize) -> Result<bool> {
+        let (files, trail) = (&self.bucket.files, self.bucket.follow(&self.key.parents).await?);
+        let limits = files.usage_of(trail.deepest().inode).await?.tightest;
+        let of_parts = files.usage_of(upload.directory.inode).await?.tightest;
+        let new_inodes = (self.key.parents.len() + 2 - trail.directories.len()) as u64;
+        Ok(limits.bytes.map(|bytes| bytes.limit) == of_parts.bytes.map(|bytes| bytes.limit)
+            && limits.bytes.is_none_or(|bytes| bytes.used.saturating_add(attribute_bytes) <= bytes.limit)
+            && limits.inodes.is_none_or(|inodes| inodes.used + new_inodes <= inodes.limit.saturating_add(parts as u64)))
     }
 
     /// Returns the label of the object if this completion has already succeeded, and the client has missed the
@@ -225,6 +265,10 @@ impl Completion {
         }
         Ok((Some(checksum), table))
     }
+}
+
+fn exceeds_quota<T>(result: &Result<T>) -> bool {
+    matches!(result, Err(Failure::Client(ClientError::Fs(FsError::QuotaExceeded))))
 }
 
 fn is_listed_as(part: &Object, listed: &CompletedPart) -> bool {

@@ -225,14 +225,18 @@ impl Upload {
         self.place.tidy(files).await
     }
 
+    /// Removes all parts, and leaves the upload open.
+    pub(crate) async fn remove_parts(&self, files: &Files) -> Result<()> {
+        let directory = self.directory.inode;
+        let unlink =
+            |entry: ScannedEntry| async move { Ok(if_present(files.unlink(directory, entry.name).await).map(drop)?) };
+        entries(files, directory, Bytes::new()).try_for_each_concurrent(CALLS_AT_ONCE, unlink).await
+    }
+
     /// Removes the upload with its parts.
     pub(crate) async fn remove(&self, files: &Files) -> Result<()> {
-        let directory = self.directory.inode;
         for _ in 0..ATTEMPTS {
-            let unlink = |entry: ScannedEntry| async move {
-                Ok(if_present(files.unlink(directory, entry.name).await).map(drop)?)
-            };
-            entries(files, directory, Bytes::new()).try_for_each_concurrent(CALLS_AT_ONCE, unlink).await?;
+            self.remove_parts(files).await?;
             match files.remove_directory(self.place.inode, name(&self.id)?).await {
                 // Another part has arrived.
                 Err(ClientError::Fs(FsError::NotEmpty)) => {}

@@ -10,7 +10,7 @@ use cairn_proto::protocol::publication::{Condition, Content, LABEL_MAX_BYTES, LA
 
 use super::commit::{self, Commit};
 use super::create::{self, Create};
-use super::{directory, implicit, link, opens, unlink, uploads, xattr};
+use super::{directory, implicit, link, opens, unlink, xattr};
 use crate::namespace::fault::{Fault, corrupt};
 use crate::namespace::feature_level::Feature;
 use crate::namespace::read;
@@ -27,7 +27,6 @@ pub(super) fn publish(
     check_attributes(new)?;
     let existing = checked_entry(state, new.parent, &new.name, &new.condition)?;
     let is_directory = new.content == Content::Directory;
-    let is_assembled = matches!(new.content, Content::Unnamed(id) if uploads::is_assembled(state.view(), id)?);
     let id = match existing {
         None => add_entry(state, session, new, None)?,
         Some(old) if old.kind == NodeKind::Directory && is_directory => old.inode,
@@ -55,9 +54,6 @@ pub(super) fn publish(
         inode.mtime = state.time;
     }
     state.put_inode(id, &inode)?;
-    if is_assembled {
-        uploads::exempt(state, id, &inode, new.parent)?;
-    }
     let (created, exclusive) = (existing.is_none_or(|old| old.inode != id), opens::holds(state, session, id)?);
     Ok(MutationResult::Node { attributes: inode.attributes(id), created, exclusive })
 }

@@ -30,7 +30,7 @@ pub(super) fn entry_changed(
 }
 
 /// Stops charging an unnamed file into which a gateway copies a part, if the part counts towards the same quotas. The
-/// file is charged again when it gets a name.
+/// file is charged again when it gets a name, and must then pass the quotas like any other.
 pub(super) fn before_copy(
     state: &mut State<'_, '_>,
     session: SessionId,
@@ -48,31 +48,6 @@ pub(super) fn before_copy(
     if is_gateway(view, session)? && walks.above(view, upload)?.includes(&walks.above(view, payer)?) {
         state.put_inode(id, &Inode { charged_to: Some(UNCHARGED), ..file })?;
     }
-    Ok(())
-}
-
-/// Returns whether a file has been assembled from parts, and has no name yet.
-pub(super) fn is_assembled(view: &dyn ReadView, id: InodeId) -> Result<bool, StorageError> {
-    Ok(read::inode(view, id)?.is_some_and(|file| file.charged_to == Some(UNCHARGED)))
-}
-
-/// Lets the publication of an assembled file pass the quotas, because the gateway removes the parts next. The parts
-/// themselves have passed, so all files that are assembled from them fit into twice the limit.
-pub(super) fn exempt(
-    state: &mut State<'_, '_>,
-    id: InodeId,
-    file: &Inode,
-    parent: InodeId,
-) -> Result<(), StorageError> {
-    let (charges, view) = state.charges_and_view();
-    let amount = rows::amount(charges.recount(view)?, id, file);
-    for at in Walks::default().above(view, parent)?.quotas.iter() {
-        let Some(row) = rows::get(view, *at)? else { continue };
-        if row.quota.bytes.is_some_and(|limit| row.total.bytes + amount.bytes > 2 * i128::from(limit)) {
-            return Ok(());
-        }
-    }
-    charges.exempt(parent, amount);
     Ok(())
 }
 

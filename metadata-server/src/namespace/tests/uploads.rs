@@ -7,6 +7,9 @@ use cairn_proto::protocol::metadata::{Mutation, OpenMode, Query, QueryResult};
 use cairn_proto::protocol::publication::{Condition, Content, Publication, UPLOADS_DIRECTORY};
 use cairn_proto::protocol::quotas::Quota;
 use cairn_proto::tunables::Tunables;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
 
 use super::builders::{ROOT, allocation, copy, link, move_to, named, remove_directory, rename_in, unlink};
 use super::tree::Files;
@@ -79,10 +82,39 @@ fn an_object_fits_wherever_its_parts_fit() {
     assert_eq!(bucket.used(), LIMIT);
     bucket.files.mutate(Mutation::Release { opens: vec![(abandoned, OpenMode::Write)] });
     assert_eq!(bucket.files.attempt(link(file, bucket.root, "object")), Err(FsError::QuotaExceeded));
-    assert_eq!((bucket.publish(file, "object"), bucket.used()), (Ok(()), 2 * LIMIT));
-    assert_eq!(bucket.publish(second, "second"), Err(FsError::QuotaExceeded), "the same parts pay only once");
+    assert_eq!(bucket.publish(file, "object"), Err(FsError::QuotaExceeded), "the part still counts");
     bucket.files.mutate(unlink(bucket.upload, "00001"));
-    assert_eq!(bucket.used(), LIMIT);
+    assert_eq!((bucket.publish(file, "object"), bucket.used()), (Ok(()), LIMIT));
+    assert_eq!(bucket.publish(second, "second"), Err(FsError::QuotaExceeded), "the same part pays only once");
+}
+
+#[test]
+fn no_sequence_of_calls_during_completions_exceeds_a_quota() {
+    let mut published = 0;
+    for seed in 0..40 {
+        let (mut bucket, mut assembled, rng) =
+            (Bucket::new(LEVEL, true), Vec::<InodeId>::new(), &mut StdRng::seed_from_u64(seed));
+        let (root, upload, part) = (bucket.root, bucket.upload, bucket.part);
+        let calls = [
+            move_to(upload, "00001", root),
+            move_to(root, "00001", upload),
+            link(part, root, "kept"),
+            unlink(root, "kept"),
+            unlink(upload, "00001"),
+            allocation(part, 0, LIMIT),
+            Mutation::Open { inode: part, mode: OpenMode::Read, exclusive_lease: false },
+            Mutation::Release { opens: vec![(part, OpenMode::Read)] },
+        ];
+        for step in 0..30 {
+            match (rng.random_range(0..4), assembled.choose(rng).copied()) {
+                (0, _) | (_, None) => assembled.extend(bucket.assemble(root).ok()),
+                (1, Some(file)) => published += u32::from(bucket.publish(file, &step.to_string()).is_ok()),
+                _ => _ = bucket.files.attempt(calls.choose(rng).unwrap().clone()),
+            }
+            assert!(bucket.used() <= LIMIT, "seed {seed}, step {step}");
+        }
+    }
+    assert!(published > 0);
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn until_blocked(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHandl
 #[test]
 fn a_lookup_that_waits_for_a_page_does_not_revive_a_removed_name() {
     let cluster = DevCluster::with_shape(Shape::of(1));
-    let (here, there) = (cluster.mount(1).join("file"), cluster.mount(2).join("file"));
+    let (here, there) = (cluster.mount(1).join("file"), cluster.add_mount().join("file"));
     fs::write(&there, vec![7; 1 << 20]).and_then(|()| open(&there).sync_all()).expect("write");
     // The first open ends the writer's lease. The second open uses the page cache once the file is no longer shared.
     drop(File::open(&here).expect("open"));

@@ -193,4 +193,8 @@ class S5cmd(Exchange, ProgramTest):
 
     def remove_bucket(self):
         self.s5cmd("rm", f"s3://{self.bucket}/*")
+        # s5cmd cannot delete a key that ends with a slash, on any server.
+        directories = self.keys()
+        self.assertEqual([key for key in directories if not key.endswith("/")], [])
+        S3.delete_objects(Bucket=self.bucket, Delete={"Objects": [{"Key": key} for key in directories]})
         self.s5cmd("rb", f"s3://{self.bucket}")

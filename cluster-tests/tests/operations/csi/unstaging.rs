@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::io::Write;
+use std::process::Command;
 
-use cairn_cluster_tests::harness::{Stopped, any_file_contains, wait_for, wait_until};
+use cairn_cluster_tests::harness::{Stopped, said, wait_for, wait_until};
 use tonic::Code;
 
 use super::driver::{BOUND, Driver, code};
@@ -30,8 +31,9 @@ fn final_code(volume: &NodeVolume) -> Code {
 fn assert_loss_is_reported_and_saved(driver: &Driver, volume: &NodeVolume) {
     assert_eq!([final_code(volume), code(volume.unstage())], [Code::DataLoss, Code::Ok]);
     assert!(driver.mount_points().is_empty());
-    let recovery = driver.home.join("node/recovery");
-    wait_until("the data in the recovery directory", BOUND, || any_file_contains(&recovery, &"x".repeat(99_999)));
+    let mut saved = Command::new("find");
+    saved.arg(driver.home.join("node/recovery")).args(["-name", "*.data", "-exec", "cat", "{}", "+"]);
+    wait_until("the data in the recovery directory", BOUND, || said(&mut saved).1.contains(&"x".repeat(99_999)));
 }
 
 #[test]

@@ -323,6 +323,7 @@ class Restricted(UploadTest):
         home = self.directory / "homes/ann"
         home.mkdir(parents=True)
         os.chown(home, 1000, 1000)
+        self.directory.chmod(0o755)
         ann = client(key=new_key("--user", "1000"))
         cairnctl("grant", "add", "gateway1", "--gateway", "--squash-root")
 

@@ -26,40 +26,21 @@ from support import (
 class Dialects(BucketTest):
     def presign(self, method, key, query):
         request = AWSRequest(method, self.url(key), params=query)
-        S3SigV4QueryAuth(
-            Credentials(ROOT_KEY["id"], ROOT_KEY["secret"]), "s3", "us-east-1"
-        ).add_auth(request)
+        S3SigV4QueryAuth(Credentials(ROOT_KEY["id"], ROOT_KEY["secret"]), "s3", "us-east-1").add_auth(request)
         return request.url
 
     def test_a_presigned_checksum_binds_unless_it_is_that_of_no_data(self):
-        upload = S3.create_multipart_upload(**self.at("k"), ChecksumAlgorithm="SHA1")[
-            "UploadId"
-        ]
+        upload = S3.create_multipart_upload(**self.at("k"), ChecksumAlgorithm="SHA1")["UploadId"]
         for name, empty in (("crc32", bytes(4)), ("sha256", hashlib.sha256().digest())):
-            query = {
-                f"x-amz-checksum-{name}": encoded(empty),
-                "x-amz-sdk-checksum-algorithm": name.upper(),
-            }
-            self.assertEqual(
-                send("PUT", self.presign("PUT", "k", query), name.encode()).status, 200
-            )
+            query = {f"x-amz-checksum-{name}": encoded(empty), "x-amz-sdk-checksum-algorithm": name.upper()}
+            self.assertEqual(send("PUT", self.presign("PUT", "k", query), name.encode()).status, 200)
             self.assertEqual(self.get("k"), name.encode())
-            part = self.presign(
-                "PUT", "k", {**query, "uploadId": upload, "partNumber": "1"}
-            )
+            part = self.presign("PUT", "k", {**query, "uploadId": upload, "partNumber": "1"})
             self.assertEqual(send("PUT", part, b"part").status, 200)
-        url = self.presign(
-            "PUT",
-            "k",
-            {"x-amz-checksum-crc32": encoded(zlib.crc32(b"right").to_bytes(4, "big"))},
-        )
+        url = self.presign("PUT", "k", {"x-amz-checksum-crc32": encoded(zlib.crc32(b"right").to_bytes(4, "big"))})
         self.has_error(send("PUT", url, b"wrong"), 400, "BadDigest")
         self.assertEqual(send("PUT", url, b"right").status, 200)
-        self.has_error(
-            self.raw("PUT", "k", b"data", {"x-amz-checksum-crc32": "AAAAAA=="}),
-            400,
-            "BadDigest",
-        )
+        self.has_error(self.raw("PUT", "k", b"data", {"x-amz-checksum-crc32": "AAAAAA=="}), 400, "BadDigest")
 
     def test_a_copy_source_is_encoded_as_a_form_is(self):
         keys = ["a b", "a+b", "a%20b", "é?versionId=1"]
@@ -71,148 +52,77 @@ class Dialects(BucketTest):
                 source = {"x-amz-copy-source": encode(f"{self.bucket}/{key}")}
                 self.assertEqual(self.raw("PUT", "copy", headers=source).status, 200)
                 self.assertEqual(self.get("copy"), key.encode())
-                part = self.raw(
-                    "PUT", f"copy?partNumber=1&uploadId={upload}", headers=source
-                )
+                part = self.raw("PUT", f"copy?partNumber=1&uploadId={upload}", headers=source)
                 self.assertIn(hashlib.md5(key.encode()).hexdigest(), part.data.decode())
 
     def test_what_asks_for_nothing_is_accepted(self):
-        headers = {
-            "x-amz-metadata-directive": "REPLACE",
-            "x-amz-acl": "bucket-owner-full-control",
-        }
-        headers |= {
-            "x-amz-request-payer": "requester",
-            "x-amz-storage-class": "STANDARD",
-            "x-amz-meta-a": "=?x?y?z?=",
-        }
+        headers = {"x-amz-metadata-directive": "REPLACE", "x-amz-acl": "bucket-owner-full-control"}
+        headers |= {"x-amz-request-payer": "requester", "x-amz-storage-class": "STANDARD", "x-amz-meta-a": "=?x?y?z?="}
         headers |= {"x-amz-object-lock-legal-hold": "OFF", "x-amz-security-token": ""}
-        for method, rest in (
-            ("PUT", "k?user=7"),
-            ("POST", "k?uploads="),
-            ("GET", "k?123="),
-            ("GET", "?list-type=2"),
-        ):
+        for method, rest in (("PUT", "k?user=7"), ("POST", "k?uploads="), ("GET", "k?123="), ("GET", "?list-type=2")):
             self.assertEqual(self.raw(method, rest, headers=headers).status, 200, rest)
-        self.assertEqual(
-            send("GET", self.presign("GET", "k", {"user": "7"})).status, 200
-        )
-        self.assertIn(
-            self.bucket, str(S3.list_buckets(BucketRegion="us-east-1")["Buckets"])
-        )
+        self.assertEqual(send("GET", self.presign("GET", "k", {"user": "7"})).status, 200)
+        self.assertIn(self.bucket, str(S3.list_buckets(BucketRegion="us-east-1")["Buckets"]))
 
     def test_the_expected_owner_is_compared(self):
         self.put("k", ExpectedBucketOwner="0")
         self.refused("AccessDenied", self.put, "other", ExpectedBucketOwner="1")
         copy = {**self.at("copy"), "CopySource": self.at("k")}
-        self.refused(
-            "AccessDenied", S3.copy_object, **copy, ExpectedSourceBucketOwner="1"
-        )
+        self.refused("AccessDenied", S3.copy_object, **copy, ExpectedSourceBucketOwner="1")
         self.assertEqual(self.keys(), ["k"])
         S3.copy_object(**copy, ExpectedSourceBucketOwner="0")
 
     def test_an_ignored_header_is_never_confirmed(self):
         """The second gateway ignores these two headers."""
-        refusal = self.raw(
-            "PUT", "k", headers={"x-amz-server-side-encryption": "AES256"}
-        )
+        refusal = self.raw("PUT", "k", headers={"x-amz-server-side-encryption": "AES256"})
         self.has_error(refusal, 501, "NotImplemented")
         self.assertIn(b"encrypt = false", refusal.data)
-        response = self.put(
-            "k", s3=SECOND, ServerSideEncryption="AES256", StorageClass="GLACIER"
-        )
-        self.assertFalse(
-            {"ServerSideEncryption", "StorageClass"}
-            & {*response, *self.head("k", SECOND)}
-        )
+        response = self.put("k", s3=SECOND, ServerSideEncryption="AES256", StorageClass="GLACIER")
+        self.assertFalse({"ServerSideEncryption", "StorageClass"} & {*response, *self.head("k", SECOND)})
         self.refused("NotImplemented", self.put, "k", s3=SECOND, ACL="public-read")
 
     def test_checksums_that_are_not_stored_are_verified(self):
-        sums = {
-            "sha512": hashlib.sha512(b"abc").digest(),
-            "md5": hashlib.md5(b"abc").digest(),
-        }
-        sums |= {
-            "xxhash64": bytes.fromhex("44bc2cf5ad770999"),
-            "xxhash3": bytes.fromhex("78af5f94892f3950"),
-        }
+        sums = {"sha512": hashlib.sha512(b"abc").digest(), "md5": hashlib.md5(b"abc").digest()}
+        sums |= {"xxhash64": bytes.fromhex("44bc2cf5ad770999"), "xxhash3": bytes.fromhex("78af5f94892f3950")}
         sums |= {"xxhash128": bytes.fromhex("06b05ab6733a618578af5f94892f3950")}
         for name, digest in sums.items():
             header = f"x-amz-checksum-{name}"
-            plain = {
-                header: encoded(digest),
-                "x-amz-sdk-checksum-algorithm": name.upper(),
-            }
-            chunked = {
-                "X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
-                "x-amz-trailer": header,
-            }
+            plain = {header: encoded(digest), "x-amz-sdk-checksum-algorithm": name.upper()}
+            chunked = {"X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "x-amz-trailer": header}
             chunked |= {"x-amz-decoded-content-length": "3"}
             for data, status in ((b"abc", 200), (b"abd", 400)):
-                self.assertEqual(
-                    self.raw("PUT", name, data, plain).status, status, name
-                )
-                body = b"3\r\n%b\r\n0\r\n%b:%b\r\n\r\n" % (
-                    data,
-                    header.encode(),
-                    encoded(digest).encode(),
-                )
-                self.assertEqual(
-                    self.raw("PUT", name, body, chunked).status, status, name
-                )
+                self.assertEqual(self.raw("PUT", name, data, plain).status, status, name)
+                body = b"3\r\n%b\r\n0\r\n%b:%b\r\n\r\n" % (data, header.encode(), encoded(digest).encode())
+                self.assertEqual(self.raw("PUT", name, body, chunked).status, status, name)
             self.assertEqual(self.get(name), b"abc")
-            self.assertEqual(
-                self.raw(
-                    "POST", "k?uploads=", headers={"x-amz-checksum-algorithm": name}
-                ).status,
-                200,
-            )
+            self.assertEqual(self.raw("POST", "k?uploads=", headers={"x-amz-checksum-algorithm": name}).status, 200)
 
     def test_a_signed_hash_is_verified(self):
         document = b"<Delete><Object><Key>k</Key></Object></Delete>"
         self.put("k")
-        for method, rest, body in (
-            ("PUT", "k", b"new"),
-            ("PUT", "k", b""),
-            ("POST", "?delete=", document),
-        ):
+        for method, rest, body in (("PUT", "k", b"new"), ("PUT", "k", b""), ("POST", "?delete=", document)):
             wrong = {"X-Amz-Content-SHA256": hashlib.sha256(b"other").hexdigest()}
-            self.has_error(
-                self.raw(method, rest, body, wrong), 400, "XAmzContentSHA256Mismatch"
-            )
+            self.has_error(self.raw(method, rest, body, wrong), 400, "XAmzContentSHA256Mismatch")
         self.assertEqual(self.get("k"), b"data")
 
     def test_content_headers_are_bytes(self):
         name = 'attachment; filename="résumé.pdf"'
         upload = S3.create_multipart_upload(
-            **self.at("parts"),
-            ContentDisposition=name,
-            ContentType="multipart/form-data",
+            **self.at("parts"), ContentDisposition=name, ContentType="multipart/form-data"
         )
         S3.abort_multipart_upload(**self.at("parts"), UploadId=upload["UploadId"])
         self.put("k", ContentDisposition=name)
-        self.assertEqual(
-            self.raw("GET", "k").headers["Content-Disposition"].encode("latin-1"),
-            name.encode(),
-        )
+        self.assertEqual(self.raw("GET", "k").headers["Content-Disposition"].encode("latin-1"), name.encode())
         self.assertEqual(self.raw("PUT", "k", b"data", {"Expires": "0"}).status, 200)
         self.assertEqual(self.raw("GET", "k").headers["Expires"], "0")
-        url = self.presign(
-            "GET", "k", {"response-content-disposition": name, "response-expires": "-1"}
-        )
+        url = self.presign("GET", "k", {"response-content-disposition": name, "response-expires": "-1"})
         headers = send("GET", url).headers
-        self.assertEqual(
-            (headers["Content-Disposition"].encode("latin-1"), headers["Expires"]),
-            (name.encode(), "-1"),
-        )
+        self.assertEqual((headers["Content-Disposition"].encode("latin-1"), headers["Expires"]), (name.encode(), "-1"))
 
     def test_reads_follow_http(self):
         etag = self.put("k")["ETag"]
         for name, value, status in (
-            *(
-                ("Range", value, 200)
-                for value in ("bytes=2-1", "bytes=0-0,2-2", "lines=1-2")
-            ),
+            *(("Range", value, 200) for value in ("bytes=2-1", "bytes=0-0,2-2", "lines=1-2")),
             ("If-Modified-Since", "yesterday", 200),
             ("If-Unmodified-Since", "0", 200),
             ("If-Unmodified-Since", "Sun Nov  6 08:49:37 1994", 412),
@@ -220,37 +130,22 @@ class Dialects(BucketTest):
             ("If-None-Match", f'W/"other", {etag}', 304),
         ):
             response = self.raw("GET", "k", headers={name: value})
-            self.assertEqual(
-                (response.status, response.data == b"data"),
-                (status, status == 200),
-                value,
-            )
+            self.assertEqual((response.status, response.data == b"data"), (status, status == 200), value)
         response = self.raw("GET", "k", headers={"Range": "bytes=4-"})
         self.has_error(response, 416, "InvalidRange")
         self.assertEqual(response.headers["Content-Range"], "bytes */4")
 
     def test_any_region_is_accepted(self):
         for region in ("US", "RegionOne", "eu_west", ""):
-            signer, request = (
-                Signer(),
-                AWSRequest(
-                    "GET", self.url(""), {"X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD"}
-                ),
-            )
+            signer, request = (Signer(), AWSRequest("GET", self.url(""), {"X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD"}))
             signer._region_name = region
             signer.add_auth(request)
-            self.assertEqual(
-                send("GET", self.url(""), headers=dict(request.headers)).status,
-                200,
-                region,
-            )
+            self.assertEqual(send("GET", self.url(""), headers=dict(request.headers)).status, 200, region)
 
     def test_a_signature_covers_the_whole_request(self):
         self.put("k")
         url = self.url("k?tagging=")
-        signed = dict(
-            sign("GET", url, {"x-amz-meta-a": "1  2", "Content-Type": "a/b"}).headers
-        )
+        signed = dict(sign("GET", url, {"x-amz-meta-a": "1  2", "Content-Type": "a/b"}).headers)
         self.assertEqual(send("GET", url, headers=signed).status, 200)
         for method, other, changed in (
             ("DELETE", url, {}),
@@ -261,22 +156,12 @@ class Dialects(BucketTest):
             ("GET", url, {"Authorization": signed["Authorization"][:-2]}),
             ("GET", url, {"Authorization": signed["Authorization"][:-64]}),
         ):
-            self.has_error(
-                send(method, other, headers=signed | changed),
-                403,
-                "SignatureDoesNotMatch",
-            )
+            self.has_error(send(method, other, headers=signed | changed), 403, "SignatureDoesNotMatch")
         version_2, bucket = client(signature_version="s3"), unique()
         version_2.create_bucket(Bucket=bucket)
-        version_2.put_object(
-            Bucket=bucket, Key="a é+", Body=b"", Metadata={"a": "1"}, ContentType="a/b"
-        )
-        self.assertEqual(
-            version_2.get_object_tagging(Bucket=bucket, Key="a é+")["TagSet"], []
-        )
-        self.assertEqual(
-            version_2.list_objects(Bucket=bucket)["Contents"][0]["Key"], "a é+"
-        )
+        version_2.put_object(Bucket=bucket, Key="a é+", Body=b"", Metadata={"a": "1"}, ContentType="a/b")
+        self.assertEqual(version_2.get_object_tagging(Bucket=bucket, Key="a é+")["TagSet"], [])
+        self.assertEqual(version_2.list_objects(Bucket=bucket)["Contents"][0]["Key"], "a é+")
         wrong = client(key={**ROOT_KEY, "secret": "wrong"}, signature_version="s3")
         self.refused("SignatureDoesNotMatch", self.get, "k", wrong)
 
@@ -287,21 +172,11 @@ class Dialects(BucketTest):
         self.assertEqual(self.get("a"), b"\r")
 
         def named(response):
-            return [
-                key.text
-                for key in ElementTree.fromstring(response.data).findall(".//{*}Key")
-            ]
+            return [key.text for key in ElementTree.fromstring(response.data).findall(".//{*}Key")]
 
         self.assertEqual(named(self.raw("GET", "?list-type=2")), keys)
         written = ["Icon&#13;", "a<![CDATA[<&]]>", "a<![CDATA[b]]>", "&#x1F600;"]
-        document = (
-            "<Delete>"
-            + "".join(f"<Object><Key>{key}</Key></Object>" for key in written)
-            + "</Delete>"
-        )
+        document = "<Delete>" + "".join(f"<Object><Key>{key}</Key></Object>" for key in written) + "</Delete>"
         md5 = {"Content-MD5": encoded(hashlib.md5(document.encode()).digest())}
-        self.assertEqual(
-            named(self.raw("POST", "?delete=", document.encode(), md5)),
-            ["Icon\r", "a<&", "ab", "😀"],
-        )
+        self.assertEqual(named(self.raw("POST", "?delete=", document.encode(), md5)), ["Icon\r", "a<&", "ab", "😀"])
         self.assertEqual(self.keys(), ["Icon\n", "a"])

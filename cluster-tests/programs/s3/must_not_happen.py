@@ -28,9 +28,7 @@ from support import (
 class MustNotHappen(BucketTest):
     def begin_put(self, key, length, start):
         connection = begin(
-            "PUT",
-            self.url(key),
-            dict(sign("PUT", self.url(key), {"Content-Length": str(length)}).headers),
+            "PUT", self.url(key), dict(sign("PUT", self.url(key), {"Content-Length": str(length)}).headers)
         )
         connection.send(start)
         return connection
@@ -42,55 +40,26 @@ class MustNotHappen(BucketTest):
         self.put("secret")
         source = f"{self.bucket}/secret"
         for version in ("s3v4", "s3"):
-            url = client(signature_version=version).generate_presigned_url(
-                "put_object", self.at("k")
-            )
-            self.assertEqual(
-                send("PUT", url, headers={"x-amz-copy-source": source}).status, 403
-            )
-            self.assertEqual(
-                send("PUT", f"{url}&x-amz-copy-source={source}").status, 403
-            )
+            url = client(signature_version=version).generate_presigned_url("put_object", self.at("k"))
+            self.assertEqual(send("PUT", url, headers={"x-amz-copy-source": source}).status, 403)
+            self.assertEqual(send("PUT", f"{url}&x-amz-copy-source={source}").status, 403)
             self.assertEqual(send("PUT", f"{url}&tagging&tagging").status, 400)
-            self.assertEqual(
-                send("PUT", url, headers={"x-amz-meta-a": b"\xff"}).status, 400
-            )
+            self.assertEqual(send("PUT", url, headers={"x-amz-meta-a": b"\xff"}).status, 400)
         signed = dict(sign("PUT", self.url("k")).headers)
-        self.has_error(
-            send("PUT", self.url("k"), headers={**signed, "x-amz-copy-source": source}),
-            403,
-            "AccessDenied",
-        )
+        self.has_error(send("PUT", self.url("k"), headers={**signed, "x-amz-copy-source": source}), 403, "AccessDenied")
         self.assertEqual(self.keys(), ["secret"])
 
     def test_3_framing_is_stored_or_a_range_has_the_checksum_of_the_whole(self):
         data = os.urandom(3 * MIB)
-        chunk, trailer = (
-            b"%x\r\n%b\r\n0\r\n" % (len(data), data),
-            b"x-amz-checksum-crc32:%b\r\n\r\n",
-        )
+        chunk, trailer = b"%x\r\n%b\r\n0\r\n" % (len(data), data), b"x-amz-checksum-crc32:%b\r\n\r\n"
         body = chunk + trailer % encoded(zlib.crc32(data).to_bytes(4, "big")).encode()
-        headers = {
-            "Content-Encoding": "aws-chunked",
-            "x-amz-trailer": "x-amz-checksum-crc32",
-        }
+        headers = {"Content-Encoding": "aws-chunked", "x-amz-trailer": "x-amz-checksum-crc32"}
         headers |= {"x-amz-decoded-content-length": str(len(data))}
-        streaming = {
-            **headers,
-            "X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
-        }
+        streaming = {**headers, "X-Amz-Content-SHA256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER"}
         self.has_error(self.raw("PUT", "k", body, headers), 400, "InvalidRequest")
-        self.has_error(
-            self.raw("PUT", "k", chunk + trailer % b"AAAAAA==", streaming),
-            400,
-            "BadDigest",
-        )
-        self.has_error(
-            self.raw("PUT", "k", chunk + b"\r\n", streaming), 400, "InvalidRequest"
-        )
-        self.has_error(
-            self.raw("PUT", "k", body[: 2 * MIB], streaming), 400, "IncompleteBody"
-        )
+        self.has_error(self.raw("PUT", "k", chunk + trailer % b"AAAAAA==", streaming), 400, "BadDigest")
+        self.has_error(self.raw("PUT", "k", chunk + b"\r\n", streaming), 400, "InvalidRequest")
+        self.has_error(self.raw("PUT", "k", body[: 2 * MIB], streaming), 400, "IncompleteBody")
         for length in (len(data) - 1, len(data) + 1):
             wrong = {**streaming, "x-amz-decoded-content-length": str(length)}
             self.has_error(self.raw("PUT", "k", body, wrong), 400, "IncompleteBody")
@@ -99,9 +68,7 @@ class MustNotHappen(BucketTest):
         self.assertEqual((self.directory / "k").read_bytes(), data)
         whole = self.head("k", ChecksumMode="ENABLED")
         self.assertTrue("ChecksumCRC32" in whole and "ContentEncoding" not in whole)
-        self.assertNotIn(
-            "ChecksumCRC32", self.head("k", ChecksumMode="ENABLED", Range="bytes=0-9")
-        )
+        self.assertNotIn("ChecksumCRC32", self.head("k", ChecksumMode="ENABLED", Range="bytes=0-9"))
 
     def test_4_a_listing_is_out_of_order_or_its_pages_loop(self):
         keys = ["a-b/x", "a.b", "a/x", "a0"]
@@ -112,20 +79,7 @@ class MustNotHappen(BucketTest):
 
     def test_5_an_acknowledged_object_is_missing_or_has_another_name(self):
         keys = sorted(
-            [
-                "a",
-                "b/c",
-                " ",
-                "%2F",
-                "+",
-                "e\u0301",
-                "\u00e9",
-                "x\n\x01",
-                "n" * 255,
-                "\\",
-                "<&>",
-            ],
-            key=str.encode,
+            ["a", "b/c", " ", "%2F", "+", "e\u0301", "\u00e9", "x\n\x01", "n" * 255, "\\", "<&>"], key=str.encode
         )
         for key in keys:
             self.put(key, key.encode())
@@ -135,15 +89,11 @@ class MustNotHappen(BucketTest):
             self.refused("InvalidArgument", self.put, key)
         self.refused("KeyTooLongError", self.put, "n" * 256)
         self.assertEqual(self.keys(), keys)
-        self.assertEqual(
-            [(self.directory / key).read_bytes().decode() for key in keys], keys
-        )
+        self.assertEqual([(self.directory / key).read_bytes().decode() for key in keys], keys)
 
     def test_6_a_file_has_no_etag_or_keeps_it_after_a_write(self):
         def etag(key):
-            listed = S3.list_objects_v2(Bucket=self.bucket, Prefix=key)["Contents"][0][
-                "ETag"
-            ]
+            listed = S3.list_objects_v2(Bucket=self.bucket, Prefix=key)["Contents"][0]["ETag"]
             self.assertEqual(listed, self.head(key, SECOND)["ETag"])
             return listed
 
@@ -170,9 +120,7 @@ class MustNotHappen(BucketTest):
             S3.delete_object(**self.at(key))
         self.assertEqual(self.keys(), ["file", "work/", "work/made/for/k"])
         S3.delete_object(**self.at("work/made/for/k"))
-        self.assertEqual(
-            (os.listdir(self.directory / "work"), self.keys()), ([], ["file", "work/"])
-        )
+        self.assertEqual((os.listdir(self.directory / "work"), self.keys()), ([], ["file", "work/"]))
 
     def test_7_a_put_loses_its_directory_to_a_delete(self):
         def churn(number):
@@ -201,9 +149,7 @@ class MustNotHappen(BucketTest):
         def put(number):
             data = os.urandom(number * 2000 + 1)
             barrier.wait(60)
-            self.assertEqual(
-                self.put("k", data, (S3, SECOND)[number % 2])["ETag"], md5_etag(data)
-            )
+            self.assertEqual(self.put("k", data, (S3, SECOND)[number % 2])["ETag"], md5_etag(data))
             response = S3.get_object(**self.at("k"))
             self.assertEqual(response["ETag"], md5_etag(response["Body"].read()))
 
@@ -230,40 +176,25 @@ class MustNotHappen(BucketTest):
         (self.directory / "file").symlink_to(f"../{outside.name}/secret")
         os.mkfifo(self.directory / "pipe")
         (self.directory / os.fsdecode(b"\xff")).touch()
-        self.assertEqual(
-            (self.keys(), self.keys(Prefix="directory/"), self.keys(Prefix="../")),
-            ([], [], []),
-        )
+        self.assertEqual((self.keys(), self.keys(Prefix="directory/"), self.keys(Prefix="../")), ([], [], []))
         for key in ("file", "directory/secret", "pipe"):
             self.refused("NoSuchKey", self.get, key)
-            self.refused(
-                "NoSuchKey", S3.copy_object, **self.at("copy"), CopySource=self.at(key)
-            )
+            self.refused("NoSuchKey", S3.copy_object, **self.at("copy"), CopySource=self.at(key))
             S3.delete_object(**self.at(key))
         upwards = f"../{outside.name}/secret"
-        self.assertEqual(
-            [self.raw(method, upwards).status for method in ("GET", "PUT", "DELETE")],
-            [404, 400, 204],
-        )
-        self.refused(
-            "NoSuchKey", S3.copy_object, **self.at("copy"), CopySource=self.at(upwards)
-        )
+        self.assertEqual([self.raw(method, upwards).status for method in ("GET", "PUT", "DELETE")], [404, 400, 204])
+        self.refused("NoSuchKey", S3.copy_object, **self.at("copy"), CopySource=self.at(upwards))
         self.refused("PathConflict", self.put, "directory/new")
         self.assertEqual(len(os.listdir(self.directory)), 4)
         self.put("file")
-        self.assertEqual(
-            [(path.name, path.read_bytes()) for path in outside.iterdir()],
-            [("secret", b"secret")],
-        )
+        self.assertEqual([(path.name, path.read_bytes()) for path in outside.iterdir()], [("secret", b"secret")])
 
     def test_10_a_get_completes_with_mixed_bytes(self):
         data = os.urandom(MIB) * 32
 
         def download_during(change):
             self.put("k", data)
-            connection = begin(
-                "GET", self.url("k"), dict(sign("GET", self.url("k")).headers)
-            )
+            connection = begin("GET", self.url("k"), dict(sign("GET", self.url("k")).headers))
             self.addCleanup(connection.close)
             response = connection.getresponse()
             change()
@@ -277,9 +208,5 @@ class MustNotHappen(BucketTest):
 
         # The overwritten blocks are still in use elsewhere in the file.
         self.assertTrue(download_during(overwrite) == data)
-        for replace in (
-            lambda: self.put("k"),
-            lambda: self.put("k", s3=SECOND),
-            (self.directory / "k").unlink,
-        ):
+        for replace in (lambda: self.put("k"), lambda: self.put("k", s3=SECOND), (self.directory / "k").unlink):
             self.assertTrue(download_during(replace) == data)

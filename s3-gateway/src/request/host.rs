@@ -39,7 +39,13 @@ impl Target {
         let created = target.bucket.as_deref().filter(|_| head.method == Method::PUT && !target.has_key);
         for (bucket, domain) in splits(&host).filter(|(bucket, _)| check_bucket_name(bucket)).collect::<Vec<_>>() {
             let is_machine = domain == "localhost" || domain.parse::<Ipv4Addr>().is_ok();
-            if is_machine || created == Some(bucket) || catalog.bucket(bucket, false).await?.is_some() {
+            let is_ambiguous = match catalog.bucket(bucket, false).await? {
+                // If the path names the same bucket, neither meaning leads into another one.
+                Some(_) => target.bucket.as_deref() != Some(bucket),
+                // With this bucket, the gateway would refuse its own name for all other buckets.
+                None => created == Some(bucket),
+            };
+            if is_machine || is_ambiguous {
                 refuse!(
                     NotImplemented,
                     "The host name {host} may mean the bucket {bucket}. Start the gateway with `--domain {domain}` if \

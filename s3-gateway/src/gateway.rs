@@ -195,7 +195,7 @@ impl Gateway {
         head.extensions.insert(routed.clone());
         let response = self.service.call(Request::from_parts(head, content)).await;
         let mut response = response.map_err(|error| s3_error!(InternalError, "The response has failed: {error:?}"))?;
-        routed.add_expiration(&*self.catalog, &mut response).await;
+        routed.finish(&*self.catalog, &mut response).await;
         match response.status() {
             StatusCode::NOT_MODIFIED => *response.body_mut() = Body::empty(),
             // `s3s` sets this status only for GET.

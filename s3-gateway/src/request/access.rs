@@ -16,16 +16,34 @@ use crate::failure::{Result, refuse};
 use crate::lifecycle::header::Subject;
 use crate::store::files::Files;
 
-/// An extension of a request that receives the name of its operation, and the object whose expiry the response tells.
+/// An extension of a request that receives the name of its operation, and what its response still needs.
 #[derive(Clone, Default)]
-pub(crate) struct Routed(pub(crate) Arc<OnceLock<&'static str>>, Arc<OnceLock<Subject>>);
+pub(crate) struct Routed(pub(crate) Arc<OnceLock<&'static str>>, Arc<OnceLock<Finish>>);
+
+/// The last step of a response.
+enum Finish {
+    /// Adds `x-amz-expiration` if a lifecycle rule will delete this object.
+    Expiration(Subject),
+    /// Keeps the details of an error from an anonymous reader.
+    Anonymous,
+}
 
 impl Routed {
-    /// Adds `x-amz-expiration` to a successful response about an object that a lifecycle rule will delete.
-    pub(crate) async fn add_expiration(&self, catalog: &dyn Catalog, response: &mut Response<Body>) {
-        if let Some(subject) = self.1.get().filter(|_| response.status().is_success()) {
-            subject.add_expiration(catalog, response.headers_mut()).await;
+    /// Performs the last step of the response.
+    pub(crate) async fn finish(&self, catalog: &dyn Catalog, response: &mut Response<Body>) {
+        match self.1.get() {
+            Some(Finish::Expiration(subject)) if response.status().is_success() => {
+                subject.add_expiration(catalog, response.headers_mut()).await;
+            }
+            Some(Finish::Anonymous) => anonymous::conceal(response),
+            _ => {}
         }
+    }
+}
+
+fn finish_with(context: &mut S3AccessContext<'_>, finish: Finish) {
+    if let Some(Routed(_, slot)) = context.extensions_mut().get() {
+        slot.get_or_init(|| finish);
     }
 }
 
@@ -40,7 +58,10 @@ impl Admission {
     async fn admit(&self, context: &mut S3AccessContext<'_>) -> Result<()> {
         let key = match context.extensions_mut().get::<Signer>().map(|signer| signer.key.clone()) {
             Some(key) => key,
-            None => anonymous::admit(&*self.catalog, context).await?,
+            None => {
+                finish_with(context, Finish::Anonymous);
+                anonymous::admit(&*self.catalog, context).await?
+            }
         };
         let operation = Supported::find(context.s3_op().name())?;
         if let Some(Routed(name, _)) = context.extensions_mut().get() {
@@ -52,10 +73,8 @@ impl Admission {
             refuse!(AccessDenied, "The access key is read-only. Use another key to make changes.");
         }
         let files = Files::new(&self.client, key);
-        if let Some(subject) = Subject::of(&files, operation.name, context.s3_path())
-            && let Some(Routed(_, slot)) = context.extensions_mut().get()
-        {
-            slot.get_or_init(|| subject);
+        if let Some(subject) = Subject::of(&files, operation.name, context.s3_path()) {
+            finish_with(context, Finish::Expiration(subject));
         }
         context.extensions_mut().insert(files);
         Ok(())

@@ -11,7 +11,18 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from multipart import FIRST, UploadTest, transferred
-from support import AUTHORITY, MIB, S3, SECOND_ENDPOINT, BucketTest, encoded, sign
+from support import (
+    AUTHORITY,
+    MIB,
+    S3,
+    SECOND_ENDPOINT,
+    BucketTest,
+    begin,
+    counter,
+    encoded,
+    sign,
+    wait_until,
+)
 
 
 class Memory(BucketTest):
@@ -84,6 +95,26 @@ class Time(UploadTest):
         # These parts are described by different extended attributes.
         self.assertTrue(all(self.get("k", PartNumber=number) == FIRST for number in (500, 501, 1000)))
         self.assertLess(took, 5)
+
+    def test_a_download_outlasts_the_defragmentation_of_a_log(self):
+        pieces = [os.urandom(48 * MIB)] + [os.urandom(30_000) for _ in range(40)]
+        deleted = "cairn_chunk_deleted_blocks_total"
+        with open(self.directory / "log", "ab", buffering=0) as log:
+            for piece in pieces:
+                log.write(piece)
+                os.fsync(log.fileno())
+            connection = begin("GET", self.url("log"), dict(sign("GET", self.url("log")).headers))
+            self.addCleanup(connection.close)
+            response, received, before = connection.getresponse(), [], counter("CHUNK", deleted)
+            log.write(b"later")
+
+        def is_merged():
+            # The gateway closes a connection that accepts nothing.
+            received.append(response.read(10_000))
+            return counter("CHUNK", deleted) >= before + 40
+
+        wait_until("the deletion of the small blocks", is_merged, 120)
+        self.assertTrue(b"".join(received) + response.read() == b"".join(pieces))
 
     def test_a_page_of_a_large_directory_takes_less_than_50_ms(self):
         keys = int(os.environ["KEYS"])

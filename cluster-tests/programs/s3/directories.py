@@ -91,3 +91,22 @@ class Directories(BucketTest):
             (self.directory / path).mkdir(mode=0o700)
         self.delete("a/", "a/b/")
         self.assertEqual((self.keys(), os.listdir(self.directory / "a")), (["a/"], []))
+
+    def test_a_bucket_goes_with_up_to_1000_directories_that_hold_nothing(self):
+        (self.directory / "a/b").mkdir(parents=True)
+        (self.directory / "c").mkdir()
+        for add, remove in (
+            (lambda: self.put("a/b/k"), lambda: self.delete("a/b/k")),
+            (lambda: self.put("a/b/d/", b""), lambda: self.delete("a/b/d/")),
+            (lambda: (self.directory / "a").chmod(0o700), lambda: (self.directory / "a").chmod(0o755)),
+        ):
+            add()
+            self.refused("BucketNotEmpty", S3.delete_bucket, Bucket=self.bucket)
+            remove()
+            self.assertEqual(self.keys(), ["a/", "a/b/", "c/"])
+        for number in range(998):
+            (self.directory / f"c/{number}").mkdir()
+        self.refused("BucketNotEmpty", S3.delete_bucket, Bucket=self.bucket)
+        (self.directory / "c/0").rmdir()
+        S3.delete_bucket(Bucket=self.bucket)
+        self.assertFalse(self.directory.exists())

@@ -1,11 +1,24 @@
 """Objects whose files a mount makes or changes."""
 
+import hashlib
 import http.client
 import os
 import shutil
 import threading
 
-from support import MIB, S3, SECOND, BucketTest, begin, client, counter, md5_etag, new_key, sign, wait_until
+from support import (
+    MIB,
+    S3,
+    SECOND,
+    BucketTest,
+    begin,
+    client,
+    counter,
+    md5_etag,
+    new_key,
+    sign,
+    wait_until,
+)
 
 HEADERS = {"Metadata": {"mtime": "1", "color": "red"}, "ContentEncoding": "gzip", "ContentType": "text/csv"}
 OTHER = client(key=new_key("--user", "1002:1002", "--folder", "/"))
@@ -37,6 +50,15 @@ class Metadata(BucketTest):
             self.assertEqual([self.shown(key), self.shown("copy")], [({}, None, "text/csv")] * 2)
             os.setxattr(self.directory / key, "user.s3.headers", b"x-amz-meta-color: blue\n")
             self.assertEqual(self.shown(key)[0], {"color": "blue"})
+
+    def test_s3cmd_gets_the_md5_of_a_changed_file_of_up_to_256_mib(self):
+        self.put("k", Metadata={"s3cmd-attrs": "md5:0/mtime:1"})
+        os.truncate(self.directory / "k", 256 * MIB)
+        with open(self.directory / "k", "rb") as file:
+            md5 = hashlib.file_digest(file, "md5").hexdigest()
+        self.assertEqual(self.head("k")["Metadata"], {"s3cmd-attrs": f"md5:{md5}"})
+        os.truncate(self.directory / "k", 256 * MIB + 1)
+        self.assertEqual(self.head("k")["Metadata"], {})
 
     def test_a_copy_on_a_mount_keeps_all_but_times_and_hashes(self):
         self.put("k", **HEADERS)

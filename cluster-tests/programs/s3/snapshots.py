@@ -81,8 +81,9 @@ class Snapshots(BucketTest):
         self.snapshot("one")
         for key in (".snapshots/one/d/k", ".snapshots/two/k", ".snapshots/", ".snapshots", "d/.snapshots/future/k"):
             self.refused("AccessDenied", self.put, key, b"")
-            for call in (S3.delete_object, S3.create_multipart_upload, S3.delete_object_tagging):
+            for call in (S3.delete_object, S3.delete_object_tagging):
                 self.refused("AccessDenied", call, **self.at(key))
+            self.refused("AccessDenied", S3.create_multipart_upload, **self.at(key.rstrip("/")))
             self.refused("AccessDenied", S3.copy_object, **self.at(key), CopySource=self.at("d/k"))
         old = self.at(".snapshots/one/d/k")
         self.refused("AccessDenied", S3.copy_object, **old, CopySource=old, MetadataDirective="REPLACE")

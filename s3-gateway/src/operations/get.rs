@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use futures::{StreamExt, TryStreamExt, stream};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
@@ -13,7 +14,7 @@ use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjec
 use s3s::{Body, S3Error, S3Request, S3Response, s3_error};
 
 use crate::accounts::Catalog;
-use crate::checksum::Checksum;
+use crate::checksum::{Algorithm, Checksum};
 use crate::failure::{Result, invalid_range, refuse};
 use crate::limits::PIECES_AT_ONCE;
 use crate::request::signature::text;
@@ -24,6 +25,11 @@ use crate::store::key::Key;
 use crate::store::metadata::{CONTENT_HEADERS, Metadata, decode_tags};
 use crate::store::object::{Object, Reader, describe, retry_contended, take_piece};
 use crate::store::part_table;
+
+/// The user metadata in which s3cmd keeps the MD5 of a file.
+const S3CMD_ATTRIBUTES: &str = "x-amz-meta-s3cmd-attrs";
+/// The size of the largest changed file whose MD5 is computed for s3cmd, in bytes.
+const HASHED_BYTES: u64 = 256 << 20;
 
 /// What both operations ask for.
 struct Read<'a> {
@@ -76,9 +82,15 @@ pub(super) async fn head_object(
     let bucket = OpenBucket::open(files, catalog, &input.bucket).await?.with_snapshots();
     let key = Key::of_object(&input.key)?;
     let read = Read { bucket, key, headers, uri, range: input.range, part: input.part_number };
-    let (_, headers) = retry_contended(|| async {
+    let headers = retry_contended(|| async {
         let (object, metadata) = describe(&read.bucket, &read.key).await?;
-        read.prepare(&object, &metadata).await
+        let (_, mut headers) = read.prepare(&object, &metadata).await?;
+        if !headers.contains_key(S3CMD_ATTRIBUTES)
+            && let Some(md5) = read.md5_for_s3cmd(&object).await?
+        {
+            set(&mut headers, S3CMD_ATTRIBUTES, format!("md5:{md5}"))?;
+        }
+        Ok(headers)
     })
     .await?;
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
@@ -158,6 +170,26 @@ impl Read<'_> {
         set(&mut headers, "accept-ranges", "bytes")?;
         headers.insert(header::CONTENT_LENGTH, (range.end - range.start).into());
         Ok((range, headers))
+    }
+
+    /// Returns the MD5 of a file that s3cmd has uploaded and a mount has changed. If neither the ETag nor the metadata
+    /// has an MD5, s3cmd compares only sizes.
+    async fn md5_for_s3cmd(&self, object: &Object) -> Result<Option<String>> {
+        let (files, file) = (&self.bucket.files, &object.attributes);
+        let is_hashed = (1..=HASHED_BYTES).contains(&object.size()) && object.label.is_derived_from(file);
+        if !is_hashed || files.user.is_anonymous {
+            return Ok(None);
+        }
+        let mut stored = HeaderMap::new();
+        Metadata::of(files, file).await?.add_to(&mut stored);
+        if !stored.contains_key(S3CMD_ATTRIBUTES) {
+            return Ok(None);
+        }
+        match Reader::open(files, file).await?.digest(0..file.size, Algorithm::Crc32).await {
+            // A file that is being written must not make the request fail.
+            Err(failure) if failure.has_code(&s3s::S3ErrorCode::SlowDown) => Ok(None),
+            digests => Ok(Some(HEXLOWER.encode(&digests?.md5))),
+        }
     }
 
     /// Derives the content type from the extension. All buckets may share one origin, and nobody has asked for this

@@ -12,13 +12,14 @@ use hyper::StatusCode;
 use super::bucket::{OpenBucket, Trail};
 use super::conditions::Conditions;
 use super::files::Files;
-use super::key::{Key, is_snapshots, snapshots_are_read_only};
-use super::label::{DELETED, IMPLICIT, is_transient};
+use super::key::{Key, UPLOADS_DIRECTORY, is_snapshots, snapshots_are_read_only};
+use super::label::{DELETED, EXPLICIT, IMPLICIT, is_transient};
 use super::metadata::Metadata;
 use super::object::{Object, retry_contended};
-use super::permissions::require_removal;
+use super::permissions::{READ, SEARCH, permits, require_removal};
 use super::protection::Candidate;
 use crate::failure::{Failure, Result, contended, custom};
+use crate::limits::PAGE_ENTRIES;
 
 /// Deletes an object. A key that does not exist is no error, unless a condition needs it.
 pub(crate) async fn delete(bucket: &OpenBucket, key: &Key, conditions: &Conditions) -> Result<()> {
@@ -88,6 +89,46 @@ async fn delete_directory(files: &Files, trail: &Trail, key: &Key, entry: &Attri
     // The last entry may have been removed in the meantime.
     let names: Vec<Name> = key.names().cloned().collect();
     prune(files, &[&trail.directories[..], &[directory]].concat(), &names).await;
+    Ok(())
+}
+
+/// Removes the directories of a bucket that holds nothing else, because some clients never delete their keys. Removes
+/// none if one of them was uploaded, or if there are more than [`PAGE_ENTRIES`].
+#[boxed]
+pub(crate) async fn remove_bare_directories(bucket: &OpenBucket) -> Result<()> {
+    let (files, mut unread, mut found) = (&bucket.files, vec![bucket.root], Vec::new());
+    while let Some(parent) = unread.pop() {
+        let is_top = parent.inode == bucket.root.inode;
+        if !permits(files, &parent, READ | SEARCH).await? {
+            return Ok(());
+        }
+        let (entries, is_last) = files.scan(parent.inode, Bytes::new(), PAGE_ENTRIES + 1).await?;
+        for entry in entries {
+            if is_top && entry.name.as_bytes() == UPLOADS_DIRECTORY.as_bytes() {
+                continue;
+            }
+            let is_bare = entry.attributes.kind == NodeKind::Directory && entry.label != EXPLICIT;
+            if !is_bare || !is_last || found.len() == PAGE_ENTRIES {
+                return Ok(());
+            }
+            unread.push(entry.attributes);
+            found.push((parent, entry, is_top));
+        }
+    }
+    for (parent, entry, is_top) in &found {
+        require_removal(files, parent, &entry.attributes).await?;
+        let candidate = Candidate { directory: &entry.attributes, parent, is_top: *is_top };
+        if candidate.setting(files).await?.is_some() {
+            return Ok(());
+        }
+    }
+    for (parent, entry, _) in found.into_iter().rev() {
+        match files.remove_if(parent.inode, entry.name, Condition::Labeled(entry.label)).await {
+            Err(ClientError::Fs(FsError::NotEmpty | FsError::NotPermitted | FsError::Stale)) => break,
+            Err(ClientError::Fs(FsError::NotFound)) => {}
+            removed => removed?,
+        }
+    }
     Ok(())
 }
 

@@ -75,6 +75,7 @@ class Anonymous(SettingsTest):
         self.assertIn(self.status("open/../closed"), (400, 404))
         for rest in "closed", "open/private", "?prefix=open/", "open/a?tagging", "open/a?acl", "?lifecycle", "?cors":
             self.assertEqual(self.status(rest), 403, rest)
+        self.assertNotIn(b"User 65534", send("GET", self.url("open/private")).data)
         for name in "content-type", "content-disposition":
             self.has_error(send("GET", self.url(f"open/a?response-{name}=text/html")), 400, "InvalidRequest")
         self.assertEqual(send("GET", ENDPOINT + "/").status, 403)

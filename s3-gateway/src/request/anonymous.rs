@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use cairn_proto::protocol::catalog::AnonymousReads;
 use cairn_proto::protocol::snapshots::SNAPSHOTS_DIRECTORY;
+use hyper::{Response, StatusCode};
 use s3s::access::S3AccessContext;
 use s3s::path::S3Path;
-use s3s::{S3Error, s3_error};
+use s3s::{Body, S3Error, s3_error};
 
 use super::signature::Parameters;
 use crate::accounts::{AccessKey, Catalog};
@@ -41,12 +42,31 @@ impl Wanted<'_> {
     }
 }
 
-/// Every refusal is the same, so that it does not tell which buckets exist.
+/// Every refusal has this message, so that it does not tell which buckets exist.
+const NOT_SIGNED: &str =
+    "The request is not signed. Use an access key or a presigned URL, or see `cairnctl s3 bucket allow-anonymous`.";
+
 fn not_signed() -> S3Error {
-    s3_error!(
-        AccessDenied,
-        "The request is not signed. Use an access key or a presigned URL, or see `cairnctl s3 bucket allow-anonymous`."
-    )
+    s3_error!(AccessDenied, "{NOT_SIGNED}")
+}
+
+/// Moves the message of a refusal or a failure into the log, because it may name servers, certificates and users.
+pub(super) fn conceal(response: &mut Response<Body>) {
+    let status = response.status();
+    let plain = match status {
+        StatusCode::FORBIDDEN => NOT_SIGNED,
+        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::SERVICE_UNAVAILABLE => "The request has failed. Try again.",
+        _ => return,
+    };
+    let Some(document) = response.body().bytes() else { return };
+    let document = String::from_utf8_lossy(&document);
+    if let Some((start, rest)) = document.split_once("<Message>")
+        && let Some((reason, end)) = rest.split_once("</Message>")
+    {
+        // The other failures are logged where they arise. Anybody can cause a refusal, so it must not fill the log.
+        tracing::debug!(%status, ?reason, "an anonymous request was not served");
+        *response.body_mut() = format!("{start}<Message>{plain}</Message>{end}").into();
+    }
 }
 
 /// Returns the user as whom a request without a signature runs.

@@ -260,7 +260,7 @@ fn settings_and_restricted_keys_need_their_feature_level() {
 
 #[test]
 fn a_client_creates_a_bucket_only_from_an_empty_directory_and_with_a_key_that_may() {
-    let mut files = Files::new();
+    let mut files = Files::at_level(Feature::BucketSettings.level());
     let [full, empty, expiring] = ["full", "empty", "expiring"].map(|name| files.directory(ROOT, name));
     files.file(full, "private");
     files.create_key("plain", USER, ROOT).unwrap();
@@ -287,7 +287,7 @@ fn a_client_creates_a_bucket_only_from_an_empty_directory_and_with_a_key_that_ma
 
 #[test]
 fn rules_need_an_administrators_permission_and_a_key_that_may_write() {
-    let mut files = Files::new();
+    let mut files = Files::at_level(Feature::BucketSettings.level());
     let (bucket, other) = (files.directory(ROOT, "a"), files.directory(ROOT, "other"));
     files.add_bucket("a", bucket, ROOT).unwrap();
     files.create_key("k", USER, bucket).unwrap();
@@ -311,7 +311,7 @@ fn rules_need_an_administrators_permission_and_a_key_that_may_write() {
 
 #[test]
 fn settings_obey_the_grant_and_end_with_their_bucket() {
-    let mut files = Files::new();
+    let mut files = Files::at_level(Feature::BucketSettings.level());
     let [kept, removed] = ["kept", "removed"].map(|name| files.directory(ROOT, name));
     files.create_key("k", USER, ROOT).unwrap();
     for (name, directory) in [("kept", kept), ("removed", removed)] {

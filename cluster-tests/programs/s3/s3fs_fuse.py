@@ -12,7 +12,7 @@ class S3fs(Exchange, ProgramTest):
         super().setUp()
         self.s3fs = self.local / "s3fs"
         self.s3fs.mkdir()
-        options = f"url={ENDPOINT},use_path_request_style,compat_dir,stat_cache_expire=1"
+        options = f"url={ENDPOINT},use_path_request_style,compat_dir,stat_cache_expire=0"
         options += f",retries=1,multipart_size=5,multipart_threshold=6,tmpdir={self.local}"
         command = [CLIENTS / "programs/bin/s3fs", self.bucket, self.s3fs, "-f", "-o", options]
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
@@ -33,6 +33,12 @@ class S3fs(Exchange, ProgramTest):
     def remove_bucket(self):
         self.run_program("rm", "-r", *self.s3fs.iterdir())
         S3.delete_bucket(Bucket=self.bucket)
+
+    def test_a_small_tree_is_renamed(self):
+        write_tree(self.s3fs, {"old/inner/file": b"data"})
+        self.move("old", "new")
+        self.assertEqual(os.listdir(self.directory), ["new"])
+        self.has_tree(self.directory, {"new/inner/file": b"data"})
 
     def test_a_copy_keeps_its_mode_and_time_until_a_mount_writes(self):
         write_tree(self.local, {"file": b"old text"})

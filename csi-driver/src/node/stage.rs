@@ -107,7 +107,7 @@ async fn mount(node: &Node, wanted: &Staging) -> Result<Arc<Volume>, Status> {
 
 /// Waits until the process of an unmounted volume has stored its data, and closes the descriptors.
 pub(super) async fn release(node: &Node, path: &Path, known: Option<&Volume>) {
-    // Without the role `mounts`, the process ends by itself.
+    // Without the role `mounts`, the process ends automatically.
     let _ = timeout(ORDER_TIMEOUT, peer::order(&node.holder, &node.mounts, Order::Release(path.into()))).await;
     let Some(volume) = known else { return };
     if timeout(EXIT_TIMEOUT, volume.ended()).await.is_err() {

@@ -59,7 +59,7 @@ class Dialects(BucketTest):
         headers = {"x-amz-metadata-directive": "REPLACE", "x-amz-acl": "bucket-owner-full-control"}
         headers |= {"x-amz-request-payer": "requester", "x-amz-storage-class": "STANDARD", "x-amz-meta-a": "=?x?y?z?="}
         headers |= {"x-amz-object-lock-legal-hold": "OFF", "x-amz-security-token": ""}
-        for method, rest in (("PUT", "k?user=7"), ("POST", "k?uploads="), ("GET", "k?123="), ("GET", "?list-type=2")):
+        for method, rest in (("PUT", "k?user=7"), ("POST", "k?uploads="), ("GET", "k?v="), ("GET", "?list-type=2")):
             self.assertEqual(self.raw(method, rest, headers=headers).status, 200, rest)
         self.assertEqual(send("GET", self.presign("GET", "k", {"user": "7"})).status, 200)
         self.assertIn(self.bucket, str(S3.list_buckets(BucketRegion="us-east-1")["Buckets"]))

@@ -193,7 +193,7 @@ impl Supported {
         for (name, value) in &parameters.0 {
             if self.parameters.contains(&name.as_str()) {
                 check_value(name, value)?;
-            } else if !is_harmless_parameter(name, value) {
+            } else if !is_harmless_parameter(self.name, name, value) {
                 refuse!(NotImplemented, "{} does not support the parameter {name}. {REMEDY}", self.name);
             }
         }
@@ -207,9 +207,11 @@ impl Supported {
 }
 
 /// Applications add parameters of their own to URLs. But a word without a value selects an operation, so that
-/// `DELETE /bucket?newFeature` must not delete the bucket.
-fn is_harmless_parameter(name: &str, value: &str) -> bool {
-    let is_word = name.starts_with(|first: char| first.is_ascii_alphabetic()) && !name.starts_with("x-");
+/// `DELETE /bucket?newFeature` must not delete the bucket. In downloads, web pages use such words to bypass caches.
+fn is_harmless_parameter(operation: &str, name: &str, value: &str) -> bool {
+    let is_download = ["GetObject", "HeadObject"].contains(&operation);
+    let is_word =
+        !is_download && name.starts_with(|first: char| first.is_ascii_alphabetic()) && !name.starts_with("x-");
     let selects = SELECTORS.contains(&name) || (is_word && value.is_empty() && !name.starts_with("response-"));
     !selects && !name.to_ascii_lowercase().starts_with("x-amz-")
 }

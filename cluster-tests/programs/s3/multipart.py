@@ -239,6 +239,17 @@ class Uploads(UploadTest):
         self.refused("NoSuchUpload", self.add, started[0], 1, b"late")
         self.assertEqual(os.listdir(self.directory), [])
 
+    def test_an_upload_under_the_key_of_a_directory_gets_no_data(self):
+        upload = self.start("d/")
+        self.assertEqual(self.uploads(), [("d/", upload["UploadId"])])
+        for data in (b"small", bytes(10_000)):
+            self.refused("InvalidArgument", self.add, upload, 1, data)
+        self.refused(
+            "InvalidArgument", self.complete, upload, [{"PartNumber": 1, "ETag": "0"}]
+        )
+        S3.abort_multipart_upload(**upload)
+        self.assertEqual(os.listdir(self.directory), [])
+
     def test_objects_fit_into_a_quota_together_with_their_parts(self):
         cairnctl("quota", "set", f"/{self.bucket}", "--bytes", "11M")
         uploads = [self.start(key, Metadata={"a": "1"}) for key in "ab"]

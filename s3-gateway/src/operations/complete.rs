@@ -133,6 +133,7 @@ impl Completion {
         let (bucket, files) = (&self.bucket, &self.bucket.files);
         let destination = Destination { bucket, key: &self.key, conditions: &self.conditions };
         let upload = Upload::open(bucket, &self.input.key, &self.input.upload_id).await?;
+        upload.require_file_key()?;
         let parts = self.parts(&upload).await?;
         let (checksum, table) = self.checksum(upload.scheme, &parts)?;
         destination.check().await?;

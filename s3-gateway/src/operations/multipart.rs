@@ -17,7 +17,7 @@ use crate::store::key::Key;
 use crate::store::label::Label;
 use crate::store::metadata::Metadata;
 use crate::store::object::Object;
-use crate::store::publish::{DIRECTORIES_HAVE_NO_DATA, Destination};
+use crate::store::publish::Destination;
 use crate::store::staging::Staged;
 use crate::store::uploads::{Upload, part_name};
 
@@ -27,9 +27,6 @@ pub(super) async fn create(
 ) -> Result<CreateMultipartUploadOutput> {
     let (input, metadata) = (request.input, Metadata::from_request(&request.headers)?);
     let key = Key::parse(&input.key)?;
-    if key.is_directory {
-        refuse!(InvalidArgument, "{DIRECTORIES_HAVE_NO_DATA}");
-    }
     let scheme = match (&input.checksum_algorithm, input.checksum_type.as_ref().map(|kind| kind.as_str())) {
         (Some(algorithm), kind) => Some(Scheme::new(Algorithm::named(algorithm.as_str())?, kind)?),
         (None, Some(_)) => {

@@ -22,6 +22,7 @@ use super::key::{Key, name};
 use super::metadata::Metadata;
 use super::object::Object;
 use super::permissions::owns;
+use super::publish::DIRECTORIES_HAVE_NO_DATA;
 use super::staging::Staged;
 use super::upload_places::{Place, depth_for_quotas, is_refusal, may_lie_deeper};
 use crate::checksum::{Algorithm, Scheme};
@@ -196,12 +197,22 @@ impl Upload {
         owns(&bucket.files.user, &bucket.root) || owns(&bucket.files.user, &self.directory)
     }
 
+    /// As in Amazon S3, an upload can begin under the key of a directory. It cannot get any data.
+    pub(crate) fn require_file_key(&self) -> Result<()> {
+        if self.key.ends_with('/') {
+            refuse!(InvalidArgument, "{DIRECTORIES_HAVE_NO_DATA}");
+        }
+        Ok(())
+    }
+
     pub(crate) async fn create_file(&self, files: &Files) -> Result<OpenFile> {
+        self.require_file_key()?;
         Ok(if_present(files.create_file(self.directory.inode).await)?.ok_or_else(no_such_upload)?)
     }
 
     /// Adds a part, or replaces the part with the same number.
     pub(crate) async fn add_part(&self, files: &Files, name: &Name, data: &Staged, label: Bytes) -> Result<Object> {
+        self.require_file_key()?;
         let publication = files.publication(self.directory.inode, name, data.content(), Condition::Any);
         let published = if_present(files.publish(Publication { label: label.clone(), ..publication }).await)?;
         Ok(Object::new(published.ok_or_else(no_such_upload)?, &label))

@@ -46,6 +46,8 @@ fn unusable_values_are_refused() {
         ("--set tokenSecret=own,nodeToken=cairn1-a".to_owned(), "nodeToken has no effect"),
         ("--set token=secret".to_owned(), "a token begins with"),
         ("--set token=cairn1-a,sidecars.registry=".to_owned(), "set sidecars.registry"),
+        ("--set tokenSecret=own,storageclass.name=a".to_owned(), "Its name is storageClass"),
+        ("--set tokenSecret=own,storageClass.mountOptions={ro,suid}".to_owned(), "refuses the mount option suid"),
         (servers(0, 1, 0), "no node has the labels"),
         (servers(2, 3, 0), "Label 1, 3 or 5 nodes"),
         (servers(7, 3, 0), "Label 1, 3 or 5 nodes"),
@@ -133,6 +135,7 @@ fn the_values_of_the_previous_release_stay_valid() {
         "{tokenSecret: own, imagePullSecrets: null, image: {tag: 7, pullPolicy: ''}, mounts: {resources: null}}",
         "{tokenSecret: own, node: {metricsPort: '9500', priorityClassName: '', tolerations: null}}",
         "{tokenSecret: own, storageClass: {create: 'true', isDefault: 'true', mountOptions: null, parameters: null}}",
+        "{tokenSecret: own, storageClass: {mountOptions: [noatime, 'rw,nosuid']}}",
         "{tokenSecret: own, storageClass: {parameters: {uid: 0, gid: '7', csi.storage.k8s.io/fstype: cairn}}}",
         "servers: {enabled: 'true', replicas: '', tolerations: null, meta: {count: '3'}, chunk: {count: 2}}",
     ] {

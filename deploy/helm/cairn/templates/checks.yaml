@@ -1,4 +1,12 @@
 {{- /* Refuses what values.schema.json cannot, before anything in the Kubernetes cluster has changed. */}}
+{{- range $name := list "image" "imagePullSecrets" "token" "nodeToken" "tokenSecret" "driverName" "kubeletDirectory" "stateDirectory" "storageClass" "controller" "sidecars" "node" "mounts" "servers" }}
+{{- range keys $.Values }}
+  {{- if and (ne . $name) (eq (lower .) (lower $name)) }}
+    {{- fail (printf "the chart has no value %s. Its name is %s" . $name) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- $tag := .Values.image.tag }}
 {{- if and (kindIs "float64" $tag) (regexMatch "[.].$" (toString $tag)) }}
 {{- fail (printf "image.tag is a number, so it can mean %v or %v0. Put it in quotes" $tag $tag) }}
@@ -13,6 +21,12 @@
   {{- $octal := printf "%o" (int $mode) }}
   {{- if or (regexMatch $usable $octal) (not (regexMatch $usable (toString (int $mode)))) }}
     {{- fail (printf "storageClass.parameters.mode is a number, so it can mean 0%s or %d. Put it in quotes" $octal (int $mode)) }}
+  {{- end }}
+{{- end }}
+{{- $options := splitList " " "ro rw noatime strictatime relatime nodiratime noexec nosuid nodev nosymfollow sync dirsync" }}
+{{- range join "," (.mountOptions | default list) | splitList "," | compact }}
+  {{- if not (has . $options) }}
+    {{- fail (printf "the driver refuses the mount option %s. Use only %s" . (join ", " $options)) }}
   {{- end }}
 {{- end }}
 {{- $name := include "cairn.text" .name }}

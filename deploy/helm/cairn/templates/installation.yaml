@@ -18,7 +18,7 @@ not a hook, because Helm's --wait would delay a hook until the servers are ready
   {{- end }}
 {{- end }}
 {{- if not (has $meta (list 1 3 5)) }}
-{{- fail (printf "%d nodes are labelled for metadata servers. Label 1, 3 or 5 nodes" $meta) }}
+{{- fail (printf "a new cluster cannot have %d metadata servers. Label 1, 3 or 5 nodes, and correct servers.meta.count if it is set" $meta) }}
 {{- end }}
 {{- if or (lt $replicas 1) (gt $replicas (min 8 $chunk | int)) }}
 {{- fail (printf "servers.replicas must be from 1 to 8, and at most the number of chunk servers, which is %d. It is %d" $chunk $replicas) }}

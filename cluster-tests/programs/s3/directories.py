@@ -110,3 +110,10 @@ class Directories(BucketTest):
         (self.directory / "c/0").rmdir()
         S3.delete_bucket(Bucket=self.bucket)
         self.assertFalse(self.directory.exists())
+
+    def test_a_bucket_with_a_quota_or_snapshots_stays(self):
+        for name in ("quota", "snapshot"):
+            self.setUp()
+            self.protections()[name](self.directory, f"/{self.bucket}")
+            self.refused("DirectoryProtected", S3.delete_bucket, Bucket=self.bucket)
+            S3.head_bucket(Bucket=self.bucket)

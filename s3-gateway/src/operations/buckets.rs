@@ -23,7 +23,7 @@ use crate::store::files::Files;
 use crate::store::key::{UPLOADS_DIRECTORY, name};
 use crate::store::object::{date, retry_contended};
 use crate::store::permissions::{SEARCH, WRITE, owns, require, require_removal};
-use crate::store::remove::remove_bare_directories;
+use crate::store::remove::{remove_bare_directories, require_unprotected};
 use crate::store::uploads;
 
 /// The attribute with the region that was named when the bucket was created. It has no effect on the data.
@@ -133,6 +133,7 @@ pub(super) async fn delete_bucket(
         );
     }
     require_removal(files, &parent, root).await?;
+    require_unprotected(bucket).await?;
     remove_bare_directories(bucket).await?;
     let not_empty =
         || s3_error!(BucketNotEmpty, "The bucket has objects, or files that only a mount shows. Delete them.");

@@ -18,7 +18,7 @@ use super::metadata::Metadata;
 use super::object::{Object, retry_contended};
 use super::permissions::{READ, SEARCH, permits, require_removal};
 use super::protection::Candidate;
-use crate::failure::{Failure, Result, contended, custom};
+use crate::failure::{Failure, Result, contended, custom, if_present};
 use crate::limits::PAGE_ENTRIES;
 
 /// Deletes an object. A key that does not exist is no error, unless a condition needs it.
@@ -89,6 +89,19 @@ async fn delete_directory(files: &Files, trail: &Trail, key: &Key, entry: &Attri
     // The last entry may have been removed in the meantime.
     let names: Vec<Name> = key.names().cloned().collect();
     prune(files, &[&trail.directories[..], &[directory]].concat(), &names).await;
+    Ok(())
+}
+
+/// Refuses to remove a bucket that has a quota or snapshots. A key could otherwise shed them by creating it again.
+#[boxed]
+pub(crate) async fn require_unprotected(bucket: &OpenBucket) -> Result<()> {
+    let (files, inode) = (&bucket.files, bucket.root.inode);
+    if if_present(files.usage(inode).await)?.is_some_and(|usage| usage.quota.is_set()) {
+        return Err(protected("a quota"));
+    }
+    if if_present(files.own_snapshots(inode).await)?.is_some_and(|snapshots| !snapshots.is_empty()) {
+        return Err(protected("snapshots"));
+    }
     Ok(())
 }
 

@@ -107,6 +107,9 @@ pub trait Catalog: Send + Sync + 'static {
     /// Returns the one of those buckets that has this name.
     fn configured_bucket(&self, name: &str) -> Option<Bucket>;
 
+    /// Returns whether a directory was a bucket when the cluster was last asked.
+    fn is_bucket(&self, directory: InodeId) -> bool;
+
     /// Returns the settings of a bucket. They are at least as new as `bucket`.
     async fn settings(&self, bucket: &Bucket) -> Result<Arc<Settings>, ClientError>;
 

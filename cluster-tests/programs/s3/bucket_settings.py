@@ -196,6 +196,10 @@ class Rules(SettingsTest):
             ("InvalidStorageClass", [rule(Transitions=[{"Days": 1, "StorageClass": "GLACIER"}])]),
         ):
             self.refused(code, self.set_rules, *rules)
+        for wrong in "t/", "<And>t/</And>", "<And/>":
+            text = f"<Rule><Status>Enabled</Status><Filter>{wrong}</Filter><Expiration><Days>1</Days></Expiration></Rule>"
+            document = f"<LifecycleConfiguration>{text}</LifecycleConfiguration>".encode()
+            self.has_error(self.raw("PUT", "?lifecycle", document), 400, "MalformedXML")
         self.assertEqual(len(self.rules()), 101)
 
     def test_responses_name_the_first_rule_that_applies(self):
@@ -267,3 +271,14 @@ class Expiry(SettingsTest):
         self.set_rules(rule("k"), rule("copy", Expiration={"Days": 1000}))
         self.await_expiry("k")
         self.assertTrue(copy.exists())
+
+    def test_the_files_of_a_renamed_directory_are_new(self):
+        self.put("project/k")
+        self.put("trash/old")
+        self.administer("allow-expiry", "--day-seconds", "1")
+        time.sleep(4)
+        moved = time.time()
+        (self.directory / "project").rename(self.directory / "trash/project")
+        self.set_rules(rule("trash/", Expiration={"Days": 3}))
+        self.await_expiry("trash/project/k")
+        self.assertGreater(time.time() - moved, 3)

@@ -65,14 +65,14 @@ pub(crate) struct CreateArguments {
     #[arg(long, help_heading = "Permissions")]
     read_only: bool,
     /// Do not let the key create buckets.
-    #[arg(long, help_heading = "Permissions")]
+    #[arg(long, help_heading = "New buckets")]
     no_create_buckets: bool,
     /// Allow expiry for every bucket that the key creates, as `s3 bucket allow-expiry` does.
-    #[arg(long, conflicts_with_all = ["no_create_buckets", "read_only"], help_heading = "Permissions")]
+    #[arg(long, conflicts_with_all = ["no_create_buckets", "read_only"], help_heading = "New buckets")]
     allow_expiry: bool,
     /// For tests: shorten the day of the lifecycle rules in those buckets to this many seconds [default: 86400]
     #[arg(long, value_name = "SECONDS", requires = "allow_expiry", value_parser = parse_day)]
-    #[arg(help_heading = "Permissions")]
+    #[arg(help_heading = "New buckets")]
     day_seconds: Option<u32>,
     /// Print the output as JSON.
     #[arg(long)]

@@ -7,7 +7,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -47,12 +47,15 @@ struct Contents {
     bucket_version: Option<u64>,
     keys: HashMap<String, Arc<AccessKey>>,
     buckets: BTreeMap<String, Bucket>,
+    /// The directories of the buckets.
+    directories: HashSet<InodeId>,
     /// An entry for the current revision of each bucket that has settings.
     settings: HashMap<(InodeId, SettingsRevision), Arc<OnceLock<Arc<Settings>>>>,
 }
 
 impl Contents {
     fn replace_buckets(&mut self, version: u64, all: Vec<(wire::Bucket, Option<SettingsRevision>)>) {
+        self.directories = all.iter().map(|(bucket, _)| bucket.directory).collect();
         let mut known = std::mem::take(&mut self.settings);
         let current = all.iter().filter_map(|(bucket, revision)| Some((bucket.directory, (*revision)?)));
         self.settings = current.map(|id| (id, known.remove(&id).unwrap_or_default())).collect();
@@ -203,6 +206,10 @@ impl Catalog for ClusterCatalog {
 
     fn configured_bucket(&self, name: &str) -> Option<Bucket> {
         self.contents.read().buckets.get(name).filter(|bucket| bucket.revision.is_some()).cloned()
+    }
+
+    fn is_bucket(&self, directory: InodeId) -> bool {
+        self.contents.read().directories.contains(&directory)
     }
 
     async fn settings(&self, bucket: &Bucket) -> Result<Arc<Settings>, ClientError> {

@@ -19,6 +19,24 @@ const RULES: usize = 1000;
 /// The length of the longest ID of a rule, in characters.
 const ID_CHARACTERS: usize = 255;
 
+/// Refuses text outside the elements that have a value. The parser skips such text, so `<Filter>tmp/</Filter>` would
+/// select the whole bucket. The document must be free of comments and CDATA sections.
+pub(crate) fn check_text(document: &str) -> Result<()> {
+    let pieces: Vec<_> = document.split('<').skip(1).filter_map(|piece| piece.split_once('>')).collect();
+    for pair in pieces.windows(2) {
+        let ((tag, text), (next, _)) = (pair[0], pair[1]);
+        let name = tag.split_whitespace().next().unwrap_or_default();
+        let is_value = next.trim_end().strip_prefix('/') == Some(name) && !["Filter", "And"].contains(&name);
+        if !is_value && !text.trim().is_empty() {
+            refuse!(
+                MalformedXML,
+                "The text after <{tag}> has no meaning there. Put it into an element, such as Prefix."
+            );
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn parse(documents: Vec<LifecycleRule>) -> Result<Vec<Rule>> {
     if !(1..=RULES).contains(&documents.len()) {
         refuse!(MalformedXML, "The configuration has {} rules. Send 1 to {RULES}.", documents.len());
@@ -93,6 +111,11 @@ fn add_filter(rule: &mut Rule, filter: LifecycleRuleFilter) -> Result<()> {
     let tags: Vec<Tag> = filter.tag.into_iter().chain(and.tags.unwrap_or_default()).collect();
     encode_tags(&tags, OBJECT_TAGS)?;
     rule.tags = tags.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())).collect();
+    let has_condition =
+        rule.prefix.is_some() || !rule.tags.is_empty() || rule.larger_than.or(rule.smaller_than).is_some();
+    if rule.form == Form::And && !has_condition {
+        refuse!(MalformedXML, "And has no conditions. To select all objects, send an empty Filter.");
+    }
     Ok(())
 }
 
@@ -157,5 +180,23 @@ pub(crate) fn describe(rule: &Rule) -> LifecycleRule {
         }),
         noncurrent_version_transitions: None,
         transitions: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_is_accepted_only_as_a_value() {
+        let is_accepted = |filter: &str| check_text(&format!("<Rule>{filter}</Rule>")).is_ok();
+        for good in ["<Filter/>", "<Filter>\n <Prefix a='b'>t/></Prefix >\n</Filter>"] {
+            assert!(is_accepted(good), "{good}");
+        }
+        for bad in
+            ["<Filter>t/</Filter>", "<Filter><And>t/</And></Filter>", "<Filter><Prefix/>t/</Filter>", "t/<Filter/>"]
+        {
+            assert!(!is_accepted(bad), "{bad}");
+        }
     }
 }

@@ -65,14 +65,15 @@ impl Subject {
             return Ok(None);
         }
         let open = OpenBucket::open(&self.files, catalog, &self.bucket).await?;
-        let object = find(&open, &Key::parse(&self.key)?).await?;
+        let key = Key::parse(&self.key)?;
+        let (trail, object) = (open.follow(&key.parents).await?, find(&open, &key).await?);
         if etag.is_some_and(|etag| etag != format!("\"{}\"", object.label.etag)) {
             // The response is about another version.
             return Ok(None);
         }
         let tags = self.files.xattr(&object.attributes, TAGS_XATTR).await?.unwrap_or_default();
         // Test suites that shorten the day expect the date that real days would give.
-        let expiry = first_expiry(rules, &self.key, &object.attributes, &tags, DAY_SECONDS);
+        let expiry = first_expiry(rules, &self.key, (&trail.directories[..], &object.attributes), &tags, DAY_SECONDS);
         let Some((seconds, rule)) = expiry else { return Ok(None) };
         let mut value = b"expiry-date=\"".to_vec();
         let time = dto::Timestamp::from(date(Timestamp { seconds, nanos: 0 }));

@@ -1,12 +1,10 @@
 //! Applies the lifecycle rules of one bucket once, as the access key that set them. Each deletion is conditional, so
 //! gateways need no coordination.
 
-use std::collections::HashSet;
 use std::time::SystemTime;
 
 use cairn_client::cluster::ClientError;
 use cairn_proto::clock::Timestamp;
-use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::NodeKind;
 use cairn_runtime::boxed;
@@ -63,8 +61,6 @@ struct Pass<'a> {
     lifecycle: &'a Lifecycle,
     rules: &'a [Rule],
     open: OpenBucket,
-    /// The directories of all buckets. A bucket within this one has its own permission and its own rules.
-    buckets: HashSet<InodeId>,
     /// The start of the pass, in seconds since 1970.
     now: i64,
 }
@@ -108,8 +104,7 @@ async fn run(
         return Ok(());
     }
     let now = catalog.time().await?.min(Timestamp::from_system(SystemTime::now())).seconds;
-    let buckets = catalog.buckets().await?.into_iter().map(|bucket| bucket.directory).collect();
-    let pass = Pass { catalog, bucket, lifecycle, rules, open, buckets, now };
+    let pass = Pass { catalog, bucket, lifecycle, rules, open, now };
     for prefix in prefixes(rules) {
         if let Err(failure) = pass.expire_objects(prefix, tally).await {
             tally.add(prefix, Err(failure));
@@ -169,13 +164,14 @@ impl Pass<'_> {
         open.refresh().await?;
         let (files, trail) = (&open.files, open.follow(&path.parents).await?);
         let Some(directory) = trail.end_of(&path.parents) else { return Ok(false) };
-        if trail.directories[1..].iter().any(|directory| self.buckets.contains(&directory.inode)) {
+        // A bucket within this one has its own permission and its own rules.
+        if trail.directories[1..].iter().any(|directory| self.catalog.is_bucket(directory.inode)) {
             return Ok(false);
         }
         let found = files.lookup(directory.inode, &path.name).await?;
         let Some(file) = found.filter(|found| found.kind == NodeKind::File) else { return Ok(false) };
         let tags = files.xattr(&file, TAGS_XATTR).await?.unwrap_or_default();
-        let expiry = first_expiry(self.rules, key, &file, &tags, self.lifecycle.day_s);
+        let expiry = first_expiry(self.rules, key, (&trail.directories[..], &file), &tags, self.lifecycle.day_s);
         let Some((_, rule)) = expiry.filter(|(time, _)| *time <= self.now) else { return Ok(false) };
         require_removal(files, directory, &file).await?;
         files.remove(directory.inode, &path.name, &file).await?;

@@ -105,16 +105,19 @@ impl Rule {
     }
 }
 
-/// Returns when a file expires, and the rule that deletes it first.
+/// Returns when a file expires, and the rule that deletes it first. `directories` lead from the bucket to the file.
 pub(crate) fn first_expiry<'r>(
     rules: &'r [Rule],
     key: &str,
-    file: &Attributes,
+    (directories, file): (&[Attributes], &Attributes),
     tags: &[u8],
     day_s: u32,
 ) -> Option<(i64, &'r Rule)> {
-    let timed =
-        rules.iter().filter_map(|rule| Some((rule.object_expiry(key, file.size, last_change(file), day_s)?, rule)));
+    // A rename gives the files below a directory new keys. It advances only the change time of that directory, whereas
+    // a new entry advances both times.
+    let renamed = directories.iter().skip(1).filter(|directory| directory.ctime > directory.mtime);
+    let changed = renamed.map(|directory| directory.ctime).fold(last_change(file), Timestamp::max);
+    let timed = rules.iter().filter_map(|rule| Some((rule.object_expiry(key, file.size, changed, day_s)?, rule)));
     timed.filter(|(_, rule)| rule.accepts_tags(tags)).min_by_key(|(time, _)| *time)
 }
 

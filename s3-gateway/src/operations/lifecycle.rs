@@ -13,6 +13,7 @@ use crate::accounts::Catalog;
 use crate::failure::{Result, no_such_bucket, refuse};
 use crate::lifecycle::{document, rules};
 use crate::request::payload::Declared;
+use crate::request::xml::Document;
 use crate::store::bucket::OpenBucket;
 use crate::store::files::Files;
 use crate::store::permissions::{READ, require, require_xattr_change};
@@ -44,6 +45,9 @@ pub(super) async fn put(
     catalog: &dyn Catalog,
 ) -> Result<S3Response<PutBucketLifecycleConfigurationOutput>> {
     Declared::of(&request)?.verify_document(&request)?;
+    if let Some(sent) = request.extensions.get::<Document>() {
+        document::check_text(&String::from_utf8_lossy(&sent.simplified()?))?;
+    }
     let rules = rules::encode(&document::parse(request.input.lifecycle_configuration.unwrap_or_default().rules)?);
     if rules.len() > MAX_LIFECYCLE_BYTES {
         refuse!(InvalidRequest, "The rules exceed {MAX_LIFECYCLE_BYTES} bytes when they are stored. Send fewer.");

@@ -1,7 +1,6 @@
 //! The role `node`, which serves the kubelet. It never depends on a call on a mounted volume, because such a call waits
 //! while the volume has no mount process.
 
-mod lost_targets;
 mod publish;
 mod role;
 mod stage;

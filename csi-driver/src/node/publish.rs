@@ -74,7 +74,7 @@ async fn bind(
     if !is_read_only && mount_at(staging)?.is_some_and(|mount| mount.has_option("ro")) {
         return Err(Status::failed_precondition("the volume is staged read-only; stop its pods on this node"));
     }
-    target::create_closed(path).map_err(failed("create", path))?;
+    target::create_protected(path).map_err(failed("create", path))?;
     let bound = match is_read_only {
         true => target::bind_read_only(staging, path, &scratch).await,
         false => target::bind(staging, path),
@@ -107,7 +107,6 @@ async fn unbind(node: &Node, id: &str, path: &Path) -> Result<(), Status> {
         }
         mount_table::detach(path).await.map_err(failed("unmount", path))?;
     }
-    let _no_other_change = node.scratch.lock().await;
     node.published.lock().remove(path);
     target::remove(path).map_err(failed("remove", path))
 }

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::state::Node;
-use super::{lost_targets, publish, stage, statistics, target, unstage};
+use super::{publish, stage, statistics, target, unstage};
 use crate::arguments::{HolderRole, NodeArguments};
 use crate::cluster::Session;
 use crate::error::Error;
@@ -60,7 +60,6 @@ pub(crate) async fn run(
         published,
         unstored,
     });
-    tokio::spawn(lost_targets::protect(node.clone()));
     let (_endpoint, listener) = SocketFile::listen(&arguments.service.endpoint)?;
     routes(router, &node, arguments.common.node_name()).serve(listener);
     tracing::info!(volumes = holder.all().len(), "serving the kubelet");

@@ -1,8 +1,8 @@
 //! The directories on the node's disk at which volumes appear, and the bind mounts on them.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags};
@@ -26,28 +26,16 @@ pub(super) fn create(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates the directory for a target, without any permissions. If the mount on it is ever missing, a pod that is not
-/// root gets an error instead of writing to the node's disk. Nothing may be mounted at the path.
-pub(super) fn create_closed(path: &Path) -> io::Result<()> {
+/// Creates a directory in which not even root can create files. If the mount on it is ever missing, a pod then gets an
+/// error instead of writing to the node's disk. Nothing may be mounted at the path.
+pub(super) fn create_protected(path: &Path) -> io::Result<()> {
     create(path)?;
-    // The flag would outlast a loss of power, and then keep root from removing the kubelet's directory.
-    set_immutable(path, false)?;
-    fs::set_permissions(path, Permissions::from_mode(0o000))
-}
-
-/// Keeps root from creating files in a directory that [`create_closed`] has created. Leaves any other path alone.
-/// Nothing may be mounted at the path.
-pub(super) fn seal(path: &Path) -> io::Result<()> {
-    match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() && found.permissions().mode() & 0o777 == 0 => set_immutable(path, true),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    set_immutable(path, true)
 }
 
 /// Removes a directory on which nothing is mounted. A directory that contains anything is never removed.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    match set_immutable(path, false).and_then(|()| fs::remove_dir(path)) {
+    match set_immutable(path, false).and_then(|()| std::fs::remove_dir(path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     }
@@ -60,7 +48,7 @@ fn set_immutable(path: &Path, is_immutable: bool) -> io::Result<()> {
         ioctl_setflags(&directory, flags)
     });
     if let (true, Err(error)) = (is_immutable, changed) {
-        tracing::warn!(%error, path = %path.display(), "cannot make the directory of a lost mount immutable");
+        tracing::warn!(%error, path = %path.display(), "cannot make the directory under a mount immutable");
     }
     Ok(())
 }

@@ -2,11 +2,9 @@
 
 use std::fs;
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cairn_cluster_tests::harness::{any_file_contains, names, signal, wait_for, wait_until};
-use rustix::fs::{IFlags, ioctl_getflags};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Signal;
 use tonic::Code;
@@ -17,14 +15,6 @@ use super::kubelet::NodeVolume;
 fn assert_dead(target: &Path) {
     let error = fs::write(target.join("new"), "x").expect_err("the mount is dead");
     assert!(matches!(error.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED)), "{error}");
-}
-
-fn detach(path: &Path) {
-    unmount(path, UnmountFlags::DETACH).expect("umount");
-}
-
-fn is_immutable(path: &Path) -> bool {
-    ioctl_getflags(fs::File::open(path).expect("open")).expect("the flags").contains(IFlags::IMMUTABLE)
 }
 
 #[test]
@@ -100,6 +90,7 @@ fn a_pod_never_writes_to_the_disk_of_the_node() {
     driver.start_node(&[]);
     let volume = NodeVolume::create(&driver, "data");
     let first = volume.start_pod("first");
+    let detach = |path: &Path| unmount(path, UnmountFlags::DETACH).expect("umount");
 
     // Only the staging mount is gone, and the running pod keeps its mount process.
     let processes = driver.mount_processes();
@@ -108,10 +99,8 @@ fn a_pod_never_writes_to_the_disk_of_the_node() {
     fs::write(second.join("a"), "x").expect("write");
     assert_eq!((names(&first), driver.mount_processes()), (vec!["a".to_owned()], processes));
 
-    // An administrator removes all mounts.
+    // All mounts are gone, as after a reboot.
     [&first, &second, &volume.staging].into_iter().for_each(|path| detach(path));
-    assert_eq!(fs::metadata(&first).expect("stat").mode() & 0o777, 0);
-    wait_until("the protection against root", BOUND, || is_immutable(&first));
     let refused = fs::write(first.join("b"), "x").expect_err("the directory is immutable");
     assert_eq!(refused.kind(), ErrorKind::PermissionDenied);
     assert_eq!(code(volume.statistics("first")), Code::NotFound);
@@ -121,26 +110,4 @@ fn a_pod_never_writes_to_the_disk_of_the_node() {
     volume.unpublish("second").expect("unpublished");
     volume.stop_pod("first");
     assert!(names(&volume.staging).is_empty() && names(&driver.home.join("pods")).is_empty());
-}
-
-#[test]
-fn only_the_lost_targets_of_a_running_node_are_immutable() {
-    let driver = Driver::start();
-    let [node, mounts] = driver.start_node(&[]);
-    let volume = NodeVolume::create(&driver, "data");
-    let [kept, lost] = ["kept", "lost"].map(|pod| volume.start_pod(pod));
-    // The kubelet binds a `subPath` itself, and removes its directory later.
-    let sub_path = volume.target("sub-path");
-    fs::create_dir(&sub_path).and_then(|()| Ok(rustix::mount::mount_bind(&kept, &sub_path)?)).expect("bind");
-    driver.kill_container(node);
-    let node = driver.launch(driver.prepare("node", &[]));
-    driver.wait_until_ready("node");
-    [&sub_path, &lost].into_iter().for_each(|path| detach(path));
-    wait_until("the protection against root", BOUND, || is_immutable(&lost));
-    volume.publish("lost", false).expect("published");
-
-    // The node loses power, and is reset without the driver.
-    [node, mounts].into_iter().for_each(|role| driver.kill_container(role));
-    driver.mount_points().iter().for_each(|path| detach(path));
-    fs::remove_dir_all(driver.home.join("pods")).expect("no directory is immutable");
 }

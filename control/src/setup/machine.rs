@@ -57,7 +57,8 @@ pub(crate) struct Machine {
     #[arg(long, value_name = "DIR", default_value = DATA_DIRECTORY, value_parser = directories::parser())]
     #[arg(help_heading = "Storage")]
     data_dir: PathBuf,
-    /// Print the commands that start the services, instead of running them.
+    /// Print the commands that start the services, instead of running them. The command still waits for a metadata
+    /// server that joins, so start that server from another shell.
     #[arg(long)]
     no_start: bool,
     /// Whether the client that this command sets up is an S3 gateway.

@@ -107,7 +107,7 @@ pub(super) fn take(
     Ok(true)
 }
 
-/// Ends the label with which a directory would be removed together with its last entry, because somebody is changing
+/// Ends the label with which a directory would be removed together with its last entry, because a client is changing
 /// the directory. The caller stores the inode.
 pub(super) fn end_implicit_label(
     state: &mut State<'_, '_>,

@@ -168,7 +168,8 @@ fn a_revalidation_that_waits_for_a_page_is_not_overtaken() {
         while !fs::read_to_string(format!("/proc/{thread}/stat")).unwrap().contains(") D ") && begun.elapsed() < SOON {
             std::thread::sleep(Duration::from_millis(1));
         }
-        mounted.shared.remove("goes");
+        mounted.shared.put("moved", 10, b"12");
+        mounted.shared.put("goes", 11, b"123");
         scope.spawn(move || {
             let names = vec![Name::new(b"goes".to_vec()).unwrap()];
             futures::executor::block_on(mount.notifier.expire_names(InodeId::ROOT, names, vec![thread])).unwrap();
@@ -176,9 +177,7 @@ fn a_revalidation_that_waits_for_a_page_is_not_overtaken() {
         std::thread::sleep(Duration::from_millis(20));
         mounted.shared.release();
     });
-    let lookups = mounted.shared.asked("lookup");
-    assert_eq!(size(&mounted, "goes"), None);
-    assert!(mounted.shared.asked("lookup") > lookups, "the kernel has used the removed entry");
+    assert_eq!(size(&mounted, "goes"), Some(3), "the kernel has used the replaced entry");
 }
 
 /// The kernel believes what a create brings, whatever it was told before it has read it.

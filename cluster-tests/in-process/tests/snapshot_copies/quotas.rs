@@ -335,7 +335,7 @@ enum Variant {
     /// No file has several names, so the forecast is exact.
     Exact,
     HardLinks,
-    /// There is no exemption. Nothing is used that counts only from feature level 7 on.
+    /// There is no exemption. Nothing is used that counts, or needs the exemption, only from feature level 7 on.
     Level6,
 }
 
@@ -344,6 +344,9 @@ async fn scramble(scene: &Scene, top: &Directory, rng: &mut StdRng, variant: Var
     let inodes = scene.site.walk_live(top).await.0.into_values().map(|found| found.attributes);
     let directories = inodes.filter(|found| found.kind == NodeKind::Directory).map(|found| found.inode).collect();
     RandomChanges { rng: StdRng::seed_from_u64(rng.random()), directories }.make(&scene.site.user, count).await;
+    if variant == Variant::Level6 && scene.site.walk_live(top).await.0.keys().any(|path| path[..] == *b".snapshots") {
+        scene.rename((top.inode(), ".snapshots"), (top.inode(), "snapshots")).await;
+    }
     let mut seen = HashSet::new();
     for (path, found) in scene.site.walk_live(top).await.0 {
         let (inode, last) = (found.attributes.inode, path.rsplit(|byte| *byte == b'/').next().expect("a name"));

@@ -282,3 +282,21 @@ class Expiry(SettingsTest):
         self.set_rules(rule("trash/", Expiration={"Days": 3}))
         self.await_expiry("trash/project/k")
         self.assertGreater(time.time() - moved, 3)
+
+    def test_a_pass_ends_when_its_bucket_leaves_the_folder_of_the_key(self):
+        folder, self.bucket = MOUNT / unique(), unique()
+        folder.mkdir()
+        s3 = client(key=new_key("--user", "0", "--folder", "/" + folder.name))
+        s3.create_bucket(Bucket=self.bucket)
+        self.directory, moved = folder / self.bucket, MOUNT / unique()
+        for number in range(1500):
+            (self.directory / f"{number:04}").touch()
+        self.administer("allow-expiry", "--day-seconds", "1")
+        time.sleep(MAX_AGE + 1)
+        self.set_rules(rule(), s3=s3)
+        self.await_expiry("0000")
+        self.directory.rename(moved)
+        left = len(os.listdir(moved))
+        time.sleep(3)
+        # Only the deletions that were in flight may finish.
+        self.assertGreaterEqual(len(os.listdir(moved)), left - 16)

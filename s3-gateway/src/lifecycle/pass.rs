@@ -126,14 +126,22 @@ impl Pass<'_> {
             && self.catalog.known_key(&self.lifecycle.key).await?.is_some())
     }
 
+    /// Opens the bucket again, because it may have been moved, or the key may have lost access to it during the pass.
+    async fn reopen(&self) -> Result<Option<OpenBucket>> {
+        if !self.is_in_force().await? {
+            return Ok(None);
+        }
+        let open = OpenBucket::open(&self.open.files, self.catalog, &self.bucket.name).await?;
+        Ok((open.root.inode == self.bucket.directory).then_some(open))
+    }
+
     #[boxed]
     async fn expire_objects(&self, prefix: &str, tally: &mut Tally) -> Result<()> {
         let mut next = Some(String::new());
         while let Some(after) = next
-            && self.is_in_force().await?
+            && let Some(open) = self.reopen().await?
         {
-            let page =
-                list(&self.open, &Selection { prefix, delimiter: "", after: &after, limit: PAGE_ENTRIES }).await?;
+            let page = list(&open, &Selection { prefix, delimiter: "", after: &after, limit: PAGE_ENTRIES }).await?;
             let due: Vec<String> =
                 page.objects.into_iter().filter(|listed| self.may_be_due(listed)).map(|listed| listed.key).collect();
             let attempt = |key: String| async move { (self.expire_object(&key).await, key) };
@@ -156,12 +164,8 @@ impl Pass<'_> {
     /// Examines an object again, and deletes exactly that version if it has expired.
     #[boxed]
     async fn expire_object(&self, key: &str) -> Result<bool> {
-        if !self.is_in_force().await? {
-            return Ok(false);
-        }
-        let (mut open, path) = (self.open.clone(), Key::parse(key)?);
-        // The permissions of the bucket's directory may have changed during the pass.
-        open.refresh().await?;
+        let Some(open) = self.reopen().await? else { return Ok(false) };
+        let path = Key::parse(key)?;
         let (files, trail) = (&open.files, open.follow(&path.parents).await?);
         let Some(directory) = trail.end_of(&path.parents) else { return Ok(false) };
         // A bucket within this one has its own permission and its own rules.
@@ -197,10 +201,8 @@ impl Pass<'_> {
     }
 
     async fn expire_upload(&self, upload: &uploads::Upload, rule: &Rule) -> Result<bool> {
-        if !self.is_in_force().await? {
-            return Ok(false);
-        }
-        if !upload.may_be_aborted_in(&self.open) {
+        let Some(open) = self.reopen().await? else { return Ok(false) };
+        if !upload.may_be_aborted_in(&open) {
             refuse!(AccessDenied, "User {} has started this upload.", upload.directory.uid);
         }
         upload.remove(&self.open.files).await?;

@@ -150,6 +150,11 @@ class Creation(SettingsTest):
         self.assertEqual(os.listdir(self.directory), ["k"])
         self.assertRegex(cairnctl("s3", "key", "list"), f"{key['id']}.*  creates no buckets\n")
 
+    def test_a_key_that_creates_no_buckets_deletes_none(self):
+        limited = client(key=new_key("--user", "0", "--no-create-buckets"))
+        self.refused("AccessDenied", limited.delete_bucket, Bucket=self.bucket)
+        S3.delete_bucket(Bucket=self.bucket)
+
     def test_a_key_can_create_buckets_that_allow_expiry(self):
         self.bucket = unique()
         client(key=new_key("--user", "0", "--allow-expiry", "--day-seconds", "7")).create_bucket(Bucket=self.bucket)

@@ -64,7 +64,7 @@ pub(crate) struct CreateArguments {
     /// Allow only read access.
     #[arg(long, help_heading = "Permissions")]
     read_only: bool,
-    /// Do not let the key create buckets.
+    /// Do not let the key create or delete buckets.
     #[arg(long, help_heading = "New buckets")]
     no_create_buckets: bool,
     /// Allow expiry for every bucket that the key creates, as `s3 bucket allow-expiry` does.

@@ -123,6 +123,9 @@ pub(super) async fn delete_bucket(
     bucket: &OpenBucket,
 ) -> Result<DeleteBucketOutput> {
     let (files, root, name) = (&bucket.files, &bucket.root, name(&request.input.bucket)?);
+    if files.user.creation == BucketCreation::Refused {
+        refuse!(AccessDenied, "This access key may not create or delete buckets. Use `cairnctl s3 bucket remove`.");
+    }
     let parent = files.attributes(files.parent(root.inode).await?).await?.ok_or_else(no_such_bucket)?;
     let entry = files.lookup(parent.inode, &name).await?;
     if root.inode == files.user.folder || entry.is_none_or(|entry| entry.inode != root.inode) {

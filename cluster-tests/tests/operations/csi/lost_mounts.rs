@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
+use std::process::Command;
 
 use cairn_cluster_tests::harness::{any_file_contains, names, signal, wait_for, wait_until};
 use rustix::mount::{UnmountFlags, unmount};
@@ -110,4 +111,17 @@ fn a_pod_never_writes_to_the_disk_of_the_node() {
     volume.unpublish("second").expect("unpublished");
     volume.stop_pod("first");
     assert!(names(&volume.staging).is_empty() && names(&driver.home.join("pods")).is_empty());
+}
+
+#[test]
+fn the_remedy_of_the_manual_frees_the_directories_of_a_node_that_is_reset() {
+    let driver = Driver::start();
+    let roles = driver.start_node(&[]);
+    NodeVolume::create(&driver, "data").start_pod("pod");
+    roles.into_iter().for_each(|role| driver.kill_container(role));
+    driver.mount_points().iter().for_each(|path| unmount(path, UnmountFlags::DETACH).expect("umount"));
+    let pods = driver.home.join("pods");
+    fs::remove_dir_all(&pods).expect_err("a pod that starts before the driver must not write to the node's disk");
+    Command::new("chattr").args(["-R", "-f", "-i"]).arg(&pods).status().expect("chattr");
+    fs::remove_dir_all(&pods).expect("no directory is immutable");
 }

@@ -41,7 +41,7 @@ fn kernel_ttl(time: &LeaseTime) -> Duration {
     time.shared_left().saturating_sub(KERNEL_MARGIN)
 }
 
-/// The maximum number of inodes that eviction examines after one response.
+/// Eviction pauses until the next response when it has found this many inodes in a row that must stay.
 const EVICTION_SCAN_LIMIT: usize = 256;
 /// The number of different ACLs that the new files and subdirectories of one directory typically inherit.
 const INHERITED_ACLS: usize = 4;
@@ -93,6 +93,8 @@ pub struct LeaseCache {
     /// The last known attributes of inodes that were removed from `inodes`, and attributes that arrived without a
     /// lease.
     last: LastAttributes,
+    /// The data version of the kernel's pages, for files that were evicted while the kernel still had them.
+    evicted_pages: BTreeMap<InodeId, DataVersion>,
     /// The ACLs that new inodes have inherited most recently.
     inherited_acls: VecDeque<Bytes>,
     /// The position at which the next eviction scan begins.
@@ -138,6 +140,7 @@ impl LeaseCache {
             kernel_acls: BTreeSet::new(),
             accesses: UnsentAccesses::default(),
             last: LastAttributes::default(),
+            evicted_pages: BTreeMap::new(),
             inherited_acls: VecDeque::new(),
             hand: InodeId(0),
         }
@@ -162,6 +165,7 @@ impl LeaseCache {
             self.surplus.clear();
         }
         (self.names_known, self.inline_bytes) = (0, 0);
+        self.evicted_pages.clear();
         for attributes in std::mem::take(&mut self.inodes).into_values().filter_map(|cached| cached.attributes) {
             self.last.keep(attributes);
         }
@@ -203,6 +207,7 @@ impl LeaseCache {
             self.exclusive_requests.recalled(inode);
         }
         self.forget(inode);
+        self.evicted_pages.remove(&inode);
         let acls = self.kernel_acls.remove(&inode);
         KernelCached::at(self.kernel_ttls.remove(&inode).unwrap_or_default(), acls, now)
     }
@@ -514,8 +519,9 @@ impl LeaseCache {
     /// Records that an application is opening a file whose data has this version. Returns whether the kernel's cached
     /// pages belong to that version. From now on, the client assumes that the pages belong to that version.
     pub fn opened(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> bool {
+        let evicted = self.evicted_pages.remove(&inode);
         let Some(cached) = self.read_cached(inode, time) else { return false };
-        cached.pages_of.replace(version) == Some(version)
+        cached.pages_of.replace(version).or(evicted) == Some(version)
     }
 
     /// Returns a directory and its ancestors, as far as they are cached. The result includes inodes without a valid
@@ -572,6 +578,7 @@ impl LeaseCache {
 
     /// Records that the kernel's pages of a file contain data that was never committed and is lost.
     pub fn lost_bytes(&mut self, inode: InodeId) {
+        self.evicted_pages.remove(&inode);
         if let Some(cached) = self.inodes.get_mut(&inode) {
             cached.pages_of = None;
         }
@@ -663,8 +670,9 @@ impl LeaseCache {
     /// whether the kernel may have cached the inode's access control lists, and removes the inode from `kernel_acls`.
     pub fn unused(&mut self, inode: InodeId) -> bool {
         if let Some(cached) = self.inodes.get_mut(&inode) {
-            cached.used = false;
+            (cached.used, cached.pages_of) = (false, None);
         }
+        self.evicted_pages.remove(&inode);
         self.last.remove(inode);
         self.kernel_acls.remove(&inode)
     }
@@ -707,14 +715,14 @@ impl LeaseCache {
     }
 
     /// Evicts inodes with the second-chance algorithm: an inode is evicted if it has not been used since the previous
-    /// scan.
+    /// scan. Every step but those over inodes that must stay undoes one earlier use or insertion, so the work is
+    /// proportional to what the cache has done.
     pub fn evict(&mut self) {
         let mut looked_at = 0;
         while self.inodes.len() > self.limits.inodes
             || self.names_known > self.limits.names
             || self.inline_bytes > tunables().cached_inline_bytes
         {
-            // The scan continues after the next response.
             if looked_at == EVICTION_SCAN_LIMIT {
                 return;
             }
@@ -726,9 +734,18 @@ impl LeaseCache {
             };
             let inode = *inode;
             self.hand = inode;
-            let kept = std::mem::take(&mut cached.used);
-            if kept || self.pins.contains_key(&inode) || self.mutating.contains(&inode) {
+            let is_used = std::mem::take(&mut cached.used);
+            if self.pins.contains_key(&inode) || self.mutating.contains(&inode) {
                 continue;
+            }
+            looked_at = 0;
+            if is_used {
+                continue;
+            }
+            if let Some(version) = cached.pages_of
+                && self.evicted_pages.len() < tunables().evicted_page_versions
+            {
+                self.evicted_pages.insert(inode, version);
             }
             self.forget(inode);
             self.returning.insert(inode, ());

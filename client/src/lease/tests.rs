@@ -12,6 +12,7 @@ use cairn_proto::protocol::metadata::{
     AttributeChanges, Attributes, ChangeEffects, DirectoryEntry, LeaseGrant, Mutation, MutationResult, NewNode,
     NodeKind, Query, QueryResult, RenameMode, XattrPresence,
 };
+use cairn_proto::tunables::Tunables;
 
 use super::*;
 use crate::extent_page::AllExtents;
@@ -514,4 +515,54 @@ fn equal_inherited_acls_share_memory_among_the_last_four() {
         assert_eq!(again, acl(0));
         assert_eq!(again.as_ptr() == inherited[0].as_ptr(), is_shared, "after {different} different ACLs");
     }
+}
+
+fn learn_inodes(cache: &mut LeaseCache, numbers: std::ops::Range<u64>) {
+    learn(cache, 1, numbers.map(|number| Fact::Attributes(attributes(InodeId(number), 7))).collect());
+}
+
+#[test]
+fn large_responses_do_not_exceed_the_limit_of_inodes() {
+    let mut cache = cache_for(5000);
+    for page in 1..20 {
+        (page * 2000..page * 2000 + 200).for_each(|number| cache.pin(InodeId(number)));
+        learn_inodes(&mut cache, page * 2000..(page + 1) * 2000);
+        assert!(cache.len() <= 5000, "{} inodes after {page} pages", cache.len());
+    }
+}
+
+#[test]
+fn eviction_pauses_after_a_long_run_of_open_files_and_continues_with_the_next_response() {
+    for (open, left) in [(100, 0), (300, 10)] {
+        let mut cache = cache_for(1);
+        (10..10 + open).for_each(|number| cache.pin(InodeId(number)));
+        learn_inodes(&mut cache, 10..20 + open);
+        assert_eq!(cache.len() as u64, open + left);
+        (0..2).for_each(|_| learn(&mut cache, 1, Vec::new()));
+        assert_eq!(cache.len() as u64, open);
+    }
+}
+
+#[test]
+fn an_evicted_file_keeps_its_pages_until_it_changes_or_the_kernel_forgets_it() {
+    let keeps_pages = |remembered: usize, version: u64, meanwhile: fn(&mut LeaseCache)| {
+        Tunables { evicted_page_versions: remembered, ..Tunables::PRODUCTION }.install();
+        let mut cache = cache_for(1);
+        learn(&mut cache, 1, facts(7));
+        assert!(!cache.opened(FILE, DataVersion(7), &time()));
+        learn_inodes(&mut cache, 10..11);
+        let returned = cache.take_surplus(9, Duration::ZERO);
+        assert_eq!(returned, [FILE]);
+        cache.returned(EPOCH, &returned);
+        meanwhile(&mut cache);
+        cache.pin(FILE);
+        learn(&mut cache, 2, facts(version));
+        cache.opened(FILE, DataVersion(version), &time())
+    };
+    assert_eq!(
+        [(1, 7), (0, 7), (1, 8)].map(|(most, version)| keeps_pages(most, version, |_| {})),
+        [true, false, false]
+    );
+    assert!(!keeps_pages(1, 7, |cache| _ = cache.unused(FILE)));
+    assert!(!keeps_pages(1, 7, |cache| cache.lost_bytes(FILE)));
 }

@@ -183,6 +183,9 @@ tunables! {
 
     /// The maximum number of inodes in the lease cache, at about 600 bytes each.
     cached_inodes: usize = 100_000, small 2..=16;
+    /// The maximum number of files that have left the lease cache and keep their pages in the kernel, at about 30 bytes
+    /// each.
+    evicted_page_versions: usize = 500_000, small 0..=4;
     /// The maximum number of directory entries in the lease cache, at about 100 bytes each.
     cached_names: usize = 200_000, small 2..=16;
     /// The maximum number of extended attributes of one inode in the lease cache.

@@ -86,10 +86,10 @@ pub struct MountSettings {
     pub access_time_delay: Duration,
     /// The maximum number of concurrent block uploads. For small blocks the limit is several times higher.
     pub uploads_at_once: usize,
-    /// The size of the cache of verified block data, in bytes.
-    pub block_cache_bytes: usize,
-    /// The number of blocks that are fetched ahead of a sequential reader.
-    pub read_ahead_blocks: u32,
+    /// The memory for read-ahead and for the cache of verified block data, in bytes.
+    pub read_memory_bytes: usize,
+    /// The size of the kernel's own read-ahead, in KiB. Linux also reads this much around every page fault.
+    pub kernel_read_ahead_kib: u32,
     /// How long a file stays registered as open for reading after its last close, so that reopening it needs no
     /// request.
     pub read_release_delay: Duration,
@@ -148,8 +148,8 @@ impl Default for MountSettings {
             source: "cairn".to_owned(),
             access_time_delay: Duration::from_secs(1),
             uploads_at_once: 8,
-            block_cache_bytes: 96 << 20,
-            read_ahead_blocks: 2,
+            read_memory_bytes: 96 << 20,
+            kernel_read_ahead_kib: 128,
             read_release_delay: Duration::from_secs(1),
             write_release_delay: Duration::from_secs(1),
             idle_registrations_max: tunables().idle_registrations,

@@ -58,6 +58,14 @@ pub struct Arguments {
     /// treated as 8
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Buffering")]
     pub dirty_limit_mib: u64,
+    /// Use at most this many MiB for reading ahead and for caching data that has been read
+    #[arg(long, default_value_t = 96, value_name = "MIB", help_heading = "Buffering")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
+    pub read_memory_mib: u32,
+    /// Let the kernel read this many KiB ahead, and around each page fault of a memory mapping. Requires root
+    #[arg(long, default_value_t = 128, value_name = "KIB", help_heading = "Buffering")]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=16_384))]
+    pub read_ahead_kb: u32,
     /// Save changes that cannot be stored in the cluster in this local directory [default: `recovery_dir` in the
     /// configuration, or /var/lib/cairn/recovery for root and ~/.local/state/cairn/recovery for other users]
     #[arg(long, value_name = "DIR", help_heading = "Buffering")]
@@ -160,6 +168,8 @@ impl Arguments {
     pub fn settings(&self) -> MountSettings {
         MountSettings {
             dirty_limit_bytes: self.dirty_limit_mib.max(8) << 20,
+            read_memory_bytes: (self.read_memory_mib as usize) << 20,
+            kernel_read_ahead_kib: self.read_ahead_kb,
             call_timeout: Duration::from_secs(self.call_timeout_s.max(1)),
             relatime: Relatime::new(!self.noatime && !self.read_only),
             access_rule: if self.strictatime { AccessRule::Strict } else { AccessRule::Relative },
@@ -177,5 +187,19 @@ impl Arguments {
             source: self.source.clone(),
             ..MountSettings::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sizes_for_reading_are_accepted_up_to_their_bounds() {
+        let parse = |flag: &str| Arguments::try_parse_from(["cairn-mount", "--config=c", flag, "/mnt"]).ok();
+        let memory = |mib: u32| Some(parse(&format!("--read-memory-mib={mib}"))?.settings().read_memory_bytes);
+        assert_eq!([0, 1, 1 << 20, (1 << 20) + 1].map(memory), [None, Some(1 << 20), Some(1 << 40), None]);
+        let window = |kib: u32| Some(parse(&format!("--read-ahead-kb={kib}"))?.settings().kernel_read_ahead_kib);
+        assert_eq!([0, 16_384, 16_385].map(window), [Some(0), Some(16_384), None]);
     }
 }

@@ -71,6 +71,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = UPLOAD_IDLE.as_secs(), value_name = "SECONDS", help_heading = "Limits")]
     #[arg(value_parser = value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     pub upload_expiry: u64,
+    /// Use at most this many MiB for reading ahead and for caching data that has been read
+    #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
+    #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
+    pub read_memory_mib: u32,
 }
 
 #[cfg(test)]
@@ -84,6 +88,7 @@ mod tests {
             ("--header-timeout", MAX_TIMEOUT_S),
             ("--idle-timeout", MAX_TIMEOUT_S),
             ("--upload-expiry", u32::MAX.into()),
+            ("--read-memory-mib", 1 << 20),
         ];
         for (flag, most) in flags {
             let is_accepted =

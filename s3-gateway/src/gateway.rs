@@ -38,12 +38,12 @@ pub struct Operation(pub &'static str);
 
 /// Returns the settings for the gateway's session. Every change is stored before its request is answered, and the
 /// caches leave most of the memory to the transfers.
-pub fn mount_settings() -> MountSettings {
+pub fn mount_settings(read_memory_mib: u32) -> MountSettings {
     let defaults = MountSettings::default();
     MountSettings {
         delays_names: false,
         relatime: Relatime::NEVER,
-        block_cache_bytes: 64 << 20,
+        read_memory_bytes: (read_memory_mib as usize) << 20,
         cache: CacheLimits { inodes: defaults.cache.inodes.min(50_000), names: defaults.cache.names.min(100_000) },
         ..defaults
     }

@@ -91,7 +91,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
     // Listings of sessions show the endpoint where they show the mount point of other clients.
     let state = arguments.state_dir.as_deref();
-    let connector = Connector::with_state(&config, Path::new("/"), Path::new(&endpoint), mount_settings(), state)?;
+    let session = mount_settings(arguments.read_memory_mib);
+    let connector = Connector::with_state(&config, Path::new("/"), Path::new(&endpoint), session, state)?;
     let client = Client::connect(&connector).await?.keep_session(connector);
     let served = async {
         let catalog = ClusterCatalog::of(client.clone());

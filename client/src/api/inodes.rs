@@ -206,9 +206,8 @@ impl Client {
     /// Reads `length` bytes of a file in a snapshot, or fewer at the end of the file. No other data is transferred.
     pub fn read_in_snapshot(&self, snapshot: SnapshotId, inode: InodeId, offset: u64, length: u32) -> Call<Vec<u8>> {
         self.run("read", move |core, caller| async move {
-            // A file that has just been opened does not read ahead.
             let file = SnapshotFile::open(core.snapshots(), caller.request, snapshot, inode).await?;
-            file.read(core.snapshots(), caller.request, offset, length).await
+            file.read_with(core.snapshots(), caller.request, (offset, length), None).await
         })
     }
 }

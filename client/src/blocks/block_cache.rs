@@ -1,8 +1,10 @@
 //! An in-memory LRU cache of verified block data. The unit of caching is a verification group, which is the smallest
 //! part of a block that can be verified against the block hash. Blocks never change, so entries never become stale.
-//! Each group has its own allocation, because a slice of a block would keep the whole block in memory.
+//! Each group has its own allocation, because a slice of a block would keep the whole block in memory. Read-ahead
+//! reserves its memory here, so that one limit applies to both.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_proto::block::BlockId;
@@ -31,6 +33,8 @@ struct Inner {
     /// The value of `clock` at the last check for use.
     checked: u64,
     bytes: usize,
+    /// The bytes that read-ahead has reserved.
+    reserved: usize,
 }
 
 impl BlockCache {
@@ -47,34 +51,58 @@ impl BlockCache {
             let group = Bytes::copy_from_slice(&bytes[start..(start + VERIFY_GROUP_BYTES).min(bytes.len())]);
             inner.put((block, first + index as u32), group);
         }
-        while inner.bytes > self.limit {
-            inner.drop_oldest();
-        }
+        inner.shrink_to(self.limit);
     }
 
-    /// Copies `[offset, offset + target.len())` of a block into `target`. Returns false if any part is not cached.
-    pub fn copy(&self, block: BlockId, offset: u32, target: &mut [u8]) -> bool {
+    /// Returns the most bytes that can be reserved.
+    pub fn budget(&self) -> usize {
+        self.limit / 3 * 2
+    }
+
+    /// Takes memory away from the cache. Returns false if that would exceed the budget.
+    pub fn reserve(&self, bytes: usize) -> bool {
+        let mut inner = self.inner.lock();
+        let fits = inner.reserved + bytes <= self.budget();
+        if fits {
+            inner.reserved += bytes;
+            inner.shrink_to(self.limit);
+        }
+        fits
+    }
+
+    /// Reverses [`Self::reserve`].
+    pub fn release(&self, bytes: usize) {
+        self.inner.lock().reserved -= bytes;
+    }
+
+    /// Copies a block's data from `offset` into `target`, up to the first byte that is not cached. Returns the number of
+    /// bytes.
+    pub fn copy(&self, block: BlockId, offset: u32, target: &mut [u8]) -> usize {
         let mut inner = self.inner.lock();
         let mut done = 0;
         while done < target.len() {
             let at = offset + done as u32;
             let within = (at % GROUP) as usize;
-            let Some(group) = inner.touch((block, at / GROUP)) else { return false };
-            if group.len() <= within {
-                return false;
-            }
+            let Some(group) = inner.touch((block, at / GROUP)).filter(|group| within < group.len()) else { break };
             let length = (group.len() - within).min(target.len() - done);
             target[done..done + length].copy_from_slice(&group[within..within + length]);
             done += length;
         }
-        true
+        done
+    }
+
+    /// Returns the offset of the first group in a range that is not cached, or the end of the range. The groups before
+    /// it count as used.
+    pub fn cached_until(&self, block: BlockId, range: Range<u32>) -> u32 {
+        let (mut inner, end) = (self.inner.lock(), range.end);
+        range.step_by(VERIFY_GROUP_BYTES).find(|at| inner.touch((block, at / GROUP)).is_none()).unwrap_or(end)
     }
 
     /// Empties the cache if it has not been used since the previous call.
     pub fn clear_if_unused(&self) {
         let mut inner = self.inner.lock();
         if inner.checked == inner.clock {
-            *inner = Inner::default();
+            *inner = Inner { reserved: inner.reserved, ..Inner::default() };
         }
         inner.checked = inner.clock;
     }
@@ -105,13 +133,11 @@ impl Inner {
         Some(group.clone())
     }
 
-    fn drop_oldest(&mut self) {
-        let Some((_, key)) = self.by_age.pop_first() else {
-            self.bytes = 0;
-            return;
-        };
-        if let Some((group, _)) = self.groups.remove(&key) {
-            self.bytes -= cost(&group);
+    fn shrink_to(&mut self, limit: usize) {
+        while self.bytes + self.reserved > limit
+            && let Some((_, key)) = self.by_age.pop_first()
+        {
+            self.bytes -= self.groups.remove(&key).map_or(0, |(group, _)| cost(&group));
         }
     }
 }
@@ -139,7 +165,7 @@ mod tests {
         let cache = BlockCache::new(1 << 20);
         cache.insert(id(1), 0, b"bytes");
         cache.clear_if_unused();
-        assert!(cache.copy(id(1), 0, &mut [0; 5]));
+        assert_eq!(cache.copy(id(1), 0, &mut [0; 5]), 5);
         cache.clear_if_unused();
         assert!(cache.has(id(1), 0));
         cache.clear_if_unused();
@@ -180,7 +206,7 @@ mod tests {
         for number in 0..16 {
             cache.insert(id(number), 0, &Counted::some(BLOCK, &alive));
             for used in 0..=number {
-                assert!(cache.copy(id(used), 0, &mut [0; 4096]), "what was used last stays");
+                assert_eq!(cache.copy(id(used), 0, &mut [0; 4096]), 4096, "what was used last stays");
             }
             let held = alive.load(Ordering::Relaxed) + cache.inner.lock().bytes;
             assert!(held <= LIMIT, "{held} bytes are held alive after {} blocks", number + 1);
@@ -194,10 +220,25 @@ mod tests {
         cache.insert(id(1), 0, &bytes);
         cache.insert(id(2), 0, &bytes);
         let mut out = [0; 10];
-        assert!(cache.copy(id(1), 5, &mut out));
+        assert_eq!(cache.copy(id(1), 5, &mut out), 10);
         assert_eq!(out, [7; 10]);
         cache.insert(id(3), 0, &bytes);
         assert!(cache.has(id(1), 0) && !cache.has(id(2), 0) && cache.has(id(3), 0));
-        assert!(!cache.copy(id(1), (VERIFY_GROUP_BYTES - 5) as u32, &mut out), "ends in a group that is not here");
+        assert_eq!(cache.copy(id(1), GROUP - 5, &mut out), 5, "ends in a group that is not here");
+    }
+
+    #[test]
+    fn reservations_take_up_to_two_thirds_of_the_memory_from_the_cache() {
+        let group = VERIFY_GROUP_BYTES + ENTRY_BYTES;
+        let cache = BlockCache::new(3 * group);
+        cache.insert(id(1), 0, &vec![7; 3 * VERIFY_GROUP_BYTES]);
+        assert_eq!(cache.cached_until(id(1), 0..4 * GROUP), 3 * GROUP);
+        assert!(!cache.reserve(2 * group + 1) && cache.reserve(2 * group) && !cache.reserve(1));
+        assert_eq!([0, 1, 2].map(|index| cache.has(id(1), index * GROUP)), [false, false, true]);
+        cache.clear_if_unused();
+        cache.clear_if_unused();
+        assert!(!cache.reserve(1));
+        cache.release(group);
+        assert!(cache.reserve(group));
     }
 }

@@ -1,26 +1,21 @@
-//! Reads verified block data from the cache, from a file on this machine, or from a replica. Concurrent readers share a
-//! single fetch of a whole block.
+//! Reads verified block data from the cache, from a prefetch, from a file on this machine, or from a replica.
 
-use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::cluster::{ClientError, VerifiedRange};
 use bytes::Bytes;
 use cairn_proto::block::BlockId;
+use cairn_proto::block_tree::covering_groups;
 use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::RequestId;
-use futures::FutureExt;
-use futures::future::{BoxFuture, Shared, try_join_all};
-use parking_lot::Mutex;
+use futures::future::try_join_all;
 
 use super::block_cache::BlockCache;
+use super::prefetch::{Prefetch, Prefetches};
 use crate::backend::{Backend, unexpected};
+use crate::cluster::ClientError;
 
-type Fetch = Shared<BoxFuture<'static, Result<VerifiedRange, ClientError>>>;
-
-/// The maximum number of whole blocks that are read ahead concurrently.
-const FETCHES_AHEAD_MAX: usize = 8;
 /// The interval at which the client checks whether the cache is in use.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -33,36 +28,50 @@ pub(crate) async fn clear_when_idle(reader: Weak<BlockReader>) {
     }
 }
 
-/// Marks a whole block as being fetched. Once this guard is dropped, even by a panic, the next reader starts a new
-/// fetch.
-struct UnderWay {
-    reader: Arc<BlockReader>,
-    block: BlockId,
-}
-
-impl Drop for UnderWay {
-    fn drop(&mut self) {
-        self.reader.whole.lock().remove(&self.block);
-    }
-}
-
 /// Reads blocks.
 pub struct BlockReader {
     backend: Arc<dyn Backend>,
-    cache: BlockCache,
-    whole: Mutex<HashMap<BlockId, Fetch>>,
+    cache: Arc<BlockCache>,
+    prefetches: Arc<Prefetches>,
+}
+
+/// A range of whole groups of a block that a file needs.
+struct Needed {
+    block: BlockId,
+    block_length: u32,
+    range: Range<u32>,
+    /// The first offset in the file that needs the range.
+    first_use: u64,
 }
 
 impl BlockReader {
-    /// Creates a reader with an empty cache of `cache_bytes` bytes.
-    pub fn new(backend: Arc<dyn Backend>, cache_bytes: usize) -> Arc<Self> {
-        Arc::new(Self { backend, cache: BlockCache::new(cache_bytes), whole: Mutex::default() })
+    /// Creates a reader that has `memory_bytes` for its cache and its prefetches.
+    pub fn new(backend: Arc<dyn Backend>, memory_bytes: usize) -> Arc<Self> {
+        let cache = Arc::new(BlockCache::new(memory_bytes));
+        Arc::new(Self { prefetches: Prefetches::new(backend.clone(), cache.clone()), backend, cache })
     }
 
-    /// Copies data from the client's cache or the kernel's page cache. Returns false if any part is not in memory.
+    /// Copies data from the client's memory or the kernel's page cache. Returns false if any part is in neither.
     pub fn read_cached(&self, reference: BlockReference, target: &mut [u8]) -> bool {
-        self.cache.copy(reference.block, reference.block_offset, target)
-            || self.backend.read_local_now(&reference.block, reference.block_offset, target)
+        let (done, _) = self.copy_from_memory(reference.block, reference.block_offset, target);
+        let offset = reference.block_offset + done as u32;
+        done == target.len() || self.backend.read_local_now(&reference.block, offset, &mut target[done..])
+    }
+
+    /// Fills `target` up to the first byte that is not in the client's memory. Returns the number of bytes, and the
+    /// prefetch of that byte if there is one.
+    fn copy_from_memory(&self, block: BlockId, offset: u32, target: &mut [u8]) -> (usize, Option<Arc<Prefetch>>) {
+        let mut done = 0;
+        while done < target.len() {
+            let (at, rest) = (offset + done as u32, &mut target[done..]);
+            let prefetch = self.prefetches.at(block, at);
+            let prefetched = prefetch.as_ref().map_or(0, |prefetch| prefetch.copy(at, rest));
+            match if prefetched > 0 { prefetched } else { self.cache.copy(block, at, rest) } {
+                0 => return (done, prefetch),
+                copied => done += copied,
+            }
+        }
+        (done, None)
     }
 
     /// Caches a whole block that this client has written.
@@ -72,54 +81,49 @@ impl BlockReader {
         }
     }
 
-    /// Fills `target` from an offset in a block. `ahead` means that the application reads sequentially, in which case
-    /// the whole block is fetched.
+    /// Fills `target` from an offset in a block. Only the groups that are not in memory or on their way are fetched.
     pub async fn read(
-        self: &Arc<Self>,
+        &self,
         request: RequestId,
         reference: BlockReference,
-        target: &mut [u8],
-        ahead: bool,
+        mut target: &mut [u8],
     ) -> Result<(), ClientError> {
-        if self.read_cached(reference, target) {
+        let BlockReference { block, block_offset: mut offset, block_length } = reference;
+        let mut awaited: Option<Arc<Prefetch>> = None;
+        loop {
+            let (done, next) = self.copy_from_memory(block, offset, target);
+            (offset, target) = (offset + done as u32, &mut target[done..]);
+            // A prefetch that has ended and still yields nothing has failed.
+            let has_failed = done == 0 && awaited.is_some();
+            let Some(prefetch) = next.filter(|_| !has_failed) else { break };
+            prefetch.ended().await;
+            awaited = Some(prefetch);
+        }
+        if target.is_empty()
+            || self.backend.read_local_now(&block, offset, target)
+            || self.backend.read_local(block, block_length, offset, target).await
+        {
             return Ok(());
         }
-        let BlockReference { block, block_offset, block_length } = reference;
-        if self.backend.read_local(block, block_length, block_offset, target).await {
-            return Ok(());
-        }
-        let under_way = self.whole.lock().get(&reference.block).cloned();
-        let range = match under_way {
-            Some(fetch) => fetch.await?,
-            None if ahead => self.fetch_whole(request, reference).await?,
-            None => {
-                let (block, length) = (reference.block, target.len() as u32);
-                let got = self.backend.get(request, block, reference.block_length, reference.block_offset, length);
-                let range = got.await?;
-                self.cache.insert(block, range.offset, &range.bytes);
-                range
-            }
+        let range = self.backend.get(request, block, block_length, offset, target.len() as u32).await?;
+        self.cache.insert(block, range.offset, &range.bytes);
+        let start = offset.checked_sub(range.offset).map(|start| start as usize);
+        let Some(bytes) = start.and_then(|start| range.bytes.get(start..start + target.len())) else {
+            let reason = format!("block {block} is shorter than the extent that references it");
+            return Err(ClientError::Protocol { reason });
         };
-        let start = reference.block_offset.saturating_sub(range.offset) as usize;
-        match range.bytes.get(start..start + target.len()) {
-            Some(bytes) if reference.block_offset >= range.offset => target.copy_from_slice(bytes),
-            _ => {
-                let reason = format!("block {} is shorter than the extent that references it", reference.block);
-                return Err(ClientError::Protocol { reason });
-            }
-        }
+        target.copy_from_slice(bytes);
         Ok(())
     }
 
     /// Fills `target` with the data of the extents. `target` begins at `offset` in the file, and the extents must lie
     /// within it. Holes are left as zeros.
     pub async fn read_extents(
-        self: &Arc<Self>,
+        &self,
         request: RequestId,
         extents: &[Extent],
         offset: u64,
         target: &mut [u8],
-        sequential: bool,
     ) -> Result<(), ClientError> {
         let mut fetches = Vec::new();
         let (mut rest, mut at) = (target, offset);
@@ -132,48 +136,44 @@ impl BlockReader {
             match extent.content {
                 ExtentContent::Inline(ref bytes) => part.copy_from_slice(bytes),
                 ExtentContent::Unwritten => {}
-                ExtentContent::Block(reference) => {
-                    let ahead = sequential && extent.length * 2 >= u64::from(reference.block_length).min(1 << 20);
-                    fetches.push(async move { self.read(request, reference, part, ahead).await });
-                }
+                ExtentContent::Block(reference) => fetches.push(self.read(request, reference, part)),
             }
         }
         try_join_all(fetches).await.map(|_| ())
     }
 
-    /// Starts to fetch a whole block, unless it is cached or already being fetched.
-    pub fn fetch_ahead(self: &Arc<Self>, request: RequestId, reference: BlockReference) {
-        if self.cache.has(reference.block, reference.block_offset) || self.whole.lock().len() >= FETCHES_AHEAD_MAX {
-            return;
-        }
-        if !self.backend.expect_local(reference.block, reference.block_length) {
-            drop(self.fetch_whole(request, reference));
-        }
+    /// Returns the most bytes that all prefetches may have together.
+    pub(crate) fn prefetch_budget(&self) -> u64 {
+        self.cache.budget() as u64
     }
 
-    fn fetch_whole(self: &Arc<Self>, request: RequestId, reference: BlockReference) -> Fetch {
-        let mut whole = self.whole.lock();
-        if let Some(fetch) = whole.get(&reference.block) {
-            return fetch.clone();
-        }
-        let (reader, block, length) = (self.clone(), reference.block, reference.block_length);
-        let task = tokio::spawn(async move {
-            let under_way = UnderWay { reader, block };
-            let reader = &under_way.reader;
-            let result = reader.backend.get(request, block, length, 0, length).await;
-            if let Ok(range) = &result {
-                reader.cache.insert(block, range.offset, &range.bytes);
-            }
-            result
-        });
-        let fetch: Fetch = async move {
-            task.await.unwrap_or_else(|error| {
-                Err(ClientError::Protocol { reason: format!("the task that fetches a block failed: {error}") })
-            })
-        }
-        .boxed()
-        .shared();
-        whole.insert(block, fetch.clone());
-        fetch
+    /// Starts to fetch the data of extents, and adds the prefetches to `held`. With `is_cached`, the data is cached after
+    /// its use. Returns false if the budget does not suffice for all of it.
+    pub(crate) fn prefetch(&self, extents: &[Extent], is_cached: bool, held: &mut Vec<Arc<Prefetch>>) -> bool {
+        let mut needed = needed_ranges(extents).into_iter();
+        needed.all(|one| self.prefetches.cover((one.block, one.block_length), one.range, is_cached, held))
     }
+}
+
+/// Returns the groups that contain the data of extents, with neighbors joined, in the order of their first use.
+fn needed_ranges(extents: &[Extent]) -> Vec<Needed> {
+    let of_extent = |extent: &Extent| {
+        let ExtentContent::Block(BlockReference { block, block_offset, block_length }) = extent.content else {
+            return None;
+        };
+        let range = covering_groups(block_length, block_offset, extent.length as u32)?;
+        Some(Needed { block, block_length, range, first_use: extent.offset })
+    };
+    let mut needed = Vec::from_iter(extents.iter().filter_map(of_extent));
+    needed.sort_by_key(|one| (one.block, one.range.start));
+    needed.dedup_by(|next, joined| {
+        let touches = next.block == joined.block && next.range.start <= joined.range.end;
+        if touches {
+            joined.range.end = joined.range.end.max(next.range.end);
+            joined.first_use = joined.first_use.min(next.first_use);
+        }
+        touches
+    });
+    needed.sort_by_key(|one| one.first_use);
+    needed
 }

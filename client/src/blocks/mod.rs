@@ -6,5 +6,6 @@
 pub mod block_cache;
 pub mod block_reader;
 pub mod discards;
+pub(crate) mod prefetch;
 pub mod upload;
 pub mod upload_slots;

@@ -63,7 +63,7 @@ use self::locks::{Locked, LockingHandle, Locks};
 use self::lookups::Lookups;
 use self::names::Names;
 use self::objects::Objects;
-use self::reads::{Reader, SMALL_READ_BYTES};
+use self::reads::Reader;
 use self::recalls::Recalls;
 use self::registrations::Registrations;
 use self::router::Router;
@@ -129,8 +129,8 @@ impl Filesystem {
         events: UnboundedReceiver<ClientEvent>,
         is_paused: bool,
     ) -> Arc<Self> {
-        let blocks = BlockReader::new(backend.clone(), settings.block_cache_bytes);
-        let data = DataReader { blocks: blocks.clone(), read_ahead_blocks: settings.read_ahead_blocks };
+        let blocks = BlockReader::new(backend.clone(), settings.read_memory_bytes);
+        let data = DataReader::new(blocks.clone());
         let snapshots = SnapshotReader::new(backend.clone(), data.clone());
         let shared = Shared::new(backend, settings, is_paused);
         let cache = MetadataCache::new(&shared);
@@ -272,12 +272,8 @@ impl Filesystem {
         self.shared.backend.space_reservation().granted()
     }
 
-    /// Works like [`Self::try_read`], but takes a handle number. Reads that end beyond `SMALL_READ_BYTES` are not
-    /// served here, because they may need to start read-ahead.
+    /// Works like [`Self::try_read`], but takes a handle number.
     pub fn try_read_of(&self, handle: u64, offset: u64, length: u32) -> Option<Vec<u8>> {
-        if offset.saturating_add(length.into()) > SMALL_READ_BYTES {
-            return None;
-        }
         let handle = self.handles.table().get(handle).ok()?;
         self.reader.try_read(&handle, offset, length)
     }
@@ -322,6 +318,17 @@ impl Filesystem {
     /// Returns whether the reply to a GETATTR must make the kernel drop pages that no lease covers.
     pub fn answer_drops_pages(&self, inode: InodeId) -> bool {
         self.cache.pages().answer_drops_pages(inode)
+    }
+
+    /// Returns the open files whose pages may have been stale for too long.
+    pub fn with_overdue_pages(&self) -> Vec<InodeId> {
+        self.cache.pages().overdue()
+    }
+
+    /// Makes the kernel drop the pages of a file if they are still overdue. Returns after a fixed time at the latest.
+    #[boxed]
+    pub async fn drop_overdue_pages(&self, inode: InodeId) {
+        self.cache.pages().drop_overdue(inode).await;
     }
 }
 

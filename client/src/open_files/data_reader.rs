@@ -15,6 +15,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::tunables::tunables;
 
 use super::extent_map::{ExtentMap, seek_among};
+use super::read_ahead::{Held, ReadAhead, Streams};
 use crate::blocks::block_reader::BlockReader;
 use crate::cluster::ClientError;
 use crate::extent_page::ExtentPage;
@@ -62,27 +63,34 @@ pub(crate) enum Read {
 #[derive(Clone)]
 pub(crate) struct DataReader {
     pub(crate) blocks: Arc<BlockReader>,
-    pub(crate) read_ahead_blocks: u32,
+    read_ahead: Arc<ReadAhead>,
 }
 
 impl DataReader {
-    /// Fills a zeroed `target` with the bytes at `offset`, as of `version` or a newer data version.
+    pub(crate) fn new(blocks: Arc<BlockReader>) -> Self {
+        Self { read_ahead: Arc::new(ReadAhead::new(blocks.clone())), blocks }
+    }
+
+    /// Fills a zeroed `target` with the bytes at `offset`, as of `version` or a newer data version. Without `streams`,
+    /// nothing is read ahead.
     pub(crate) async fn read(
         &self,
         request: RequestId,
         (file, version): (&impl ExtentSource, Option<DataVersion>),
         offset: u64,
         target: &mut [u8],
-        sequential: bool,
+        streams: Option<&Streams>,
     ) -> Result<Read> {
-        let Some(extents) = find_extents(file, version, offset, offset + target.len() as u64).await? else {
+        let end = offset + target.len() as u64;
+        let Some(extents) = find_extents(file, version, offset, end).await? else {
             // The truncated range would otherwise be returned as zeros.
             return Ok(Read::Restart);
         };
         let version = file.with_cache(|_, newest, _| newest);
+        let _prefetched = streams.map(|streams| self.read_ahead(file, streams, offset..end));
         tokio::select! {
             biased;
-            read = self.blocks.read_extents(request, &extents, offset, target, sequential) => match read {
+            read = self.blocks.read_extents(request, &extents, offset, target) => match read {
                 // If the query fails, its error is returned, because the client cannot conclude that the data is lost.
                 Err(ClientError::NoReplica { .. }) if have_moved(file, &extents, None).await? => {}
                 read => return read.map(|()| Read::Complete),
@@ -93,12 +101,12 @@ impl DataReader {
         Ok(Read::Restart)
     }
 
-    /// Starts to fetch the blocks that follow `from`, as far as their extents are known.
-    pub(crate) fn read_ahead(&self, request: RequestId, file: &impl ExtentSource, from: u64) {
-        let to = from + u64::from(self.read_ahead_blocks) * tunables().block_bytes;
-        let most = self.read_ahead_blocks as usize + 1;
-        let blocks = file.with_cache(|map, version, size| Some(map.first_blocks(version?, from, to.min(size), most)));
-        blocks.into_iter().flatten().for_each(|reference| self.blocks.fetch_ahead(request, reference));
+    /// Records a read, and starts to fetch what is likely to be read next, as far as its extents are known.
+    pub(crate) fn read_ahead(&self, file: &impl ExtentSource, streams: &Streams, read: Range<u64>) -> Held {
+        let (version, size) = file.with_cache(|_, version, size| (version.unwrap_or_default(), size));
+        let most = tunables().read_ahead_extents;
+        let known = |range| file.with_cache(|map, _, _| map.first_known(version, range, most));
+        self.read_ahead.advance(streams, (read, size), known)
     }
 }
 

@@ -5,14 +5,11 @@
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
+use cairn_proto::extent::{Extent, ExtentContent};
 use cairn_proto::ids::DataVersion;
 use cairn_proto::tunables::{EXTENT_OVERHEAD_BYTES, tunables};
 
 use crate::extent_page::{AllExtents, ExtentPage};
-
-/// The number of extents that read-ahead examines for each block. Overwrites divide a block into several extents.
-const PIECES_PER_BLOCK: usize = 16;
 
 /// The known extents of a file.
 #[derive(Debug, Default)]
@@ -68,22 +65,14 @@ impl ExtentMap {
         is_known.then(|| self.overlapping(from, to).filter_map(|extent| extent.slice(from, to)).collect())
     }
 
-    /// Returns the first `most` distinct blocks within `[from, to)`, for read-ahead. The search ends at the first
-    /// offset that is not known for `version`, or after [`PIECES_PER_BLOCK`] extents for each requested block.
-    pub fn first_blocks(&self, version: DataVersion, from: u64, to: u64, most: usize) -> Vec<BlockReference> {
-        let to = if version == self.version { to.min(self.covered_to(from)) } else { from };
-        let mut blocks: Vec<BlockReference> = Vec::new();
-        for extent in
-            self.overlapping(from, to).filter_map(|extent| extent.slice(from, to)).take(most * PIECES_PER_BLOCK)
-        {
-            if let ExtentContent::Block(reference) = extent.content
-                && blocks.len() < most
-                && blocks.iter().all(|known| known.block != reference.block)
-            {
-                blocks.push(reference);
-            }
-        }
-        blocks
+    /// Returns the first `most` extents of a range, clipped to it, and the offset up to which no extent is missing from
+    /// them. They end at the first offset that is not known for `version`.
+    pub fn first_known(&self, version: DataVersion, range: Range<u64>, most: usize) -> (Vec<Extent>, u64) {
+        let from = range.start;
+        let to = if version == self.version { range.end.min(self.covered_to(from)) } else { from };
+        let mut known = self.overlapping(from, to).filter_map(|extent| extent.slice(from, to));
+        let first = Vec::from_iter(known.by_ref().take(most));
+        (first, known.next().map_or(to, |next| next.offset))
     }
 
     /// Works like [`seek_among`] on the known range that begins at `from`. Returns `None` if that offset is not known
@@ -235,8 +224,6 @@ impl ExtentMap {
 
 #[cfg(test)]
 mod tests {
-    use cairn_proto::block::{BlockHash, BlockId};
-    use cairn_proto::ids::PoolId;
     use cairn_proto::tunables::Tunables;
     use proptest::prelude::*;
 
@@ -343,25 +330,15 @@ mod tests {
     }
 
     #[test]
-    fn read_ahead_finds_distinct_blocks_among_a_limited_number_of_known_extents() {
-        let piece = |offset: u64, number: u8| {
-            let block = BlockId { pool: PoolId::DEFAULT, hash: BlockHash([number; 32]) };
-            let reference = BlockReference { block, block_offset: 0, block_length: 1 };
-            Extent { offset, length: 1, content: ExtentContent::Block(reference) }
-        };
-        // Block 0 has many extents. The blocks 1, 2 and 3 follow with one extent each.
-        let many = 2 * PIECES_PER_BLOCK as u64;
-        let extents: Vec<Extent> = (0..many + 3).map(|at| piece(at, (at + 1).saturating_sub(many) as u8)).collect();
+    fn the_first_known_extents_end_at_the_limit_or_at_an_unknown_offset() {
         let mut map = ExtentMap::default();
-        map.insert(VERSION, 0, 100, &extents);
-        map.insert(VERSION, 200, 300, &[piece(200, 9)]);
-        let found = |from, to, most| {
-            Vec::from_iter(map.first_blocks(VERSION, from, to, most).iter().map(|found| found.block.hash.0[0]))
-        };
-        assert_eq!((found(0, 300, 2), found(1, 300, 2), found(9, 300, 2)), (vec![0], vec![0, 1], vec![0, 1]));
-        assert_eq!(found(0, 300, 9), [0, 1, 2, 3], "the search ends at an unknown offset");
-        assert!(found(15, 12, 9).is_empty());
-        assert!(map.first_blocks(DataVersion(2), 0, 300, 9).is_empty());
+        map.insert(VERSION, 0, 100, &[hole(0, 10), hole(20, 10), hole(40, 10)]);
+        map.insert(VERSION, 200, 300, &[hole(200, 10)]);
+        assert_eq!(map.first_known(VERSION, 5..300, 2), (vec![hole(5, 5), hole(20, 10)], 40));
+        assert_eq!(map.first_known(VERSION, 5..300, 3), (vec![hole(5, 5), hole(20, 10), hole(40, 10)], 100));
+        assert_eq!(map.first_known(VERSION, 15..25, 3), (vec![hole(20, 5)], 25));
+        assert_eq!(map.first_known(VERSION, 150..300, 3), (Vec::new(), 150));
+        assert_eq!(map.first_known(DataVersion(2), 5..300, 3), (Vec::new(), 5));
     }
 
     #[test]

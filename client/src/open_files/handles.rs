@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::cluster::ClientError;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::OpenMode;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 
 use super::file_state::FileState;
 use super::open_options::OpenOptions;
 use super::references::{OpenFiles, OpenReference};
 use super::unreported_losses::is_loss;
 use crate::handover::{Entry, KernelPages, SavedHandle};
-use crate::open_files::read_pattern::ReadPattern;
+use crate::open_files::read_ahead::Streams;
 
 /// A file that an application has open.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct FileHandle {
     /// `copy_file_range` or for writes that bypass the page cache, so the client syncs in those cases.
     pub synchronous: bool,
     /// The handle's recent reads, which control read-ahead.
-    pub pattern: Mutex<ReadPattern>,
+    pub streams: Streams,
     reported_failures: AtomicU64,
     /// The number under which the journal has this handle.
     number: AtomicU64,
@@ -49,7 +49,7 @@ impl FileHandle {
             writable: options.write,
             counts_accesses: !options.no_atime,
             synchronous: options.synchronous,
-            pattern: Mutex::default(),
+            streams: Streams::default(),
             reported_failures,
             number: AtomicU64::new(0),
         }

@@ -10,7 +10,8 @@ pub mod handles;
 mod kept_changes;
 mod open_options;
 pub mod pending_changes;
-pub mod read_pattern;
+pub mod read_ahead;
+mod read_pattern;
 pub mod references;
 mod unreported_losses;
 

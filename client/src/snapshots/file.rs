@@ -17,7 +17,7 @@ use crate::extent_page::ExtentPage;
 use crate::handover::SavedSnapshotFile;
 use crate::open_files::data_reader::{self, ExtentSource, Read};
 use crate::open_files::extent_map::ExtentMap;
-use crate::open_files::read_pattern::ReadPattern;
+use crate::open_files::read_ahead::Streams;
 
 type Result<T> = std::result::Result<T, ClientError>;
 
@@ -29,7 +29,7 @@ pub struct SnapshotFile {
     size: u64,
     version: DataVersion,
     extents: Mutex<ExtentMap>,
-    pattern: Mutex<ReadPattern>,
+    streams: Streams,
 }
 
 impl SnapshotFile {
@@ -46,7 +46,7 @@ impl SnapshotFile {
         let mut extents = ExtentMap::default();
         extents.insert_page(&page);
         let (size, version) = (page.file_size(), page.version());
-        Ok(Self { snapshot, inode, size, version, extents: Mutex::new(extents), pattern: Mutex::default() })
+        Ok(Self { snapshot, inode, size, version, extents: Mutex::new(extents), streams: Streams::default() })
     }
 
     /// Returns what a successor needs to recreate the handle with this number.
@@ -57,7 +57,7 @@ impl SnapshotFile {
     /// Reverses [`Self::save`].
     pub(super) fn restore(saved: &SavedSnapshotFile) -> Self {
         let SavedSnapshotFile { snapshot, inode, size, version, .. } = *saved;
-        Self { snapshot, inode, size, version, extents: Mutex::default(), pattern: Mutex::default() }
+        Self { snapshot, inode, size, version, extents: Mutex::default(), streams: Streams::default() }
     }
 
     /// Returns the snapshot, and the number of the file without a tag.
@@ -68,19 +68,26 @@ impl SnapshotFile {
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
     #[boxed]
     pub async fn read(&self, reader: &SnapshotReader, request: RequestId, offset: u64, length: u32) -> Result<Vec<u8>> {
+        self.read_with(reader, request, (offset, length), Some(&self.streams)).await
+    }
+
+    /// Works like [`Self::read`], but reads ahead only with `streams`.
+    pub(crate) async fn read_with(
+        &self,
+        reader: &SnapshotReader,
+        request: RequestId,
+        (offset, length): (u64, u32),
+        streams: Option<&Streams>,
+    ) -> Result<Vec<u8>> {
         let end = self.size.min(offset.saturating_add(length.into()));
         if offset >= end {
             return Ok(Vec::new());
         }
-        let sequential = self.pattern.lock().observe(offset, end - offset);
         let extents = SnapshotExtents { file: self, reader, request };
         loop {
             let mut buffer = vec![0; (end - offset) as usize];
-            let read = reader.data.read(request, (&extents, Some(self.version)), offset, &mut buffer, sequential);
+            let read = reader.data.read(request, (&extents, Some(self.version)), offset, &mut buffer, streams);
             if read.await? == Read::Complete {
-                if sequential {
-                    reader.data.read_ahead(request, &extents, end);
-                }
                 return Ok(buffer);
             }
         }

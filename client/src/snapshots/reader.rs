@@ -118,7 +118,7 @@ impl SnapshotReader {
     /// Reads `length` bytes of a block, without reading ahead.
     pub async fn read_block(&self, request: RequestId, reference: BlockReference, length: u32) -> Result<Vec<u8>> {
         let mut bytes = vec![0; length as usize];
-        self.data.blocks.read(request, reference, &mut bytes, false).await?;
+        self.data.blocks.read(request, reference, &mut bytes).await?;
         Ok(bytes)
     }
 

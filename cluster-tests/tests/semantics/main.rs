@@ -19,6 +19,7 @@ mod opposing_loops;
 mod pages_and_changes;
 mod posix;
 mod ranges;
+mod reading;
 mod snapshots;
 mod streaming_writers;
 mod suites;

@@ -168,6 +168,13 @@ tunables! {
     extent_window_bytes: u64 = 256 << 20, small 64..=8192;
     /// The number of extents that a random read or seek fetches in addition to those that it needs.
     spare_extents: usize = 32, small 0..=3;
+    /// The client reads ahead of a stream once it has passed this many bytes. A file of at most this size is fetched
+    /// whole when its beginning is read.
+    read_ahead_after_bytes: u64 = 1 << 20, small 16..=4096;
+    /// The most bytes that the client reads ahead of one stream.
+    read_ahead_bytes: u64 = 16 << 20, small 64..=16_384;
+    /// The most extents whose data one read adds to the read-ahead.
+    read_ahead_extents: usize = 256, small 1..=4;
     /// The maximum number of extents of one file in the lease cache.
     cached_extents: usize = 32, small 1..=8;
     /// The maximum number of extents that are cached for one open file. Inline data and the bounds of the cached ranges

@@ -70,7 +70,10 @@ impl FuseAdapter {
     /// cache.
     pub(super) fn reply_attributes<R: AttributesReply>(&self, request: &Request, ino: INodeNo, reads: bool, reply: R) {
         let begun = self.begun(request);
-        if let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
+        let (for_read, invalidation) = reads.then(|| self.kernel.overdue_pages.begin_request(inode(ino))).unzip();
+        let invalidation = invalidation.flatten();
+        if invalidation.is_none()
+            && let Some((attributes, ttl)) = self.core().cached_attributes(inode(ino))
             && !self.kernel.must_see_requests(inode(ino))
         {
             meters::count(R::OPERATION, true, begun.elapsed());
@@ -84,6 +87,9 @@ impl FuseAdapter {
         let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
         let attributes = self.query(move |core| async move { core.attributes(caller.request, inode(ino)).await });
         let work = async move {
+            if let Some(mut invalidation) = invalidation {
+                let _ = invalidation.changed().await;
+            }
             kernel.names_forgotten(inode(ino)).await;
             kernel.follow_moves(pid, inode(ino)).await;
             let Some(guard) = guard else { return attributes.await };
@@ -96,12 +102,15 @@ impl FuseAdapter {
             }
             answer
         };
-        self.run(R::OPERATION, caller.request, work, move |result| match result {
-            Ok(attributes) if reads && ttls.core().answer_drops_pages(attributes.inode) => {
-                reply.send(Duration::ZERO, &as_if_modified(attributes));
+        self.run(R::OPERATION, caller.request, work, move |result| {
+            match result {
+                Ok(attributes) if reads && ttls.core().answer_drops_pages(attributes.inode) => {
+                    reply.send(Duration::ZERO, &as_if_modified(attributes));
+                }
+                Ok(attributes) => reply.send(ttls.attributes(&attributes), &attributes),
+                Err(errno) => reply.refuse(errno),
             }
-            Ok(attributes) => reply.send(ttls.attributes(&attributes), &attributes),
-            Err(errno) => reply.refuse(errno),
+            drop(for_read);
         });
     }
 

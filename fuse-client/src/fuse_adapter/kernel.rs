@@ -23,6 +23,7 @@ use super::late_lookups::{PageLocks, Step};
 use super::moved_directories::{FOLLOW_WITHIN, MovedDirectories};
 use super::name_ttls::{Forget, Moment, NameTtl, NameTtls, Reader};
 use super::notifier::{InvalidateResult, Notifier};
+use super::overdue_pages::OverduePages;
 use super::own_lookup::is_own_thread;
 use super::recent_replies::{RecentReplies, TAKES_EFFECT_WITHIN};
 use super::release_barrier::ReleaseBarrier;
@@ -56,6 +57,7 @@ pub(super) struct Kernel {
     pub(super) directories: DirectoryDentries,
     pub(super) moved: MovedDirectories,
     pub(super) page_locks: PageLocks,
+    pub(super) overdue_pages: OverduePages,
     pub(super) recent_replies: RecentReplies,
     pub(super) releases: Arc<ReleaseBarrier>,
     changes: ChangeTracker,

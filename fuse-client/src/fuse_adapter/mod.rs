@@ -34,6 +34,7 @@ mod moved_directories;
 mod name_ttls;
 mod no_replace;
 pub mod notifier;
+mod overdue_pages;
 mod own_lookup;
 mod pause;
 mod readers;

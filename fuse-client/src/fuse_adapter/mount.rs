@@ -22,9 +22,6 @@ use super::pause::{Pause, Traffic};
 use super::{FuseAdapter, adoption, mount_call, mount_point};
 use crate::mount_helper::unmount::with_fusermount;
 
-/// The kernel's read-ahead in KiB, which equals one block.
-const READ_AHEAD_KIB: u32 = 4096;
-
 /// During a forced unmount, the maximum time between the abort of the FUSE connection and the removal of the mount.
 const FORCED_UNMOUNT: Duration = Duration::from_secs(1);
 
@@ -58,9 +55,7 @@ pub fn mount(adapter: FuseAdapter, path: &Path, is_transferable: bool) -> io::Re
         mount_call::mount(adapter, &path, settings, config).map_err(mount_point::explained)
     })?;
     mounted.device = mount_table::at(&path)?.map(|entry| entry.device);
-    if let Some(Err(error)) = mounted.device().map(set_read_ahead) {
-        tracing::warn!(%error, "cannot set the kernel's read-ahead; sequential reads will be slower");
-    }
+    mounted.set_read_ahead();
     Ok(mounted)
 }
 
@@ -75,7 +70,9 @@ pub(super) fn adopt(
     let config = mount_call::config(adapter.core().settings(), true);
     adapter.kernel.adopted();
     let mounted = serve(adapter, path, |adapter| adoption::adopt(adapter, connection, agreement, config))?;
-    Ok(Mounted { device, is_adopted: true, ..mounted })
+    let mounted = Mounted { device, is_adopted: true, ..mounted };
+    mounted.set_read_ahead();
+    Ok(mounted)
 }
 
 /// Starts serving the session that `connect` creates.
@@ -98,6 +95,9 @@ fn serve(
     kernel.releases.mounted(connection.try_clone()?, traffic.readers.clone());
     traffic.lock_queue.mounted(connection.try_clone()?);
     tasks.spawn_on(super::snapshot_entries::drop_when_tags_run_low(snapshots.clone(), kernel.clone()), &runtime);
+    let (overdue_pages, caches) = (kernel.overdue_pages.clone(), kernel.clone());
+    // A handover must not begin while a notification waits for a request.
+    tasks.spawn_on(overdue_pages.run(serving.clone(), move || caches.may_cache_attributes()), &runtime);
     let (session, path) = (Some(session.spawn()?), path.to_owned());
     Ok(Mounted {
         session,
@@ -115,6 +115,18 @@ fn serve(
 }
 
 impl Mounted {
+    /// Sets the kernel's read-ahead unless it is right already. Only root may do that.
+    fn set_read_ahead(&self) {
+        let Some(device) = self.device() else { return };
+        let path = format!("/sys/class/bdi/{device}/read_ahead_kb");
+        let wanted = self.serving.core().settings().kernel_read_ahead_kib.to_string();
+        if !std::fs::read_to_string(&path).is_ok_and(|present| present.trim() == wanted)
+            && let Err(error) = std::fs::write(&path, wanted)
+        {
+            tracing::warn!(%error, path, "cannot set the kernel's read-ahead; the kernel's default applies");
+        }
+    }
+
     /// Returns the device number as `MAJOR:MINOR`, unless the file system was unmounted immediately.
     pub fn device(&self) -> Option<&str> {
         self.device.as_deref()
@@ -252,8 +264,4 @@ impl Mounted {
             let _kept = std::mem::ManuallyDrop::new(session);
         }
     }
-}
-
-fn set_read_ahead(device: &str) -> io::Result<()> {
-    std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB.to_string())
 }

@@ -33,7 +33,16 @@ const OF_OTHERS: [&str; 23] = [
 /// Options that users cannot set. For a remount, mount(8) copies these options from the kernel's mount table.
 const OF_THE_KERNEL: [&str; 4] = ["user_id", "group_id", "max_read", "blksize"];
 /// The flags of `cairn-mount` that can be given as mount options with a value.
-const VALUES: [&str; 6] = ["metadata", "metrics", "dirty-limit-mib", "call-timeout-s", "local-files", "recovery-dir"];
+const VALUES: [&str; 8] = [
+    "metadata",
+    "metrics",
+    "dirty-limit-mib",
+    "read-memory-mib",
+    "read-ahead-kb",
+    "call-timeout-s",
+    "local-files",
+    "recovery-dir",
+];
 
 /// The options of a mount or a remount. If two options conflict, the last one takes effect.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -168,6 +177,7 @@ mod tests {
         assert_eq!([flags("delay_names"), flags("dirsync")], ["--delay-names", "--delay-names=false"]);
         assert_eq!(flags("ro,rw,nosuid,suid,noatime,relatime"), "", "the last one counts");
         assert_eq!(flags("call-timeout-s=5,dirty_limit_mib=9"), "--call-timeout-s=5 --dirty-limit-mib=9");
+        assert_eq!(flags("read_memory_mib=512,read_ahead_kb=64"), "--read-memory-mib=512 --read-ahead-kb=64");
         assert_eq!(flags("local_files=false"), "--local-files=false");
         assert_eq!(flags("recovery_dir=/srv/lost_data"), "--recovery-dir=/srv/lost_data");
         assert!(Options::parse(&["rw".to_owned(), "remount,ro".to_owned()], false).unwrap().remounts);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::filesystem::shared::Shared;
-use crate::open_files::FileState;
+use crate::open_files::{FileInner, FileState};
 
 /// The time for which a READ counts as recent, which means that the kernel may have new pages of the file.
 const RECENT_READ: Duration = Duration::from_secs(60);
@@ -24,6 +24,9 @@ const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same limit for the end of a shared lease. It is shorter, so that the client responds before its shared leases
 /// expire.
 const SHARED_INVALIDATION_TIMEOUT: Duration = Duration::from_millis(750);
+/// The time for which pages may be stale before the client invalidates them without waiting for a read. `sendfile`,
+/// `splice` and mappings use cached pages without any request.
+const STALE_AT_MOST: Duration = Duration::from_secs(1);
 
 component! {
     /// The client's record of the kernel's cached pages, per file.
@@ -62,6 +65,15 @@ struct Unleased {
     newest: u64,
     /// Whether a reply has told the kernel to drop the pages. The kernel may have discarded that reply.
     is_notified: bool,
+    /// The time since which the pages may be stale without any attempt to drop them. This is `None` if they were read
+    /// under a lease after all, or if the file is closed.
+    stale_since: Option<Instant>,
+}
+
+impl Unleased {
+    fn is_overdue(&self) -> bool {
+        self.stale_since.is_some_and(|since| since.elapsed() >= STALE_AT_MOST)
+    }
 }
 
 /// The number of operations of one kind that are in progress, per file.
@@ -114,26 +126,86 @@ impl PageCache {
     /// Returns the data version of all pages that the kernel has of a file, or `None` if some pages may be stale.
     pub(crate) fn version(&self, file: &FileState) -> Option<DataVersion> {
         let inode = file.inode;
-        let version = {
-            let inner = file.lock();
-            // After a failure, the pages may contain data that was never stored.
-            if inner.changes().is_unstored || inner.failures > 0 {
-                return None;
-            }
-            match inner.exclusive_lease.covers_pages(&self.shared.leases.time()) {
-                true => inner.version()?,
-                false => self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time))?.data_version,
-            }
-        };
+        let inner = file.lock();
+        // After a failure, the pages may contain data that was never stored.
+        if inner.changes().is_unstored || inner.failures > 0 {
+            return None;
+        }
+        let version = self.leased_version(inode, &inner)?;
+        drop(inner);
         (!self.has_unleased_pages(inode) && !self.has_inherited(inode) && !self.is_recalling(inode)).then_some(version)
+    }
+
+    /// Returns the data version that a lease covers.
+    fn leased_version(&self, inode: InodeId, file: &FileInner) -> Option<DataVersion> {
+        match file.exclusive_lease.covers_pages(&self.shared.leases.time()) {
+            true => file.version(),
+            false => Some(self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time))?.data_version),
+        }
     }
 
     /// Records that a file has pages that were filled without a lease or have lost their lease. The kernel sends a
     /// GETATTR before it serves data from those pages, and the reply to that GETATTR makes the kernel drop the pages.
     /// Until the pages are dropped, the file's attributes get no TTL.
     pub(crate) fn fills_unleased(&self, inode: InodeId) {
+        self.record_unleased(inode, Some(Instant::now()));
+    }
+
+    fn record_unleased(&self, inode: InodeId, stale_since: Option<Instant>) {
         let newest = self.fills.fetch_add(1, Ordering::Relaxed);
-        self.unleased.lock().insert(inode, Unleased { newest, is_notified: false });
+        let mut unleased = self.unleased.lock();
+        let stale_since = unleased.get(&inode).and_then(|pages| pages.stale_since).or(stale_since);
+        unleased.insert(inode, Unleased { newest, is_notified: false, stale_since });
+    }
+
+    /// Records that a read is about to return data of this version. A read that began without a lease has usually
+    /// obtained one. Its pages then cannot become stale, because a recall waits for them.
+    pub(crate) fn finished_read(&self, file: &FileState, version: Option<DataVersion>) {
+        if !self.has_unleased_pages(file.inode) {
+            return;
+        }
+        let leased = self.leased_version(file.inode, &file.lock());
+        if leased.is_some() && leased == version {
+            self.recalled.lock().remove(&file.inode);
+        } else if let Some(pages) = self.unleased.lock().get_mut(&file.inode) {
+            pages.stale_since.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Returns the open files whose pages may have been stale for too long. Returns none while the client is cut off,
+    /// because it could not read the pages again.
+    pub(crate) fn overdue(&self) -> Vec<InodeId> {
+        if !self.shared.leases.time().shared_valid() {
+            return Vec::new();
+        }
+        let overdue = |(inode, pages): (&InodeId, &Unleased)| pages.is_overdue().then_some((*inode, pages.newest));
+        let mut files = Vec::from_iter(self.unleased.lock().iter().filter_map(overdue));
+        files.retain(|(inode, newest)| {
+            let is_open = self.shared.files.get(*inode).is_some_and(|file| file.is_open());
+            // The next open of a closed file drops its pages, unless its data is unchanged.
+            if !is_open && let Some(pages) = self.unleased.lock().get_mut(inode).filter(|it| it.newest == *newest) {
+                pages.stale_since = None;
+            }
+            is_open
+        });
+        files.into_iter().map(|(inode, _)| inode).collect()
+    }
+
+    /// Invalidates the pages of a file if they are still overdue, and nothing else is about to drop them.
+    pub(crate) async fn drop_overdue(&self, inode: InodeId) {
+        if self.writes.has_any(inode) || self.invalidations.has_any(inode) || self.has_inherited(inode) {
+            return;
+        }
+        let restart = |pages: &mut Unleased| {
+            pages.stale_since = Some(Instant::now());
+            pages.newest
+        };
+        let newest = self.unleased.lock().get_mut(&inode).filter(|pages| pages.is_overdue()).map(restart);
+        if let Some(newest) = newest
+            && self.invalidate_until(inode, Instant::now() + SHARED_INVALIDATION_TIMEOUT).await
+        {
+            self.dropped_unleased(inode, newest);
+        }
     }
 
     /// Returns the number of the request that filled the file's most recent unleased page, or `None` if the file has no
@@ -196,13 +268,18 @@ impl PageCache {
     /// meantime waits for the READ.
     pub(crate) fn reads_into_pages(&self, inode: InodeId) {
         self.note_read(inode);
-        self.fills_pages(inode);
+        // The end of the read shows whether its pages can become stale.
+        self.record_fill(inode, || None);
     }
 
-    /// Records that a READ or WRITE fills pages of a file.
+    /// Records that a WRITE fills pages of a file.
     pub(crate) fn fills_pages(&self, inode: InodeId) {
+        self.record_fill(inode, || Some(Instant::now()));
+    }
+
+    fn record_fill(&self, inode: InodeId, stale_since: impl FnOnce() -> Option<Instant>) {
         if !self.covers_pages(inode) {
-            self.fills_unleased(inode);
+            self.record_unleased(inode, stale_since());
         } else {
             self.recalled.lock().remove(&inode);
         }
@@ -228,6 +305,7 @@ impl PageCache {
     pub(crate) fn answer_drops_pages(&self, inode: InodeId) -> bool {
         let mut unleased = self.unleased.lock();
         let Some(pages) = unleased.get_mut(&inode) else { return false };
+        pages.stale_since = pages.stale_since.map(|_| Instant::now());
         // While an invalidation is unfinished, a read that drops the pages may be blocked on the same page. Further
         // reads must not overtake it, so every reply tells the kernel to drop the pages.
         if !self.invalidations.has_any(inode) && std::mem::replace(&mut pages.is_notified, true) {

@@ -21,15 +21,22 @@ use crate::cluster::ClientError;
 use crate::open_files::data_reader::{self, DataReader, ExtentSource, Read};
 use crate::open_files::{FileHandle, FileState};
 
-/// Reads that end at or before this offset may be served without considering read-ahead.
-pub(super) const SMALL_READ_BYTES: u64 = 128 << 10;
-
 /// A consistent snapshot of the file state that a read needs.
 struct View {
     end: u64,
     remote_size: u64,
     version: Option<DataVersion>,
     dirty: Vec<(u64, Bytes)>,
+}
+
+impl View {
+    /// Copies the dirty bytes into the result of a read at `offset`.
+    fn overlay(&self, offset: u64, buffer: &mut [u8]) {
+        for (start, bytes) in &self.dirty {
+            let at = (start - offset) as usize;
+            buffer[at..at + bytes.len()].copy_from_slice(bytes);
+        }
+    }
 }
 
 component! {
@@ -51,15 +58,18 @@ impl Reader {
     /// lost changes on top of the other client's.
     pub async fn attributes(&self, request: RequestId, inode: InodeId) -> Result<Attributes, ClientError> {
         let attributes = self.lookups.attributes(request, inode).await?;
-        let is_in_doubt = |file: &Arc<FileState>| {
-            let inner = file.lock();
-            let lease = inner.exclusive_lease;
-            !inner.is_clean() && lease.owns_memory() && !lease.may_answer(&self.shared.leases.time())
+        let Some(file) = self.shared.files.get(inode).filter(|file| self.is_in_doubt(file)) else {
+            return Ok(attributes);
         };
-        let Some(file) = self.shared.files.get(inode).filter(is_in_doubt) else { return Ok(attributes) };
         // A failed flush either keeps the changes, or records their loss for the next fsync.
         let _ = self.writeback.flush_for_other(request, &file).await;
         self.lookups.attributes(request, inode).await
+    }
+
+    fn is_in_doubt(&self, file: &FileState) -> bool {
+        let inner = file.lock();
+        let lease = inner.exclusive_lease;
+        !inner.is_clean() && lease.owns_memory() && !lease.may_answer(&self.shared.leases.time())
     }
 
     /// Reads up to `length` bytes. Returns fewer bytes only at the end of the file.
@@ -73,20 +83,19 @@ impl Reader {
         let file = handle.file();
         let extents = self.extents(request, file);
         self.access_times.handle_accessed(handle);
-        let (view, mut buffer, sequential) = loop {
+        let (view, mut buffer) = loop {
             // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
             // query to the leader.
             self.attributes(request, file.inode).await?;
             let view = view(file, offset, u64::from(length));
             if offset >= view.end {
-                return Ok(Vec::new());
+                break (view, Vec::new());
             }
-            let sequential = handle.pattern.lock().observe(offset, view.end - offset);
             let mut buffer = vec![0; (view.end - offset) as usize];
             let remote_end = view.end.min(view.remote_size);
             if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
                 let target = &mut buffer[..(remote_end - offset) as usize];
-                match self.data.read(request, (&extents, view.version), offset, target, sequential).await {
+                match self.data.read(request, (&extents, view.version), offset, target, Some(&handle.streams)).await {
                     Ok(Read::Complete) => {}
                     Ok(Read::Restart) => continue,
                     // If the file has changed during the read, the block may have been deleted because the file no
@@ -97,15 +106,10 @@ impl Reader {
                     Err(error) => return Err(error),
                 }
             }
-            break (view, buffer, sequential);
+            break (view, buffer);
         };
-        for (start, bytes) in &view.dirty {
-            let at = (start - offset) as usize;
-            buffer[at..at + bytes.len()].copy_from_slice(bytes);
-        }
-        if sequential {
-            self.data.read_ahead(request, &extents, view.end);
-        }
+        view.overlay(offset, &mut buffer);
+        self.cache.pages().finished_read(file, view.version);
         Ok(buffer)
     }
 
@@ -142,13 +146,9 @@ impl Reader {
     /// Reads from memory. Returns `None` if the read needs the metadata servers or a block that is not in memory.
     pub fn try_read(&self, handle: &FileHandle, offset: u64, length: u32) -> Option<Vec<u8>> {
         let file = handle.file();
-        self.cache.try_attributes(file.inode)?;
+        self.cache.try_attributes(file.inode).filter(|_| !self.is_in_doubt(file))?;
         let view = view(file, offset, u64::from(length));
-        if offset >= view.end {
-            self.access_times.handle_accessed(handle);
-            return Some(Vec::new());
-        }
-        let mut buffer = vec![0; (view.end - offset) as usize];
+        let mut buffer = vec![0; view.end.saturating_sub(offset) as usize];
         let remote_end = view.end.min(view.remote_size);
         if offset < remote_end && !covers(&view.dirty, offset, remote_end) {
             // A search in memory sends no request, so it needs no ID.
@@ -162,12 +162,10 @@ impl Reader {
                     ExtentContent::Block(_) => return None,
                 }
             }
+            self.data.read_ahead(&extents, &handle.streams, offset..remote_end);
         }
-        for (start, bytes) in &view.dirty {
-            let at = (start - offset) as usize;
-            buffer[at..at + bytes.len()].copy_from_slice(bytes);
-        }
-        handle.pattern.lock().observe(offset, view.end - offset);
+        view.overlay(offset, &mut buffer);
+        self.cache.pages().finished_read(file, view.version);
         self.access_times.handle_accessed(handle);
         Some(buffer)
     }
@@ -176,7 +174,8 @@ impl Reader {
 fn view(file: &FileState, offset: u64, length: u64) -> View {
     let inner = file.lock();
     let end = inner.shown_size().min(offset.saturating_add(length));
-    View { end, remote_size: inner.remote_size(), version: inner.version(), dirty: inner.shown_bytes(offset, end) }
+    let dirty = if offset < end { inner.shown_bytes(offset, end) } else { Vec::new() };
+    View { end, remote_size: inner.remote_size(), version: inner.version(), dirty }
 }
 
 /// Returns whether the dirty bytes cover all of `[from, to)`.

@@ -120,7 +120,7 @@ pub fn impatient(delays_names: bool) -> MountSettings {
         flush_interval: Duration::from_millis(150),
         read_release_delay: Duration::from_millis(60),
         write_release_delay: Duration::from_millis(30),
-        block_cache_bytes: 1 << 20,
+        read_memory_bytes: 1 << 20,
         call_timeout: limit(Duration::from_secs(5)),
         ..MountSettings::default()
     }

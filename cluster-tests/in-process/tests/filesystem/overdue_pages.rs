@@ -1,0 +1,62 @@
+//! The client finds the pages that may have been stale for a second, and makes the kernel drop them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_client::filesystem::Filesystem;
+use cairn_in_process::memory_cluster::{caller, create_synced, read, read_only, two_mounts, write};
+use cairn_proto::ids::InodeId;
+use tokio::time::sleep;
+
+use super::handover_support::{RecordingKernel, SECOND};
+
+async fn fill_pages(reader: &Arc<Filesystem>, inode: InodeId, handle: u64) {
+    reader.reads_into_pages(inode);
+    read(reader, handle).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_are_overdue_a_second_after_the_last_attempt_to_drop_them() {
+    let (cluster, writer, reader) = two_mounts().await;
+    let kernel = Arc::new(RecordingKernel::default());
+    reader.set_kernel(kernel.clone());
+    let (inode, written) = create_synced(&writer, "file", &[1; 20_000]).await;
+    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    // The file changes while the read is waiting for its block.
+    let stalled = cluster.block_reads.lock().await;
+    write(&writer, written, 0, b"a").await;
+    tokio::join!(fill_pages(&reader, inode, handle), async {
+        sleep(Duration::from_millis(100)).await;
+        write(&writer, written, 0, b"b").await;
+        drop(stalled);
+    });
+    kernel.pages.lock().clear();
+
+    for _ in 0..2 {
+        sleep(SECOND * 9 / 10).await;
+        assert_eq!(reader.with_overdue_pages(), []);
+        reader.drop_overdue_pages(inode).await;
+        assert!(kernel.pages.lock().is_empty());
+        reader.reads_into_pages(inode);
+        assert!(reader.answer_drops_pages(inode));
+    }
+    sleep(SECOND).await;
+    assert_eq!(reader.with_overdue_pages(), [inode]);
+    reader.drop_overdue_pages(inode).await;
+    assert_eq!(*kernel.pages.lock(), [inode]);
+    assert!(!reader.answer_drops_pages(inode));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_obtains_a_lease_leaves_no_overdue_pages() {
+    let (_cluster, writer, reader) = two_mounts().await;
+    let (inode, written) = create_synced(&writer, "file", b"old").await;
+    let handle = reader.open(caller(), inode, read_only()).await.expect("open");
+    write(&writer, written, 0, b"new").await;
+    writer.release(written);
+    sleep(10 * SECOND).await;
+    fill_pages(&reader, inode, handle).await;
+    sleep(2 * SECOND).await;
+    assert_eq!(reader.with_overdue_pages(), []);
+    assert!(reader.answer_drops_pages(inode), "the read began without a lease");
+}

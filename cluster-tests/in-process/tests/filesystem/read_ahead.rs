@@ -1,0 +1,162 @@
+//! Read-ahead fetches what a stream will need, fetches it once, and stays within the client's memory.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairn_client::filesystem::Filesystem;
+use cairn_client::settings::MountSettings;
+use cairn_in_process::memory_cluster::{
+    MemoryCluster, caller, create, impatient, mount_as, one_mount, read_only, sync, write,
+};
+use cairn_proto::ids::{InodeId, RequestId};
+use tokio::time::sleep;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+
+/// Returns a part of a file's contents, in which every word is different.
+fn contents(inode: InodeId, range: Range<u64>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
+    range.step_by(8).for_each(|at| bytes.extend_from_slice(&(inode.0 << 32 | at).to_le_bytes()));
+    bytes
+}
+
+/// Files that one client has written, and another client that has read nothing.
+struct Library {
+    cluster: Arc<MemoryCluster>,
+    reader: Arc<Filesystem>,
+    files: Vec<InodeId>,
+}
+
+impl Library {
+    async fn of(sizes: &[u64], memory: u64) -> Self {
+        let ((cluster, writer), mut files) = (one_mount().await, Vec::new());
+        for (number, size) in sizes.iter().enumerate() {
+            let (inode, handle) = create(&writer, &number.to_string()).await;
+            for at in (0..*size).step_by(MIB as usize) {
+                write(&writer, handle, at, &contents(inode, at..(at + MIB).min(*size))).await;
+            }
+            sync(&writer, handle).await.expect("fsync");
+            writer.release(handle);
+            files.push(inode);
+        }
+        sleep(Duration::from_secs(5)).await;
+        let settings = MountSettings { read_memory_bytes: memory as usize, ..impatient(false) };
+        Self { reader: mount_as(&cluster, settings).await.filesystem, cluster, files }
+    }
+
+    async fn open(&self, file: usize) -> u64 {
+        self.reader.open(caller(), self.files[file], read_only()).await.expect("open")
+    }
+
+    /// Reads a range in pieces, as the FUSE adapter does. Returns how many pieces were not in memory.
+    async fn read(&self, number: u64, range: Range<u64>, piece: u64) -> usize {
+        let (handle, mut waits) = (self.reader.handle(number).expect("a handle"), 0);
+        for at in range.step_by(piece as usize) {
+            let data = match self.reader.try_read_of(number, at, piece as u32) {
+                Some(data) => data,
+                None => {
+                    waits += 1;
+                    self.reader.read(RequestId::random(), &handle, at, piece as u32).await.expect("read")
+                }
+            };
+            assert!(data == contents(handle.file().inode, at..at + piece), "wrong data at {at}");
+            sleep(Duration::from_millis(1)).await;
+        }
+        waits
+    }
+
+    /// Returns the bytes that were fetched since the previous call.
+    fn fetched(&self) -> u64 {
+        self.cluster.got_bytes.swap(0, Ordering::SeqCst)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_waits_only_at_its_beginning_and_its_window_is_limited() {
+    let library = Library::of(&[64 * MIB], 96 * MIB).await;
+    let handle = library.open(0).await;
+    assert_eq!(library.read(handle, 0..MIB, 128 * KIB).await, 8);
+    assert_eq!(library.fetched(), MIB, "a record of this size causes no read-ahead");
+    assert_eq!(library.read(handle, MIB..16 * MIB, 128 * KIB).await, 1);
+    assert_eq!(library.fetched(), 23 * MIB, "the window is half of what was read");
+    assert_eq!(library.read(handle, 16 * MIB..44 * MIB, 128 * KIB).await, 0);
+    assert_eq!(library.fetched(), 36 * MIB, "the window has 16 MiB");
+    assert_eq!(library.read(handle, 44 * MIB..64 * MIB, 128 * KIB).await, 0);
+    assert_eq!(library.fetched(), 4 * MIB);
+    assert!(library.cluster.gets.load(Ordering::SeqCst) < 50);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_streams_fetch_their_data_once_and_share_the_budget() {
+    const STREAMS: u64 = 16;
+    for memory in [MIB, 24 * MIB] {
+        let library = Library::of(&[4 * MIB; STREAMS as usize], memory).await;
+        let (mut handles, mut fetched, mut waits) = (Vec::new(), 0, 0);
+        for file in 0..library.files.len() {
+            handles.push(library.open(file).await);
+        }
+        for at in (0..4 * MIB).step_by(64 * KIB as usize) {
+            for handle in &handles {
+                waits += library.read(*handle, at..at + 64 * KIB, 64 * KIB).await * usize::from(at > 2 * MIB);
+            }
+            fetched += library.fetched();
+            assert!(fetched <= STREAMS * (at + 64 * KIB) + memory / 3 * 2, "{fetched} bytes at {at}");
+        }
+        assert_eq!(fetched, STREAMS * 4 * MIB);
+        assert_eq!(waits == 0, memory > MIB, "{waits} reads have waited with {memory} bytes of memory");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_data_outlasts_random_reads_until_its_stream_is_idle() {
+    for (pause, waits) in [(20, 0), (70, 1)] {
+        let library = Library::of(&[16 * MIB, 16 * MIB], 6 * MIB).await;
+        let (stream, other) = (library.open(0).await, library.open(1).await);
+        library.read(stream, 0..8 * MIB, 128 * KIB).await;
+        sleep(Duration::from_secs(pause)).await;
+        library.fetched();
+        for at in (0..64).map(|number| number * 37 % 64 * 256 * KIB) {
+            library.read(other, at..at + 128 * KIB, 128 * KIB).await;
+        }
+        assert_eq!(library.fetched(), 8 * MIB, "random reads fetch only what they read");
+        assert_eq!(library.read(stream, 8 * MIB..9 * MIB, 128 * KIB).await, waits, "after {pause} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_read_fetches_a_small_file_whole() {
+    let library = Library::of(&[MIB, MIB + 8, MIB], 96 * MIB).await;
+    for (file, at, fetched) in [(0, 0, MIB), (1, 0, 16 * KIB), (2, 16 * KIB, 16 * KIB)] {
+        library.read(library.open(file).await, at..at + 4096, 4096).await;
+        assert_eq!(library.fetched(), fetched, "file {file}");
+    }
+    assert_eq!(library.read(library.open(0).await, 0..MIB, 128 * KIB).await, 0);
+    assert_eq!(library.cluster.gets.load(Ordering::SeqCst), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_of_one_file_share_its_fetches_and_only_the_beginning_of_a_long_stream_is_cached() {
+    let library = Library::of(&[32 * MIB], 18 * MIB).await;
+    let (first, second) = (library.open(0).await, library.open(0).await);
+    tokio::join!(library.read(first, 0..32 * MIB, 128 * KIB), async {
+        sleep(Duration::from_millis(2)).await;
+        library.read(second, 0..32 * MIB, 128 * KIB).await
+    });
+    let fetched = library.fetched();
+    assert!((32 * MIB..33 * MIB).contains(&fetched), "{fetched}");
+    assert_eq!(library.read(library.open(0).await, 9 * MIB..10 * MIB, MIB).await, 0, "the beginning is cached");
+    assert_eq!(library.read(library.open(0).await, 30 * MIB..31 * MIB, MIB).await, 1, "the rest is not");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_prefetch_fails_no_read() {
+    let library = Library::of(&[8 * MIB], 96 * MIB).await;
+    let handle = library.open(0).await;
+    library.read(handle, 0..2 * MIB, 128 * KIB).await;
+    library.cluster.failing_reads.store(2, Ordering::SeqCst);
+    assert!(library.read(handle, 2 * MIB..8 * MIB, 128 * KIB).await > 0);
+    assert_eq!(library.fetched(), 8 * MIB);
+}

@@ -1,0 +1,118 @@
+//! Calls that use the kernel's pages without asking the client catch up with other clients, and fetch little.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Seed, Shape, random_bytes, wait_until, write_synced};
+use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
+use rustix::pipe::{SpliceFlags, splice};
+
+const PAGE: usize = 4096;
+
+/// Reads the page at an offset.
+type Reader = fn(&File, u64) -> Vec<u8>;
+
+fn through_pipe(send: impl FnOnce(&std::io::PipeWriter) -> rustix::io::Result<usize>) -> Vec<u8> {
+    let (mut output, input) = std::io::pipe().expect("a pipe");
+    let mut bytes = vec![0; send(&input).expect("sent")];
+    output.read_exact(&mut bytes).expect("read");
+    bytes
+}
+
+fn with_sendfile(file: &File, mut offset: u64) -> Vec<u8> {
+    through_pipe(|pipe| rustix::fs::sendfile(pipe, file, Some(&mut offset), PAGE))
+}
+
+fn with_splice(file: &File, mut offset: u64) -> Vec<u8> {
+    through_pipe(|pipe| splice(file, Some(&mut offset), pipe, None, PAGE, SpliceFlags::empty()))
+}
+
+fn with_mapping(file: &File, offset: u64) -> Vec<u8> {
+    // SAFETY: The mapping is new, lies within the file, and is copied before it is removed.
+    unsafe {
+        let start = mmap(std::ptr::null_mut(), PAGE, ProtFlags::READ, MapFlags::SHARED, file, offset).expect("mmap");
+        let bytes = std::slice::from_raw_parts(start.cast::<u8>(), PAGE).to_vec();
+        munmap(start, PAGE).expect("munmap");
+        bytes
+    }
+}
+
+fn with_read(file: &File, offset: u64) -> Vec<u8> {
+    let mut bytes = vec![0; PAGE];
+    file.read_exact_at(&mut bytes, offset).expect("read");
+    bytes
+}
+
+/// Creates a file on the first mount, and opens it on the second one for reading and on the first one for writing.
+fn shared_file([first, second]: [&Path; 2], name: &str) -> (File, File) {
+    write_synced(first.join(name), [0; PAGE]);
+    let follower = File::open(second.join(name)).expect("open");
+    with_read(&follower, 0);
+    (follower, File::options().write(true).open(first.join(name)).expect("open"))
+}
+
+fn followers_catch_up(within: Duration) {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let mounts = [cluster.mount(1), cluster.add_mount()];
+    let kinds: [(&str, Reader, Reader); 4] = [
+        ("sendfile", with_sendfile, with_sendfile),
+        ("splice", with_splice, with_splice),
+        ("a mapping", with_mapping, with_mapping),
+        ("sendfile after read", with_read, with_sendfile),
+    ];
+    for (name, during, after) in kinds {
+        let (follower, writer) = shared_file([&mounts[0], &mounts[1]], name);
+        for version in 1..=40 {
+            during(&follower, 0);
+            writer.write_all_at(&[version; PAGE], 0).expect("write");
+        }
+        writer.sync_all().expect("fsync");
+        wait_until(&format!("the last version in {name}"), within, || after(&follower, 0) == [40; PAGE]);
+    }
+}
+
+#[test]
+fn sendfile_splice_and_mappings_catch_up_with_another_client() {
+    followers_catch_up(Duration::from_secs(60));
+}
+
+#[test]
+fn sendfile_splice_and_mappings_catch_up_in_time() {
+    followers_catch_up(Duration::from_secs(2));
+}
+
+#[test]
+fn fstat_shows_sendfile_and_splice_the_end_of_a_growing_file() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let mounts = [cluster.mount(1), cluster.add_mount()];
+    let (follower, writer) = shared_file([&mounts[0], &mounts[1]], "log");
+    for (number, read) in (1..=40).zip([with_sendfile as Reader, with_splice].into_iter().cycle()) {
+        let offset = u64::from(number) * PAGE as u64;
+        writer.write_all_at(&[number; PAGE], offset).expect("write");
+        assert_eq!(follower.metadata().expect("fstat").len(), offset + PAGE as u64);
+        assert!(read(&follower, offset) == [number; PAGE], "page {number}");
+    }
+}
+
+#[test]
+fn a_page_fault_fetches_no_more_than_the_read_ahead_of_the_kernel() {
+    const SAMPLES: usize = 8;
+    const DISTANCE: usize = 3 << 20;
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let bytes = random_bytes(&mut Seed::new("samples").rng(0), SAMPLES * DISTANCE);
+    write_synced(cluster.mount(1).join("tokens"), &bytes);
+    let served = || cluster.counter("chunk1", "cairn_chunk_read_bytes_total", "") as usize;
+    for (name, flags, kib) in [("default", &[][..], 128), ("large", &["--read-ahead-kb=512"], 512)] {
+        let mount = OwnMount::with_flags(&cluster, name, &[&["--local-files=false"], flags].concat());
+        let (file, before) = (File::open(mount.point().join("tokens")).expect("open"), served());
+        for offset in (0..SAMPLES).map(|number| number * 3 % SAMPLES * DISTANCE + (1 << 20)) {
+            assert!(with_mapping(&file, offset as u64) == bytes[offset..][..PAGE]);
+        }
+        let each = (served() - before) / SAMPLES / 1024;
+        assert!((kib / 2..=kib + 32).contains(&each), "a sample has fetched {each} KiB with {flags:?}");
+        assert!(fs::read(mount.point().join("tokens")).expect("read") == bytes);
+    }
+}

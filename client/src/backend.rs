@@ -114,7 +114,7 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
     /// Starts loading a whole block into memory. Returns false if the block is not stored on this machine.
-    fn expect_local(&self, _block: BlockId, _block_bytes: u32) -> bool {
+    async fn expect_local(&self, _block: BlockId, _block_bytes: u32) -> bool {
         false
     }
     /// Acknowledges a recall. `open` means that an application has the file open and that the open is not registered
@@ -203,8 +203,8 @@ impl Backend for Cluster {
         self.chunks.read_local(block, block_bytes, offset, target).await
     }
 
-    fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
-        self.chunks.expect_local(block, block_bytes)
+    async fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
+        self.chunks.expect_local(block, block_bytes).await
     }
 
     fn transport(&self) -> Option<Arc<dyn Transport>> {

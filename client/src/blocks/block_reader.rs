@@ -93,9 +93,9 @@ impl BlockReader {
         loop {
             let (done, next) = self.copy_from_memory(block, offset, target);
             (offset, target) = (offset + done as u32, &mut target[done..]);
-            // A prefetch that has ended and still yields nothing has failed.
-            let has_failed = done == 0 && awaited.is_some();
-            let Some(prefetch) = next.filter(|_| !has_failed) else { break };
+            // A prefetch that has ended and still yields nothing never will.
+            let is_useless = done == 0 && awaited.is_some();
+            let Some(prefetch) = next.filter(|_| !is_useless) else { break };
             prefetch.ended().await;
             awaited = Some(prefetch);
         }

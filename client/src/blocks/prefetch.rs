@@ -34,7 +34,7 @@ pub(crate) struct Prefetch {
     range: Range<u32>,
     /// Whether the data moves to the block cache when the last reader is done with it.
     is_cached: bool,
-    /// The data, unless the fetch is in progress or has failed.
+    /// The data, unless the fetch is in progress or has failed, or the block can be read from a file on this machine.
     data: OnceLock<VerifiedRange>,
     /// This channel is closed when the fetch ends.
     ended: watch::Receiver<()>,
@@ -52,7 +52,7 @@ impl Prefetches {
     }
 
     /// Adds the prefetches that cover a range of whole groups to `held`, and starts those that are missing. Data that is
-    /// cached or stored on this machine needs none. Returns false if the budget does not suffice for all of them.
+    /// cached needs none. Returns false if the budget does not suffice for all of them.
     pub(crate) fn cover(
         self: &Arc<Self>,
         (block, block_length): (BlockId, u32),
@@ -60,11 +60,7 @@ impl Prefetches {
         is_cached: bool,
         held: &mut Vec<Arc<Prefetch>>,
     ) -> bool {
-        let _runtime = self.runtime.enter();
         let mut at = self.cache.cached_until(block, range.clone());
-        if at >= range.end || self.backend.expect_local(block, block_length) {
-            return true;
-        }
         while at < range.end {
             let mut ranges = self.ranges.lock();
             if let Some(prefetch) = containing(&ranges, block, at) {
@@ -83,7 +79,7 @@ impl Prefetches {
             ranges.insert((block, at), (end, Arc::downgrade(&prefetch)));
             drop(ranges);
             held.push(prefetch.clone());
-            tokio::spawn(async move {
+            self.runtime.spawn(async move {
                 prefetch.fetch(block_length).await;
                 drop(ending);
             });
@@ -102,6 +98,9 @@ impl Prefetch {
     /// A failure is not kept. A reader that needs the data fetches it again, and gets an error of its own.
     async fn fetch(&self, block_length: u32) {
         let (request, block, Range { start, end }) = (RequestId::random(), self.block, self.range.clone());
+        if self.owner.backend.expect_local(block, block_length).await {
+            return;
+        }
         match self.owner.backend.get(request, block, block_length, start, end - start).await {
             Ok(data) => _ = self.data.set(data),
             Err(error) => tracing::debug!(%request, %block, %error, "cannot read ahead"),

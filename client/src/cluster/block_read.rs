@@ -361,17 +361,17 @@ impl ChunkClient {
         }
     }
 
-    /// Starts to prefetch the whole block into memory. Returns false if the block is not on this machine.
-    pub fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
+    /// Starts to load the whole block into the kernel's page cache. Returns false if no server on this machine hands over
+    /// its file in time, which a server never does for a client with a restricted grant.
+    pub async fn expect_local(&self, block: BlockId, block_bytes: u32) -> bool {
         let Some((local, replicas)) = self.local_replicas(&block) else { return false };
-        if !local.known(&block).is_some_and(|known| known.is_expected()) {
-            tokio::spawn(async move {
-                local.connect(&replicas).await;
-                let expect = move || local.find(block, block_bytes, &replicas).as_deref().map(LocalBlock::expect);
-                cairn_runtime::blocking::run(expect);
-            });
+        if local.known(&block).is_some_and(|known| known.is_expected()) {
+            return true;
         }
-        true
+        local.connect(&replicas).await;
+        let expect = move || local.find(block, block_bytes, &replicas).as_deref().map(LocalBlock::expect);
+        let time_limit = self.shared.hedges.time_limit(self.shared.settings.hedge_after, block_bytes);
+        matches!(tokio::time::timeout(time_limit, cairn_runtime::blocking::run(expect)).await, Ok(Ok(Some(()))))
     }
 
     /// Returns the replicas of a block that are on healthy servers and may be on this machine.

@@ -20,6 +20,8 @@ use crate::process;
 use crate::programs::{Mount, Mounted};
 use crate::workload::{Activity, CALL_TIMEOUT, MAX_CELLS, Phase, Workload};
 
+/// A worker that shares contents also stores those of this many earlier rounds.
+const EARLIER_ROUNDS: i128 = 12;
 /// The maximum number of files that a worker keeps open.
 const MAX_OPEN: usize = 6;
 /// The maximum number of its own directories that a worker uses.
@@ -176,7 +178,9 @@ impl Worker {
         let commit_bytes = tunables().extents_per_message as u64 * tunables().block_bytes;
         let cells = u64::from(MAX_CELLS).min(commit_bytes / self.workload.cell_bytes as u64) as u32;
         while self.workload.activity() == Activity::ShareContent {
-            let value = self.workload.shared_value(next_round().await);
+            // The block of an earlier round has no references, and may be condemned while it is stored again.
+            let earlier = if self.dice.random_bool(0.5) { self.dice.random_range(1..=EARLIER_ROUNDS) } else { 0 };
+            let value = self.workload.shared_value(next_round().await - earlier);
             self.record(Call::Write { inode, cell: 0, cells, value }).await;
             if self.open.contains_key(&inode) {
                 self.record(Call::Sync { inode }).await;

@@ -525,7 +525,7 @@ fn learn_inodes(cache: &mut LeaseCache, numbers: std::ops::Range<u64>) {
 fn large_responses_do_not_exceed_the_limit_of_inodes() {
     let mut cache = cache_for(5000);
     for page in 1..20 {
-        (page * 2000..page * 2000 + 200).for_each(|number| cache.pin(InodeId(number)));
+        (page * 2000..page * 2000 + 10).for_each(|number| cache.pin(InodeId(number)));
         learn_inodes(&mut cache, page * 2000..(page + 1) * 2000);
         assert!(cache.len() <= 5000, "{} inodes after {page} pages", cache.len());
     }

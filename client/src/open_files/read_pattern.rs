@@ -72,7 +72,7 @@ mod tests {
         assert!(pattern.observe(&(0..MIB - 1)).is_none());
         assert!(pattern.observe(&(MIB - 1..MIB)).is_none());
         assert!(pattern.observe(&(MIB..MIB + 1)).is_some());
-        assert!(pattern.observe(&(100 * MIB..200 * MIB)).is_none(), "one read is not a stream");
+        assert!(pattern.observe(&(1000 * MIB..1100 * MIB)).is_none(), "one read is not a stream");
     }
 
     #[test]

@@ -293,8 +293,8 @@ async fn read_replica(
             }
             let (data, proof) = (payload.slice(..data_end), payload.slice(data_end..));
             // The block length comes from the client's own extent, never from the server.
-            match verify(block.hash, block_bytes, data_offset, data.clone(), proof).await {
-                Ok(()) => Ok(VerifiedRange { offset: data_offset, bytes: data }),
+            match verify(block.hash, block_bytes, data_offset, data.clone(), proof.clone()).await {
+                Ok(()) => Ok(VerifiedRange { offset: data_offset, bytes: data, proof }),
                 Err(error) => {
                     metrics::counter!(MOUNT_VERIFICATION_FAILURES).increment(1);
                     bad(&error)

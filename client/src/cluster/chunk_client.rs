@@ -73,6 +73,8 @@ pub struct VerifiedRange {
     pub offset: u32,
     /// Whole verification groups. The last group is shorter if the block ends there.
     pub bytes: Bytes,
+    /// The proof with which the bytes were verified ([`cairn_proto::block_tree`]). It is empty for a whole block.
+    pub proof: Bytes,
 }
 
 /// The client for the chunk servers. Cloning it is cheap.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_client::backend::Backend;
 use cairn_client::cluster::{Answer, ClientError, MetadataClient, Placed, PutTerms, SpaceAllowance, VerifiedRange};
 use cairn_proto::block::{BlockHash, BlockId};
-use cairn_proto::block_tree::covering_groups;
+use cairn_proto::block_tree::{self, BlockTree, covering_groups};
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{Generation, RequestId, SnapshotId, TableEpoch};
 use cairn_proto::protocol::metadata::{Query, QueryResult};
@@ -120,7 +120,8 @@ impl Backend for MemoryBackend {
         let range = covering_groups(block_bytes, offset, length).expect("a range within the block");
         self.cluster.gets.fetch_add(1, Ordering::SeqCst);
         self.cluster.got_bytes.fetch_add((range.end - range.start).into(), Ordering::SeqCst);
-        Ok(VerifiedRange { offset: range.start, bytes: bytes.slice(range.start as usize..range.end as usize) })
+        let proof = block_tree::proof(&BlockTree::of(&bytes).groups, block_bytes, &range).into();
+        Ok(VerifiedRange { offset: range.start, bytes: bytes.slice(range.start as usize..range.end as usize), proof })
     }
 
     fn metadata(&self) -> &MetadataClient {

@@ -5,6 +5,7 @@
 
 mod access;
 mod admin;
+mod cache;
 mod clients;
 mod command_line;
 mod compat;
@@ -112,6 +113,9 @@ enum Command {
     /// Set, list and remove the quotas of directories.
     #[command(subcommand)]
     Quota(quotas::QuotaCommand),
+    /// Fill, examine and clear the disk cache of a mount on this machine.
+    #[command(subcommand)]
+    Cache(cache::CacheCommand),
     /// Manage the access keys and the buckets of the S3 gateways.
     #[command(subcommand)]
     S3(s3::S3Command),
@@ -234,6 +238,7 @@ async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
         Command::Fsck(arguments) => return fsck::run(arguments).boxed_local().await,
         Command::Status(arguments) => return status::run(arguments).boxed_local().await,
         Command::Node(command) => return nodes::run(command).boxed_local().await,
+        Command::Cache(command) => return cache::run(command).map(|()| ExitCode::SUCCESS),
         Command::Disk(command) => drain::run(command).boxed_local(),
         Command::Repair(arguments) => repair::run(arguments).boxed_local(),
         Command::Replicas(command) => replicas::run(command).boxed_local(),

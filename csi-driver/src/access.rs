@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_runtime::cache_options;
 use tonic::Status;
 
 use crate::messages::VolumeCapability;
@@ -12,7 +13,7 @@ use crate::messages::access_mode::{
 
 const READ_ONLY: &str = "--read-only";
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
-const OPTIONS: [(&str, Option<&str>); 12] = [
+const OPTIONS: [(&str, Option<&str>); 13] = [
     ("ro", Some(READ_ONLY)),
     ("noatime", Some("--noatime")),
     ("strictatime", Some("--strictatime")),
@@ -21,6 +22,7 @@ const OPTIONS: [(&str, Option<&str>); 12] = [
     ("nosymfollow", Some("--nosymfollow")),
     ("sync", Some("--sync")),
     ("dirsync", Some("--delay-names=false")),
+    ("nocache", Some("--nocache")),
     ("rw", None),
     ("relatime", None),
     ("nosuid", None),
@@ -74,14 +76,21 @@ impl Access {
             return unsupported("the file system type must be `cairn`; remove `fsType` or correct it");
         }
         let mut flags = BTreeSet::new();
+        let mut cached_files = None;
         for option in mount.mount_flags.iter().flat_map(|options| options.split(',')) {
+            if let Some(value) = option.strip_prefix("cached_files=") {
+                let refusal = |reason| Refusal::Unsupported(format!("the mount option cached_files: {reason}"));
+                cached_files = Some(cache_options::cached_files(value).map_err(refusal)?);
+                continue;
+            }
             // The specification forbids repeating the option, because it might be a secret.
             let Some((_, flag)) = OPTIONS.iter().find(|(known, _)| *known == option) else {
                 let known = OPTIONS.map(|(known, _)| known).join(", ");
-                return unsupported(&format!("a mount option is not supported; use only {known}"));
+                return unsupported(&format!("a mount option is not supported; use only {known}, cached_files=N"));
             };
             flags.extend(flag.map(str::to_owned));
         }
+        flags.extend(cached_files.map(|files| format!("--cached-files={files}")));
         if flags.contains("--noatime") && flags.contains("--strictatime") {
             return unsupported("the mount options noatime and strictatime exclude each other; remove one");
         }
@@ -131,6 +140,15 @@ mod tests {
         let flags = access(5, "nosuid,dirsync ro ro", "").unwrap().flags;
         assert_eq!(Vec::from_iter(flags), ["--delay-names=false", "--read-only"]);
         for options in ["suid", "dev", "--config=x", "noatime strictatime"] {
+            assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
+        }
+    }
+
+    #[test]
+    fn a_volume_can_decline_the_cache_but_cannot_choose_its_place_or_size() {
+        let flags = access(5, "cached_files=100,nocache cached_files=1048576", "").unwrap().flags;
+        assert_eq!(Vec::from_iter(flags), ["--cached-files=1048576", "--nocache"]);
+        for options in ["cache_dir=/etc", "cache_size=1T", "cache_free=0%", "cached_files=1048577", "cached_files"] {
             assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");
         }
     }

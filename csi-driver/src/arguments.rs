@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use cairn_runtime::address;
+use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::held_mount::SUCCESSOR_TIMEOUT;
 use cairn_runtime::help_text::examples;
 use clap::{Args, Parser, Subcommand, ValueEnum, value_parser};
@@ -174,6 +175,9 @@ pub struct MountsArguments {
     /// that Kubernetes starts that process
     #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = value_parser!(u64).range(..=MAX_SECONDS))]
     pub linger: u64,
+    /// The options for the disk cache, which all volumes of the node share.
+    #[command(flatten)]
+    pub cache: CacheArguments,
 }
 
 fn socket_path(text: &str) -> Result<PathBuf, Infallible> {

@@ -10,6 +10,7 @@ use cairn_client::api::{Client, parts_of};
 use cairn_client::cluster::ClientError;
 use cairn_client::settings::MountSettings;
 use cairn_client::startup::Connector;
+use cairn_net::exit_status::Misconfigured;
 use cairn_proto::ids::InodeId;
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
@@ -61,7 +62,10 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             let role = Role::start(&arguments.common).await?;
             let holder = role.holder(&arguments.common, &arguments.holding)?;
             let linger = Duration::from_secs(arguments.linger);
-            mounts::run(holder, (&arguments.common.state_dir, role.config_file), linger, role.stop).await
+            arguments.cache.choose(&role.config).map_err(Misconfigured)?;
+            let state = &arguments.common.state_dir;
+            let launcher = mounts::Launcher::new(state, role.config_file).with_cache(&arguments.cache);
+            mounts::run(holder, (state, launcher), linger, role.stop).await
         }
         Command::Ready { state_dir, role } => check_ready(&state_dir, role).await,
         Command::Prepare { config, folder } => prepare(&config, &folder).await,

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_client::startup::StartError;
-use cairn_net::exit_status::is_configuration_error;
+use cairn_net::exit_status::{Misconfigured, is_configuration_error};
 use cairn_net::identity::IdentityError;
 use cairn_runtime::config::ConfigError;
 use cairn_runtime::durable_file::DurableFileError;
@@ -16,6 +16,9 @@ pub enum Error {
     /// The configuration cannot be used.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The options contradict each other.
+    #[error(transparent)]
+    Options(#[from] Misconfigured),
     /// The certificate cannot be read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -53,6 +56,7 @@ impl Error {
     pub fn is_configuration_error(&self) -> bool {
         match self {
             Self::Config(error) => is_configuration_error(error),
+            Self::Options(_) => true,
             Self::Identity(error) => is_configuration_error(error),
             Self::Start(error) => error.is_configuration_error(),
             _ => false,

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use cairn_client::settings::{MountSettings, Relatime};
 use cairn_proto::protocol::metadata::AccessRule;
-use cairn_runtime::address;
+use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::{address, cache_options};
 use clap::Parser;
 
 /// Mount a Cairn cluster as an ordinary directory.
@@ -70,6 +71,16 @@ pub struct Arguments {
     /// configuration, or /var/lib/cairn/recovery for root and ~/.local/state/cairn/recovery for other users]
     #[arg(long, value_name = "DIR", help_heading = "Buffering")]
     pub recovery_dir: Option<PathBuf>,
+    /// The options for the disk cache.
+    #[command(flatten)]
+    pub cache: CacheArguments,
+    /// Use no disk cache, even if the configuration or other options name one
+    #[arg(long, help_heading = "Caching")]
+    pub nocache: bool,
+    /// Keep the metadata of at most this many files and directories in memory, together with the data of the smallest
+    /// files [default: 100000]
+    #[arg(long, value_name = "N", value_parser = cache_options::cached_files, help_heading = "Caching")]
+    pub cached_files: Option<usize>,
     /// Fail a file system call with ETIMEDOUT after this many seconds without progress
     #[arg(long, default_value_t = 30, value_name = "SECONDS", help_heading = "Network")]
     pub call_timeout_s: u64,

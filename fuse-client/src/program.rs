@@ -14,11 +14,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
+use cairn_client::cache_choice;
+use cairn_client::disk_cache::DiskCache;
 use cairn_client::serving::Serving;
 use cairn_client::settings::MountSettings;
 use cairn_client::startup::{Connector, StartError};
-use cairn_net::exit_status;
+use cairn_net::exit_status::{self, Misconfigured};
 use cairn_proto::ids::InodeId;
+use cairn_proto::tunables::Tunables;
+use cairn_runtime::config::NodeConfig;
 use cairn_runtime::mount_control::{self, Ending};
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::telemetry::metric_names;
@@ -54,6 +58,9 @@ pub fn main() -> ExitCode {
         return work(called);
     }
     let arguments = Arguments::parse_from(&called);
+    if let Some(files) = arguments.cached_files {
+        Tunables::with_cached_files(files).install_for_process();
+    }
     // The command line contains one of --config, --reload and --protect.
     let Some(file) = arguments.config.clone() else {
         return if arguments.reload { reload(&arguments) } else { protect(&arguments.mount_point) };
@@ -227,7 +234,8 @@ async fn run(
     }
     let configured = arguments.recovery_dir.clone().or_else(|| config.recovery_dir.clone());
     let recovery_directory = recovery_directory::choose(configured, &mount_point);
-    let settings = MountSettings { recovery_directory, ..arguments.settings() };
+    let disk_cache = disk_cache(arguments, &config, &mount_point)?;
+    let settings = MountSettings { recovery_directory, disk_cache, ..arguments.settings() };
     let mut connector = Connector::new(&config, &arguments.folder, &mount_point, settings)?;
     if let Some(inode) = arguments.folder_inode {
         connector = connector.with_root(InodeId(inode));
@@ -313,6 +321,23 @@ fn check_paths(arguments: &Arguments) -> anyhow::Result<PathBuf> {
     let mount_point = check_mount_point(given).map_err(|reason| anyhow!(reason))?;
     arguments.handover_socket.as_deref().map_or(Ok(()), handover::check_is_free).map_err(|reason| anyhow!(reason))?;
     Ok(mount_point)
+}
+
+/// Starts the disk cache, if there is one. Applications may be waiting for a successor, so a successor does without a
+/// cache for which a new mount would be refused.
+fn disk_cache(arguments: &Arguments, config: &NodeConfig, point: &Path) -> Result<Option<DiskCache>, Misconfigured> {
+    if arguments.nocache {
+        return Ok(None);
+    }
+    match cache_choice::start(&arguments.cache, config, Some(point)) {
+        Err(error) if arguments.take_over => {
+            tracing::error!(
+                "{error}; this client has no disk cache until that is corrected and the client is reloaded"
+            );
+            Ok(None)
+        }
+        result => result,
+    }
 }
 
 /// Mounts the file system, or takes the existing mount over.

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_runtime::address;
+use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::help_text::examples;
+use cairn_runtime::{address, cache_options};
 use clap::{Parser, value_parser};
 use hyper::header::HeaderName;
 
@@ -55,6 +56,11 @@ pub struct Arguments {
     /// Serve Prometheus metrics and health checks at this address [default: `metrics` in the configuration, or none]
     #[arg(long, value_parser = address::one, value_name = "HOST:PORT", help_heading = "Network")]
     pub metrics: Option<SocketAddr>,
+    /// Bypass the network for chunk servers on this machine: read blocks directly from their files, and write over a
+    /// local socket. With `false`, all data goes over the network
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(default_value_t = true, action = clap::ArgAction::Set, help_heading = "Caching")]
+    pub local_files: bool,
     /// Refuse further connections while this many are open
     #[arg(long, default_value_t = 1024, value_name = "N", help_heading = "Limits")]
     #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
@@ -75,6 +81,13 @@ pub struct Arguments {
     #[arg(long, default_value_t = 64, value_name = "MIB", help_heading = "Limits")]
     #[arg(value_parser = value_parser!(u32).range(1..=1 << 20))]
     pub read_memory_mib: u32,
+    /// The options for the disk cache.
+    #[command(flatten)]
+    pub cache: CacheArguments,
+    /// Keep the metadata of at most this many files and directories in memory, together with the data of the smallest
+    /// files [default: 50000]
+    #[arg(long, value_name = "N", value_parser = cache_options::cached_files, help_heading = "Caching")]
+    pub cached_files: Option<usize>,
 }
 
 #[cfg(test)]

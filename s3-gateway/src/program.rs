@@ -12,8 +12,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use cairn_client::api::Client;
+use cairn_client::cache_choice;
+use cairn_client::settings::MountSettings;
 use cairn_client::startup::{Connector, StartError};
 use cairn_net::exit_status;
+use cairn_proto::tunables::Tunables;
 use cairn_runtime::service_notify::{self, Probe};
 use cairn_runtime::{config, listen_address, telemetry};
 use clap::Parser;
@@ -30,6 +33,9 @@ const DEFAULT_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 9000);
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(files) = arguments.cached_files {
+        Tunables::with_cached_files(files).install_for_process();
+    }
     // At the level `debug`, s3s logs whole requests. Their signatures could be used again, so a filter must name s3s to
     // enable its log.
     if let Ok(filter) = std::env::var("CAIRN_LOG") {
@@ -91,7 +97,12 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
     // Listings of sessions show the endpoint where they show the mount point of other clients.
     let state = arguments.state_dir.as_deref();
-    let session = mount_settings(arguments.read_memory_mib);
+    let disk_cache = cache_choice::start(&arguments.cache, &config, None)?;
+    let reads_local_files = arguments.local_files;
+    let mut session = MountSettings { disk_cache, reads_local_files, ..mount_settings(arguments.read_memory_mib) };
+    if arguments.cached_files.is_some() {
+        session.cache = MountSettings::default().cache;
+    }
     let connector = Connector::with_state(&config, Path::new("/"), Path::new(&endpoint), session, state)?;
     let client = Client::connect(&connector).await?.keep_session(connector);
     let served = async {

@@ -35,6 +35,11 @@ impl PowerLossHost {
         Self { process, control: Control::new(&socket) }
     }
 
+    /// Returns the ID of the process that serves the layer.
+    pub fn pid(&self) -> i32 {
+        self.process.id() as i32
+    }
+
     /// The power goes; every process on it should be dead.
     pub fn lose_power(&self, seed: u64) -> Loss {
         self.control.lose_power(seed).expect("the power-loss layer answers")

@@ -7,6 +7,7 @@ mod block_locations;
 mod boot_and_shutdown;
 mod csi;
 mod defrag;
+mod disk_cache;
 mod drained_server;
 mod encryption;
 mod exit_status;

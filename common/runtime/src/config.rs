@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::address;
+use crate::cache_options::{CacheFree, CacheSize};
 use cairn_proto::limits::{DEFAULT_PARTITIONS, DEFAULT_REPLICAS, MAX_REPLICAS};
 use cairn_proto::partition_table::most_partitions;
 
@@ -86,6 +87,15 @@ pub struct NodeConfig {
     /// `cairn-mount`: the directory in which the client saves changes that it could not store in the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_dir: Option<PathBuf>,
+    /// `cairn-mount` and `cairn-s3`: the directory of the disk cache. There is no disk cache if this key is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_dir: Option<PathBuf>,
+    /// `cairn-mount` and `cairn-s3`: the most that the disk cache may hold, such as `500G`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_size: Option<CacheSize>,
+    /// `cairn-mount` and `cairn-s3`: the share of its file system that the disk cache leaves free, such as `20%`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_free: Option<CacheFree>,
 
     /// The certificate files. This field is declared after the plain values because it is a TOML table, and TOML
     /// requires tables to come last.
@@ -217,9 +227,10 @@ fn parse(text: &str, file: &Path) -> Result<NodeConfig, ConfigError> {
     let disks = config.disks.iter_mut().map(|disk| ("disks", disk));
     let audit_log = config.audit_log.iter_mut().map(|log| ("audit_log", log));
     let recovery = config.recovery_dir.iter_mut().map(|directory| ("recovery_dir", directory));
+    let cache = config.cache_dir.iter_mut().map(|directory| ("cache_dir", directory));
     let joining = config.joining.iter_mut();
     let joining = joining.flat_map(|files| [("certificate", &mut files.certificate), ("key", &mut files.key)]);
-    for (key, path) in data.chain(disks).chain(audit_log).chain(recovery).chain(own).chain(joining) {
+    for (key, path) in data.chain(disks).chain(audit_log).chain(recovery).chain(cache).chain(own).chain(joining) {
         if path.starts_with("~") {
             let reason = format!("is {}: only a shell expands ~, so write the full path", path.display());
             return Err(ConfigError::Value { file: file.to_path_buf(), key, reason });

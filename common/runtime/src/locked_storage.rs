@@ -55,6 +55,12 @@ pub fn check(directory: &Path) -> Result<(), Locked> {
     check_key(directory)
 }
 
+/// Fails if the directory lies beneath a mount point of `/etc/fstab` on which nothing is mounted, even if it has
+/// content. This suits a cache, whose content may be from before its volume was encrypted.
+pub fn check_volume(directory: &Path) -> Result<(), Locked> {
+    check_mount_points(directory, &fs::read("/etc/fstab").unwrap_or_default())
+}
+
 /// Fails if the directory's fscrypt key is missing. The directory need not exist. Other errors are left to the code
 /// that uses the directory.
 pub fn check_key(directory: &Path) -> Result<(), Locked> {
@@ -160,6 +166,10 @@ fn check_mounted(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Ok(());
     }
+    check_mount_points(directory, fstab)
+}
+
+fn check_mount_points(directory: &Path, fstab: &[u8]) -> Result<(), Locked> {
     let (_, real) = resolve(directory);
     // Do not access the mount points of unrelated fstab entries, because a network file system may hang.
     let mut above = mount_points(fstab).filter(|point| real.starts_with(point) || directory.starts_with(point));

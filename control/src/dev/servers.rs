@@ -58,8 +58,12 @@ pub(crate) fn prepare(layout: &Layout, settings: &Settings) -> Result<(), Contro
         let config = configure(Role::Mount, &gateway.name, Some(gateway.metrics))?;
         written.push(NodeConfig { listen: Some(gateway.address), ..config });
     }
-    for config in written {
+    for mut config in written {
         let path = layout.config(&config.name);
+        // A local cluster has no flags for its clients, so these keys are the way to give them a disk cache.
+        if let Ok(old) = cairn_runtime::config::load(&path) {
+            (config.cache_dir, config.cache_size, config.cache_free) = (old.cache_dir, old.cache_size, old.cache_free);
+        }
         let text = config.to_toml().map_err(|e| ControlError::BadFile { path: path.clone(), reason: e.to_string() })?;
         if fs::read_to_string(&path).is_ok_and(|old| old == text) {
             continue;

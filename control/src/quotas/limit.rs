@@ -1,5 +1,7 @@
 //! Parses the limits of a quota on the command line.
 
+use cairn_runtime::quantity;
+
 /// The word that removes a limit.
 const NONE: &str = "none";
 
@@ -9,32 +11,20 @@ pub(super) struct Limit(pub(super) Option<u64>);
 
 /// Parses a number of bytes. The units are powers of 1024, and may be written as `G` or as `GiB`.
 pub(super) fn bytes(text: &str) -> Result<Limit, String> {
-    let short = text.strip_suffix("iB").filter(|rest| rest.ends_with(char::is_alphabetic));
-    parse(short.unwrap_or(text), 1024).ok_or_else(|| {
+    parse(text, quantity::bytes).ok_or_else(|| {
         format!("expected a size below 16 EiB with an optional unit K, M, G, T or P, such as 100G or 1.5T, or `{NONE}`")
     })
 }
 
 /// Parses a number of inodes. The units are powers of 1000.
 pub(super) fn inodes(text: &str) -> Result<Limit, String> {
-    parse(text, 1000).ok_or_else(|| {
+    parse(text, |text| quantity::parse(text, 1000)).ok_or_else(|| {
         format!("expected a number below 2^64 with an optional unit K, M or G, such as 5000 or 1M, or `{NONE}`")
     })
 }
 
-fn parse(text: &str, base: u128) -> Option<Limit> {
-    if text == NONE {
-        return Some(Limit(None));
-    }
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let power = ["", "K", "M", "G", "T", "P"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;
-    let (whole, fraction) = number.split_once('.').filter(|_| power > 0).unwrap_or((number, "0"));
-    if [whole, fraction].iter().any(|part| part.is_empty() || !part.bytes().all(|digit| digit.is_ascii_digit())) {
-        return None;
-    }
-    let scaled = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(base.pow(power as u32))?;
-    let value = scaled / 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-    Some(Limit(Some(value.try_into().ok()?)))
+fn parse(text: &str, number: impl Fn(&str) -> Option<u64>) -> Option<Limit> {
+    if text == NONE { Some(Limit(None)) } else { number(text).map(|value| Limit(Some(value))) }
 }
 
 #[cfg(test)]

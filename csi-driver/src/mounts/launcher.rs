@@ -1,5 +1,6 @@
 //! Builds the command lines of mount processes, and runs `cairn-mount` for the tasks that mount nothing.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_runtime::cache_arguments::CacheArguments;
 use cairn_runtime::config::RECOVERY_DIR_VARIABLE;
 use cairn_runtime::held_mount::HeldMount;
 use cairn_runtime::supervision::{self, CHECK_STORED, ClientProcess, SAVE_CHANGES};
@@ -24,6 +26,8 @@ pub(crate) struct Launcher {
     config: PathBuf,
     /// The recovery directory. It lies in the state directory, which outlives the pod.
     recovery: PathBuf,
+    /// The flags for the disk cache.
+    cache: Vec<OsString>,
 }
 
 impl Launcher {
@@ -33,7 +37,14 @@ impl Launcher {
             program: other_programs::sibling("cairn-mount"),
             config,
             recovery: std::path::absolute(&recovery).unwrap_or(recovery),
+            cache: Vec::new(),
         }
+    }
+
+    /// Gives all mount processes a disk cache. It is no part of a volume's staging, so a new pod changes it for the
+    /// volumes that it takes over.
+    pub(crate) fn with_cache(self, cache: &CacheArguments) -> Self {
+        Self { cache: cache.flags(), ..self }
     }
 
     /// Returns the command for a process that shares this process's log and can outlive it. Without a `flag`, the
@@ -45,7 +56,7 @@ impl Launcher {
         command.arg(format!("--source={}", mount_table::source_for(&staging.id)));
         command.args(["--nosuid", "--nodev"]).args(&staging.flags).stdin(Stdio::null()).env_remove("NOTIFY_SOCKET");
         command.env(RECOVERY_DIR_VARIABLE, &self.recovery);
-        command.args(flag).arg(&staging.path);
+        command.args(&self.cache).args(flag).arg(&staging.path);
         // In its own process group, the process does not receive the signals of a terminal.
         command.process_group(0);
         command

@@ -80,12 +80,12 @@ struct Role {
 /// newer one before it leaves the mounts to the role `node`.
 pub(crate) async fn run(
     holder: Arc<Holder>,
-    (state, config): (&Path, PathBuf),
+    (state, launcher): (&Path, Launcher),
     linger: Duration,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let role = Role {
-        supervisor: Supervisor::new(holder.clone(), Launcher::new(state, config)),
+        supervisor: Supervisor::new(holder.clone(), launcher),
         role_socket: SharedSocket::at(Holder::role_socket(state, HolderRole::Mounts)),
         newest_socket: SharedSocket::at(Holder::newest_socket(state)),
         node_socket: Holder::role_socket(state, HolderRole::Node),

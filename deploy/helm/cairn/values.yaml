@@ -67,6 +67,16 @@ mounts:
   resources:
     requests: {cpu: 50m, memory: 256Mi}
 
+# One cache on the disk of each node, for all volumes except those with the mount option nocache. It holds their data
+# unencrypted. See docs/caching.md.
+cache:
+  # A directory on each node, such as /var/cache/cairn-csi. Without it, there is no cache.
+  directory: ""
+  # The most that the cache holds on each node, such as 500Gi. A directory needs a size.
+  size: ""
+  # The share of the directory's file system that stays free. The kubelet evicts pods below 15% on its own file system.
+  free: 20%
+
 servers:
   enabled: false
   # The replication factor of a new cluster. The default is 3, or the number of chunk servers if that is smaller.

@@ -41,7 +41,7 @@ impl FuseAdapter {
 }
 
 /// Parses a decimal number that is a valid file offset.
-fn parse_offset(digits: &[u8]) -> Option<u64> {
+pub(super) fn parse_offset(digits: &[u8]) -> Option<u64> {
     let digits = str::from_utf8(digits).ok().filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
     digits.parse::<i64>().ok()?.try_into().ok()
 }

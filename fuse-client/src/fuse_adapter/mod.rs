@@ -6,6 +6,7 @@ mod abilities;
 mod adoption;
 mod attribute_changes;
 mod attributes;
+mod cache_requests;
 mod cache_ttls;
 mod caller_groups;
 mod caller_task;
@@ -59,6 +60,7 @@ use cairn_proto::ids::RequestId;
 use fuser::{Errno, Request};
 
 use self::abilities::Abilities;
+use self::cache_requests::CacheJobs;
 use self::cpu_affinity::CpuAffinity;
 use self::in_flight::InFlight;
 use self::kernel::Kernel;
@@ -83,6 +85,7 @@ pub struct FuseAdapter {
     space: Arc<Space>,
     unmount_guard: Arc<UnmountGuard>,
     no_replace: NoReplaceThreads,
+    cache_jobs: CacheJobs,
     in_flight: InFlight,
     lock_queue: Arc<LockQueue>,
     abilities: Abilities,
@@ -109,6 +112,7 @@ impl FuseAdapter {
             space,
             unmount_guard,
             no_replace,
+            cache_jobs: CacheJobs::default(),
             in_flight,
             lock_queue,
             abilities,

@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
+use cairn_client::cache_attributes;
 use cairn_proto::ids::InodeId;
 use fuser::{Errno, INodeNo, ReplyXattr, Request};
 
@@ -13,12 +14,18 @@ use super::{FuseAdapter, locations, no_replace};
 
 /// Returns whether the name belongs to a virtual attribute.
 pub(super) fn is_virtual(name: &OsStr) -> bool {
-    name.as_bytes() == no_replace::NAME || name.as_bytes().starts_with(locations::PREFIX)
+    let name = name.as_bytes();
+    name == no_replace::NAME
+        || name.starts_with(locations::PREFIX)
+        || name.starts_with(cache_attributes::PREFIX.as_bytes())
 }
 
 impl FuseAdapter {
     /// Handles GETXATTR for a name for which [`is_virtual`] holds.
     pub(super) fn virtual_xattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if let Some(rest) = name.as_bytes().strip_prefix(cache_attributes::PREFIX.as_bytes()) {
+            return self.cache_attribute(InodeId(ino.0), rest, size, reply);
+        }
         match name.as_bytes().strip_prefix(locations::PREFIX) {
             Some(offset) => self.show_locations(InodeId(ino.0), offset, size, reply),
             None if self.no_replace.add(request.pid()) => reply_xattr(reply, size, Ok(Bytes::from_static(b"1"))),

@@ -33,7 +33,7 @@ const OF_OTHERS: [&str; 23] = [
 /// Options that users cannot set. For a remount, mount(8) copies these options from the kernel's mount table.
 const OF_THE_KERNEL: [&str; 4] = ["user_id", "group_id", "max_read", "blksize"];
 /// The flags of `cairn-mount` that can be given as mount options with a value.
-const VALUES: [&str; 8] = [
+const VALUES: [&str; 12] = [
     "metadata",
     "metrics",
     "dirty-limit-mib",
@@ -42,6 +42,10 @@ const VALUES: [&str; 8] = [
     "call-timeout-s",
     "local-files",
     "recovery-dir",
+    "cache-dir",
+    "cache-size",
+    "cache-free",
+    "cached-files",
 ];
 
 /// The options of a mount or a remount. If two options conflict, the last one takes effect.
@@ -62,6 +66,7 @@ pub(super) struct Options {
     pub(super) nodev: bool,
     pub(super) noexec: bool,
     pub(super) allow_other: bool,
+    pub(super) nocache: bool,
     /// The client's log file.
     pub(super) log: Option<PathBuf>,
     pub(super) values: Vec<String>,
@@ -78,8 +83,8 @@ impl Options {
             }
             return Err(format!(
                 "the option {option:?} is not known; the supported options are ro, rw, noatime, strictatime, \
-                 nodiratime, lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, log=FILE, {}=…, \
-                 and the options for mount(8) and systemd",
+                 nodiratime, lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, nocache, \
+                 log=FILE, {}=…, and the options for mount(8) and systemd",
                 VALUES.join("=…, ")
             ));
         }
@@ -105,6 +110,7 @@ impl Options {
             ("nodev" | "dev", None) => self.nodev = key == "nodev",
             ("noexec" | "exec", None) => self.noexec = key == "noexec",
             ("allow_other", None) => self.allow_other = true,
+            ("nocache", None) => self.nocache = true,
             ("log", Some(file)) => self.log = Some(PathBuf::from(file)),
             _ if OF_THE_KERNEL.contains(&key) => return self.remounts,
             _ => {
@@ -133,6 +139,7 @@ impl Options {
             ("--nodev", self.nodev),
             ("--noexec", self.noexec),
             ("--allow-other", self.allow_other),
+            ("--nocache", self.nocache),
         ];
         let switches = switches.iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| (*flag).to_owned());
         switches.chain(self.flags_with_values()).collect()
@@ -153,6 +160,7 @@ impl Options {
             (dirsync, has("--sync") || has("--delay-names=false"), ["delay_names", "dirsync"]),
             (Some(self.nodiratime), has("--nodiratime"), ["diratime", "nodiratime"]),
             (self.strictatime, has("--strictatime"), ["relatime", "strictatime"]),
+            (self.nocache.then_some(true), has("--nocache"), ["cache", "nocache"]),
         ];
         let switches = switches.into_iter().filter_map(|(wanted, is_on, names)| {
             wanted.filter(|wanted| *wanted != is_on).map(|wanted| names[usize::from(wanted)].to_owned())
@@ -180,6 +188,8 @@ mod tests {
         assert_eq!(flags("read_memory_mib=512,read_ahead_kb=64"), "--read-memory-mib=512 --read-ahead-kb=64");
         assert_eq!(flags("local_files=false"), "--local-files=false");
         assert_eq!(flags("recovery_dir=/srv/lost_data"), "--recovery-dir=/srv/lost_data");
+        let cache = "--nocache --cache-dir=/a_b --cache-size=1G --cache-free=5% --cached-files=500";
+        assert_eq!(flags("cache_dir=/a_b,cache_size=1G,cache_free=5%,cached_files=500,nocache"), cache);
         assert!(Options::parse(&["rw".to_owned(), "remount,ro".to_owned()], false).unwrap().remounts);
     }
 
@@ -208,6 +218,10 @@ mod tests {
         let others = "async,delay_names,diratime,call-timeout-s=6,log=/b";
         assert_eq!(changed(others, all), others);
         assert_eq!([changed("strictatime", "rw"), changed("relatime", "strictatime")], ["strictatime", "relatime"]);
+        assert_eq!(
+            [changed("nocache", "rw"), changed("nocache", "nocache"), changed("ro", "nocache")],
+            ["nocache", "", ""]
+        );
         assert_eq!(["strictatime", "noatime", "ro"].map(|list| changed(list, "strictatime")), ["", "", ""]);
     }
 

@@ -1,6 +1,7 @@
 //! `cairn-csi` over its real sockets, with real servers and mounts. The tests take the place of the kubelet and of the
 //! sidecars.
 
+mod caches;
 mod controller;
 mod copies;
 mod deletion;

@@ -126,6 +126,41 @@ fn the_schema_names_a_wrong_value() {
 }
 
 #[test]
+fn only_the_mounts_get_the_cache_and_a_volume_cannot_move_it() {
+    let cache = |more: &str| format!("cache: {{directory: /mnt/fast, {more}}}");
+    let option = |option: &str| format!("storageClass: {{mountOptions: ['{option}']}}");
+    assert!(!with_values("").1.contains("cache"));
+    for (values, expected) in [
+        (cache("size: 500Gi"), "- --cache-dir=/var/cache/cairn-csi/volumes\n"),
+        (cache("size: 500Gi"), r#"{name: cache, hostPath: {path: "/mnt/fast","#),
+        (cache("size: 1.5T"), "- --cache-size=1.5T\n"),
+        (cache("size: 16M"), "- --cache-free=20%\n"),
+        (cache("size: 1G, free: 0"), "- --cache-free=0\n"),
+        (cache("size: 1G, free: 90%"), "- --cache-free=90%\n"),
+        (option("nocache,cached_files=100"), "nocache,cached_files=100"),
+        (option("cached_files=1048576"), "cached_files=1048576"),
+    ] {
+        let (status, text) = with_values(&values);
+        assert_eq!((status, text.matches(expected).count()), (0, 1), "{values}: {text}");
+    }
+    for (values, reason) in [
+        (cache(""), "set both cache.directory and cache.size"),
+        ("cache: {size: 1G}".to_owned(), "set both cache.directory and cache.size"),
+        ("cache: {directory: fast, size: 1G}".to_owned(), "schema"),
+        (cache("size: 500"), "schema"),
+        (cache("size: 15M"), "schema"),
+        (cache("size: 1G, free: 91%"), "schema"),
+        (option("cache_dir=/etc"), "refuses the mount option"),
+        (option("cache_size=1T"), "refuses the mount option"),
+        (option("cached_files=99"), "from 100 to 1048576"),
+        (option("cached_files=1048577"), "from 100 to 1048576"),
+    ] {
+        let (status, text) = with_values(&values);
+        assert!(status != 0 && text.contains(reason), "{values}: {text}");
+    }
+}
+
+#[test]
 fn the_values_of_the_previous_release_stay_valid() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     run(Command::new("sh").arg("-ec").arg(extract_released_chart(directory.path())).current_dir(repository("")));

@@ -1,5 +1,5 @@
 {{- /* Refuses what values.schema.json cannot, before anything in the Kubernetes cluster has changed. */}}
-{{- range $name := list "image" "imagePullSecrets" "token" "nodeToken" "tokenSecret" "driverName" "kubeletDirectory" "stateDirectory" "storageClass" "controller" "sidecars" "node" "mounts" "servers" }}
+{{- range $name := list "image" "imagePullSecrets" "token" "nodeToken" "tokenSecret" "driverName" "kubeletDirectory" "stateDirectory" "storageClass" "controller" "sidecars" "node" "mounts" "cache" "servers" }}
 {{- range keys $.Values }}
   {{- if and (ne . $name) (eq (lower .) (lower $name)) }}
     {{- fail (printf "the chart has no value %s. Its name is %s" . $name) }}
@@ -10,6 +10,12 @@
 {{- $tag := .Values.image.tag }}
 {{- if and (kindIs "float64" $tag) (regexMatch "[.].$" (toString $tag)) }}
 {{- fail (printf "image.tag is a number, so it can mean %v or %v0. Put it in quotes" $tag $tag) }}
+{{- end }}
+
+{{- with .Values.cache }}
+{{- if ne (empty .directory) (empty .size) }}
+{{- fail "set both cache.directory and cache.size, such as /var/cache/cairn-csi and 500Gi, or neither" }}
+{{- end }}
 {{- end }}
 
 {{- with .Values.storageClass }}
@@ -23,10 +29,15 @@
     {{- fail (printf "storageClass.parameters.mode is a number, so it can mean 0%s or %d. Put it in quotes" $octal (int $mode)) }}
   {{- end }}
 {{- end }}
-{{- $options := splitList " " "ro rw noatime strictatime relatime nodiratime noexec nosuid nodev nosymfollow sync dirsync" }}
+{{- $options := splitList " " "ro rw noatime strictatime relatime nodiratime noexec nosuid nodev nosymfollow sync dirsync nocache" }}
 {{- range join "," (.mountOptions | default list) | splitList "," | compact }}
-  {{- if not (has . $options) }}
-    {{- fail (printf "the driver refuses the mount option %s. Use only %s" . (join ", " $options)) }}
+  {{- if regexMatch "^cached_files=[1-9][0-9]{0,17}$" . }}
+    {{- $files := trimPrefix "cached_files=" . | atoi }}
+    {{- if or (lt $files 100) (gt $files 1048576) }}
+      {{- fail (printf "the driver refuses the mount option %s. Use a number from 100 to 1048576" .) }}
+    {{- end }}
+  {{- else if not (has . $options) }}
+    {{- fail (printf "the driver refuses the mount option %s. Use only %s, cached_files=N" . (join ", " $options)) }}
   {{- end }}
 {{- end }}
 {{- $name := include "cairn.text" .name }}

@@ -4,6 +4,8 @@ that is told to stop waits until another one has the connections, so application
 */}}
 {{- $kubelet := .Values.kubeletDirectory }}
 {{- range $role := list "node" "mounts" }}
+{{- $cache := $.Values.cache | default dict }}
+{{- $hasCache := and (eq $role "mounts") $cache.directory }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -47,6 +49,14 @@ spec:
             - --node-id=$(NODE_NAME)
             - --state-dir=/var/lib/cairn-csi
             - --token-file=/run/cairn-token/token
+            {{- if $hasCache }}
+            # The kubelet gives a new directory mode 0755, so the clients create their own directory in it.
+            - --cache-dir=/var/cache/cairn-csi/volumes
+            - --cache-size={{ $cache.size }}
+            {{- if not (kindIs "invalid" $cache.free) }}
+            - --cache-free={{ $cache.free }}
+            {{- end }}
+            {{- end }}
             {{- if eq $role "node" }}
             - --driver-name={{ $.Values.driverName }}
             - --endpoint={{ $kubelet }}/plugins/{{ $.Values.driverName }}/csi.sock
@@ -74,10 +84,16 @@ spec:
             # A container's own /sys can be read-only, and the clients set their read-ahead there.
             - {name: sys, mountPath: /sys}
             - {name: fuse, mountPath: /dev/fuse}
+            {{- if $hasCache }}
+            - {name: cache, mountPath: /var/cache/cairn-csi}
+            {{- end }}
       volumes:
         - {name: kubelet, hostPath: {path: {{ $kubelet }}, type: Directory}}
         - {name: state, hostPath: {path: {{ $.Values.stateDirectory }}/node, type: DirectoryOrCreate}}
         - {name: sys, hostPath: {path: /sys, type: Directory}}
         - {name: fuse, hostPath: {path: /dev/fuse, type: CharDevice}}
+        {{- if $hasCache }}
+        - {name: cache, hostPath: {path: {{ quote $cache.directory }}, type: DirectoryOrCreate}}
+        {{- end }}
         {{- include "cairn.tokenVolume" (list $ "node") | nindent 8 }}
 {{- end }}

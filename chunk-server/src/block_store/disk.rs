@@ -91,6 +91,9 @@ pub trait SegmentFile: Send + Sync + 'static {
     fn write_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<()>;
     /// Reads `length` bytes at `offset`. Returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+    /// Reads exactly `length` bytes at `offset` without waiting for the disk. Fails with `WouldBlock` if any of them
+    /// are not in memory, in which case the kernel may begin to load them.
+    fn read_cached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
     /// Makes everything written so far durable (fdatasync).
     fn sync_data(&self) -> io::Result<()>;
     /// Writes back the dirty pages that were left by a previous server process, and drops the file from the page cache.

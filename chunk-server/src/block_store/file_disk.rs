@@ -2,7 +2,7 @@
 //! record format.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use cairn_runtime::backing_device::BackingDevice;
 use cairn_runtime::page_cache;
 use rustix::fs::{Advice, FallocateFlags, FsWord};
+use rustix::io::ReadWriteFlags;
 
 use super::disk::{Disk, PAGE_BYTES, SegmentFile, SegmentId, Space};
 
@@ -204,6 +205,12 @@ impl SegmentFile for FileSegment {
         Ok(bytes)
     }
 
+    fn read_cached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        let read = rustix::io::preadv2(&self.file, &mut [IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT)?;
+        if read == length { Ok(bytes) } else { Err(io::ErrorKind::WouldBlock.into()) }
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -256,6 +263,11 @@ mod tests {
         file.settle().unwrap();
         file.will_read(0, 1 << 20);
         assert_eq!(file.read_at(10, 1 << 20).unwrap(), many.concat());
+        match file.read_cached(11, 5) {
+            Ok(bytes) => assert_eq!(bytes, many.concat()[1..6]),
+            Err(error) => assert_eq!(error.kind(), io::ErrorKind::Unsupported),
+        }
+        assert!(file.read_cached(10, 1 << 20).is_err(), "a partial read");
         let taken = file.allocated().unwrap();
         // The file system on which the tests run may not support holes.
         if file.punch_hole(0, 4096).is_ok() {

@@ -92,6 +92,11 @@ impl Index {
         }
     }
 
+    /// Returns the entry of a block if it can be found without waiting for the disk.
+    pub(super) fn cached_entry(&self, block: &BlockId) -> Option<IndexEntry> {
+        IndexEntry::decode(&self.db.get_cached(&key(Table::Blocks, block))?)
+    }
+
     /// Applies changes atomically and in order. If `position` is given, the index also stores it, to show that all
     /// records before that position are indexed.
     pub fn apply(&self, changes: &[Change], position: Option<Position>) -> Result<(), IndexError> {

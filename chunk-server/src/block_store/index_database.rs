@@ -15,8 +15,8 @@ use std::sync::Once;
 use cairn_proto::limits::{DATABASE_LOG_FILE_BYTES, DATABASE_LOG_FILES, DATABASE_MANIFEST_BYTES};
 use cairn_runtime::{durable_file, page_cache};
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, Direction, ErrorKind, IteratorMode, Options, WriteBatch,
-    WriteOptions,
+    BlockBasedOptions, Cache, DB, DBCompressionType, Direction, ErrorKind, IteratorMode, Options, ReadOptions,
+    ReadTier, WriteBatch, WriteOptions,
 };
 
 use super::index_error::IndexError;
@@ -36,6 +36,8 @@ pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 pub trait IndexDatabase: Send + Sync + 'static {
     /// Returns the value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError>;
+    /// Returns the value of a key if it can be found without waiting for the disk.
+    fn get_cached(&self, key: &[u8]) -> Option<Vec<u8>>;
     /// Applies the writes atomically and in order.
     fn write(&self, writes: Writes) -> Result<(), IndexError>;
     /// Visits keys and values in order, starting at `from`, until the visitor returns `Break`.
@@ -48,6 +50,7 @@ pub trait IndexDatabase: Send + Sync + 'static {
 pub struct RocksIndex {
     db: DB,
     writes: WriteOptions,
+    cached_reads: ReadOptions,
     directory: PathBuf,
     marked: Once,
 }
@@ -72,7 +75,9 @@ impl RocksIndex {
         })?;
         let mut writes = WriteOptions::default();
         writes.disable_wal(true);
-        Ok(Self { db, writes, directory: directory.to_owned(), marked: Once::new() })
+        let mut cached_reads = ReadOptions::default();
+        cached_reads.set_read_tier(ReadTier::BlockCache);
+        Ok(Self { db, writes, cached_reads, directory: directory.to_owned(), marked: Once::new() })
     }
 
     /// Classifies an error of the open database. If the error indicates corruption, this method also writes the marker
@@ -96,6 +101,10 @@ impl RocksIndex {
 impl IndexDatabase for RocksIndex {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
         self.db.get(key).map_err(|error| self.failed(error))
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.db.get_opt(key, &self.cached_reads).ok()?
     }
 
     fn write(&self, writes: Writes) -> Result<(), IndexError> {
@@ -167,6 +176,18 @@ fn options() -> Options {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cached_lookup_never_reads_a_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let (index, value) = (RocksIndex::open(directory.path()).unwrap(), Some(vec![2]));
+        index.write(vec![(vec![1], value.clone())]).unwrap();
+        assert_eq!(index.get_cached(&[1]), value);
+        index.flush().unwrap();
+        assert_eq!(index.get_cached(&[1]), None);
+        assert_eq!(index.get(&[1]).unwrap(), value);
+        assert_eq!(index.get_cached(&[1]), value);
+    }
 
     /// Checks the options file that RocksDB writes next to its data, which shows the options that actually took effect.
     #[test]

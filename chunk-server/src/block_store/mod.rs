@@ -9,10 +9,13 @@
 //! - [`recovery`] brings the index up to date with the segments after a crash.
 //! - `committer`, which runs on the thread of `writer`, is the only code that appends records.
 //! - `reader` verifies the data that it reads, and `scrub` searches for corruption.
+//! - `client_reads` serves clients, which verify the data themselves, with proofs from `proof_tree`.
 //!
 //! Durability: the segments are authoritative, and a record is durable once its fdatasync has returned. The index is
 //! updated afterwards.
 
+mod client_read_state;
+mod client_reads;
 mod committer;
 mod dead_records;
 pub mod disk;
@@ -37,6 +40,7 @@ mod occupancy;
 pub mod options;
 pub mod prepared;
 pub mod progress;
+mod proof_tree;
 mod reader;
 mod reclaim;
 mod reclaim_pace;
@@ -52,6 +56,7 @@ pub mod store;
 mod sync_times;
 mod writer;
 
+pub use client_reads::ClientReads;
 pub use index_listing::HeldRecord;
 pub use options::StoreOptions;
 pub use prepared::PreparedBlock;

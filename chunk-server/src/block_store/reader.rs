@@ -1,6 +1,5 @@
-//! Reads a range of a block. The server verifies the data with the same check that the client uses. The server
-//! therefore detects corruption itself, and never returns data that fails the check. The functions block on I/O and
-//! hold no locks.
+//! Reads a range of a block, and verifies it with the same check that the client uses. Data that fails the check is
+//! never returned, and its record is marked as damaged. The functions block on I/O and hold no locks.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,7 +18,7 @@ use super::shared::Shared;
 /// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// The data was read and verified.
+    /// The data was read. It was also verified, unless it comes from [`super::ClientReads`].
     Found {
         /// Length of the whole block.
         block_bytes: u32,

@@ -146,6 +146,7 @@ impl Reclaimer {
             file => file?,
         };
         let records: Vec<DeadRecord> = records.iter().filter(|record| !is_live(shared, record)).copied().collect();
+        shared.client_reads.will_erase();
         if self.has_no_holes {
             return erase(&*file, &records);
         }

@@ -36,18 +36,22 @@ impl Segments {
 
     /// Returns the file of a segment, and opens it if necessary.
     pub fn file(&self, segment: SegmentId) -> io::Result<Arc<dyn SegmentFile>> {
-        {
-            let mut open = self.open.lock();
-            open.uses += 1;
-            let uses = open.uses;
-            if let Some((file, used)) = open.files.get_mut(&segment) {
-                *used = uses;
-                return Ok(file.clone());
-            }
+        if let Some(file) = self.open_file(segment) {
+            return Ok(file);
         }
         let file = self.disk.open(segment)?;
         self.add(segment, file.clone());
         Ok(file)
+    }
+
+    /// Returns the file of a segment if it is already open. Does not block on I/O.
+    pub fn open_file(&self, segment: SegmentId) -> Option<Arc<dyn SegmentFile>> {
+        let mut open = self.open.lock();
+        open.uses += 1;
+        let uses = open.uses;
+        let (file, used) = open.files.get_mut(&segment)?;
+        *used = uses;
+        Some(file.clone())
     }
 
     /// Creates a segment. The caller must sync the directory.

@@ -9,6 +9,7 @@ use cairn_proto::ids::DiskUuid;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
 
+use super::client_read_state::ClientReadState;
 use super::free_space::FreeSpace;
 use super::health::Health;
 use super::health_reports::{BlockHealth, PendingHealthReports};
@@ -33,6 +34,7 @@ pub(super) struct Shared {
     pub(super) disk_wait: DiskWait,
     pub(super) occupancy: Occupancy,
     pub(super) sync_times: SyncTimes,
+    pub(super) client_reads: ClientReadState,
     /// The number of bytes read and written for requests since the maintenance thread last checked.
     pub(super) served_bytes: AtomicU64,
     /// The size in bytes of the dead records whose reclamation is deferred. These bytes are reported as free, because
@@ -60,6 +62,7 @@ impl Shared {
             disk_wait: DiskWait::default(),
             occupancy,
             sync_times: SyncTimes::default(),
+            client_reads: ClientReadState::default(),
             served_bytes: AtomicU64::new(0),
             deferred_bytes: AtomicU64::new(0),
             index_flushes: IndexFlushes::default(),

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use cairn_net::short_circuit::Record;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskUuid, Generation, PartitionId};
+use cairn_proto::limits::VERIFY_GROUP_BYTES;
 use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_runtime::service_notify::DiskWait;
 use cairn_runtime::telemetry::metric_names;
@@ -108,7 +109,7 @@ pub struct DiskStore {
     /// its own threads.
     writer: Option<Writer>,
     maintenance: Option<Maintenance>,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     reclaimer: Arc<Mutex<Reclaimer>>,
     queue_room: Semaphore,
     recovered: Recovered,
@@ -223,10 +224,19 @@ impl DiskStore {
         writer.handle().put(blocks).await.unwrap_or(nothing)
     }
 
-    /// Reads the verification groups of a block that cover `length` bytes starting at `offset`. Blocks on I/O.
+    /// Reads and verifies the groups of a block that cover `length` bytes starting at `offset`. Blocks on I/O.
     pub fn read(&self, block: &BlockId, offset: u32, length: u32) -> ReadOutcome {
         self.served(length.into());
         reader::read(&self.shared, block, offset, length)
+    }
+
+    /// Returns whether the disk has an intact replica, after verifying its data and its chaining values. A corrupt
+    /// replica is marked as damaged. Blocks on I/O.
+    pub fn verify(&self, block: &BlockId) -> bool {
+        // A whole block needs no proof. The proofs of any two groups together depend on every chaining value.
+        let reads = [(0, u32::MAX), (0, 1), (VERIFY_GROUP_BYTES as u32, 1)];
+        let is_found = |(offset, length)| matches!(self.read(block, offset, length), ReadOutcome::Found { .. });
+        self.has(block) && reads.into_iter().all(is_found)
     }
 
     /// Returns the location of an intact replica and its segment file, for another process to read. Blocks on index
@@ -236,7 +246,7 @@ impl DiskStore {
         found.inspect(|(record, _)| self.served(record.bytes.into()))
     }
 
-    fn served(&self, bytes: u64) {
+    pub(super) fn served(&self, bytes: u64) {
         self.shared.served_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 

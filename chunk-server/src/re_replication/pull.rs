@@ -15,7 +15,7 @@ use cairn_proto::typed;
 
 use super::Replicator;
 use crate::block_store::health_reports::BlockHealth;
-use crate::block_store::{DiskStore, PreparedBlock, ReadOutcome};
+use crate::block_store::{DiskStore, PreparedBlock};
 
 /// The timeout for fetching a whole block from one source.
 const SOURCE_BOUND: Duration = Duration::from_secs(10);
@@ -116,8 +116,8 @@ impl Replicator {
     }
 }
 
-/// Returns whether the disk already has the block, after reading and verifying all of it.
+/// Returns whether the disk already has the block, after reading and verifying all of it. This check also
+/// decides whether a client's report of a corrupt replica is true.
 async fn is_whole(store: Arc<DiskStore>, block: BlockId) -> Result<bool, PullError> {
-    let look = move || store.has(&block) && matches!(store.read(&block, 0, u32::MAX), ReadOutcome::Found { .. });
-    cairn_runtime::blocking::run(look).await.map_err(|_| PullError::Ending)
+    cairn_runtime::blocking::run(move || store.verify(&block)).await.map_err(|_| PullError::Ending)
 }

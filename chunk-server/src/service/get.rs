@@ -1,12 +1,13 @@
-//! Handles get requests, which return ranges of blocks with their proofs. Data that fails verification in the block
-//! store is never sent.
+//! Handles get requests, which return ranges of blocks with their proofs. A client verifies the data and reports
+//! corrupt replicas, so the server does not hash what it sends to a client. Another chunk server verifies the data too,
+//! but reports nothing. Data for such a peer is therefore verified here.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_net::transport::Answer;
 use cairn_proto::ids::DiskId;
-use cairn_proto::limits::MAX_PAYLOAD_BYTES;
+use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_PAYLOAD_BYTES, VERIFY_GROUP_BYTES};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::chunk::{ChunkReply, GetRange, GotRange};
 use cairn_proto::protocol::{Role, ServiceError};
@@ -14,23 +15,52 @@ use cairn_runtime::telemetry::metric_names;
 
 use super::{ChunkService, ending};
 use crate::block_store::health_reports::BlockHealth;
-use crate::block_store::{DiskStore, ReadOutcome};
+use crate::block_store::{ClientReads, DiskStore, ReadOutcome};
 
 impl ChunkService {
     pub(super) async fn get(&self, role: Role, ranges: Vec<GetRange>) -> Result<Answer, ServiceError> {
         let stores: Vec<_> = ranges.iter().map(|range| self.disks.store(range.disk)).collect();
+        let table = self.tables.current();
+        // Client reads keep all their data in memory at once, so they are used only if the ranges fit into a response.
+        if role != Role::Mount || most_bytes(&ranges) > MAX_PAYLOAD_BYTES {
+            let read = |store: &DiskStore, range: &GetRange| store.read(&range.block, range.offset, range.length);
+            return self.on_reading_thread(move || respond(role, &table, &ranges, &stores, read)).await?;
+        }
+        let mut reads = ClientReads::default();
+        for (range, store) in ranges.iter().zip(&stores) {
+            if let Some(store) = store {
+                reads.push(store.clone(), range.block, range.offset, range.length);
+            }
+        }
+        reads.poll().await;
+        let outcomes =
+            if reads.is_complete() { reads.finish() } else { self.on_reading_thread(|| reads.finish()).await? };
+        let mut outcomes = outcomes.into_iter();
+        respond(role, &table, &ranges, &stores, |_, _| outcomes.next().unwrap_or(ReadOutcome::Failed))
+    }
+
+    async fn on_reading_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
         // The semaphore is never closed.
         let _turn = self.reads.acquire().await.map_err(|error| ServiceError::Internal { reason: error.to_string() })?;
-        let table = self.tables.current();
-        cairn_runtime::blocking::run(move || read(role, &table, &ranges, &stores)).await.map_err(ending)?
+        cairn_runtime::blocking::run(work).await.map_err(ending)
     }
 }
 
-fn read(
+/// Returns the maximum size of the groups that cover the ranges.
+pub(super) fn most_bytes(ranges: &[GetRange]) -> usize {
+    ranges.iter().map(|range| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES).sum()
+}
+
+/// Builds the response. `read` is called in order for each range whose disk is available.
+fn respond(
     role: Role,
     table: &PartitionTable,
     ranges: &[GetRange],
     stores: &[Option<Arc<DiskStore>>],
+    mut read: impl FnMut(&DiskStore, &GetRange) -> ReadOutcome,
 ) -> Result<Answer, ServiceError> {
     let mut got = Vec::with_capacity(ranges.len());
     let mut payload: Vec<Bytes> = Vec::with_capacity(ranges.len() * 2);
@@ -40,7 +70,7 @@ fn read(
             got.push(GotRange::NoDisk);
             continue;
         };
-        let (outcome, answer) = match store.read(&range.block, range.offset, range.length) {
+        let (outcome, answer) = match read(store, range) {
             ReadOutcome::Found { block_bytes, data_offset, data, proof } => {
                 let found = GotRange::Found {
                     block_bytes,

@@ -17,8 +17,8 @@ use cairn_net::identity::Gate;
 use cairn_net::transport::local::PendingConnections;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::ids::Incarnation;
-use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES, VERIFY_GROUP_BYTES};
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange};
+use cairn_proto::limits::{MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::{Role, Service, ServiceError};
 use tokio::sync::Semaphore;
@@ -179,8 +179,7 @@ impl RequestHandler for ChunkService {
         // it need not be decoded here.
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
         let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
-        let groups = |range: &GetRange| (range.length as usize).min(MAX_BLOCK_BYTES) + 2 * VERIFY_GROUP_BYTES;
-        ranges.iter().map(groups).sum::<usize>().min(MAX_PAYLOAD_BYTES)
+        get::most_bytes(&ranges).min(MAX_PAYLOAD_BYTES)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The block store and the chunk service, tested through their public interfaces.
 
 mod access;
+mod client_reads;
 mod collection;
 mod compose;
 mod crash_points;

@@ -16,7 +16,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::block_tree::verify;
 use cairn_proto::ids::{DiskId, Generation, PartitionId, TableEpoch};
 use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GotRange, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::chunk_control::RepairTask;
 
 /// Rot in the payload of a record, in the file itself.
@@ -114,7 +114,10 @@ async fn damage_is_reported_and_repaired_from_another_server() {
     cluster.put(&two, 0, &[rotten.clone(), missed.clone()]).await;
     cluster.leader.0.lock().refuses_reports = true;
     rot(&cluster, "chunk1", &rotten);
-    assert_eq!(cluster.get(&one, name_of(&rotten), 0, u32::MAX).await.0, GotRange::Damaged);
+    let ranges = vec![GetRange { block: name_of(&rotten), disk: one.disk, offset: 0, length: u32::MAX }];
+    let reply = cluster.ask_as_chunk(&one, ChunkRequest::Get { ranges }).await.unwrap();
+    assert_eq!(reply, ChunkReply::Got(vec![GotRange::Damaged]), "another server never receives corrupt data");
+    assert_eq!(cluster.get(&one, name_of(&rotten), 0, u32::MAX).await.0, GotRange::Damaged, "the damage is known");
     // Heartbeats are lost for a while; what they reported is not.
     // The first of these may have been on its way before the damage was found.
     let refused = cluster.leader.0.lock().refused_reports;
@@ -137,6 +140,57 @@ async fn damage_is_reported_and_repaired_from_another_server() {
     assert_eq!(one.disks.slots()[0].report().damaged_blocks, 0);
     one.server.stop().await;
     two.server.stop().await;
+}
+
+/// The leader of every release turns a client's report into a repair task.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_leads_to_a_check_and_only_a_true_report_to_a_repair() {
+    let cluster = Cluster::start().await;
+    let (one, two) = (cluster.chunk("chunk1").await, cluster.chunk("chunk2").await);
+    let (rotten, intact) = (bytes(50_000, 1), bytes(50_000, 2));
+    cluster.put(&one, 0, &[rotten.clone(), intact.clone()]).await;
+    rot(&cluster, "chunk1", &rotten);
+    let (got, payload) = cluster.get(&one, name_of(&rotten), 0, u32::MAX).await;
+    assert!(matches!(got, GotRange::Found { .. }), "the server does not hash for a client: {got:?}");
+    assert!(verify(&name_of(&rotten).hash, 50_000, 0, &payload, &[]).is_err());
+
+    // No other server has either block yet.
+    let store = one.disks.store(one.disk).unwrap();
+    let before = store.usage();
+    let task = |data: &Bytes| RepairTask { block: name_of(data), disk: one.disk, sources: vec![two.disk] };
+    let (bad, good) = ((name_of(&rotten), one.disk), (name_of(&intact), one.disk));
+    cluster.leader.0.lock().tasks = vec![task(&rotten), task(&intact)];
+    cluster.wait_for("both are checked", |state| state.damaged.contains(&bad) && state.repaired.contains(&good)).await;
+    assert!(!cluster.leader.0.lock().damaged.contains(&good));
+    assert_eq!((store.report().damaged_blocks, store.usage()), (1, before), "nothing was written or deleted");
+    assert_eq!(cluster.get(&one, name_of(&rotten), 0, 1).await.0, GotRange::Damaged);
+
+    cluster.put(&two, 0, std::slice::from_ref(&rotten)).await;
+    cluster.wait_for("the repair", |state| state.repaired.contains(&bad)).await;
+    for data in [&rotten, &intact] {
+        assert_eq!(cluster.get(&one, name_of(data), 0, u32::MAX).await.1, data);
+    }
+    one.server.stop().await;
+    two.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ranges_of_one_request_have_their_own_outcomes_up_to_the_size_of_a_response() {
+    let (cluster, server) = Cluster::with_server().await;
+    let (small, large) = (bytes(5000, 1), bytes(4 << 20, 2));
+    cluster.put(&server, 0, &[small.clone(), large.clone()]).await;
+    let range = |data: &[u8], disk| GetRange { block: name_of(data), disk, offset: 0, length: data.len() as u32 };
+    let get = |ranges| cluster.ask(&server, ChunkRequest::Get { ranges }, Vec::new());
+    let found = |bytes| GotRange::Found { block_bytes: bytes, data_offset: 0, data_bytes: bytes, proof_bytes: 0 };
+    let (disk, whole) = (server.disk, range(&large, server.disk));
+    let ranges = vec![range(&small, DiskId(77)), whole.clone(), range(b"unknown", disk), range(&small, disk)];
+    let (reply, payload) = get(ranges).await.unwrap();
+    assert_eq!(reply, ChunkReply::Got(vec![GotRange::NoDisk, found(4 << 20), GotRange::Missing, found(5000)]));
+    assert!(payload == [&large[..], &small[..]].concat());
+    assert_eq!(get(vec![whole.clone(); 4]).await.unwrap().1.len(), 16 << 20);
+    let refused = get(vec![whole; 5]).await.map(|(reply, _)| reply);
+    assert!(matches!(refused, Err(TransportError::Refused { error: ServiceError::Invalid { .. }, .. })), "{refused:?}");
+    server.server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

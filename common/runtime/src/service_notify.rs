@@ -68,7 +68,8 @@ impl DiskWait {
         Waiting(self)
     }
 
-    fn goes_on(&self) -> bool {
+    /// Returns whether any thread is waiting.
+    pub fn goes_on(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 0
     }
 }

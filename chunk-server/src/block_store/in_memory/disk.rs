@@ -71,6 +71,9 @@ struct State {
     syncs: u64,
     directory_syncs: u64,
     read_bytes: u64,
+    /// The number of calls of [`SegmentFile::read_cached`], and the number of further calls that find no data.
+    cached_reads: u64,
+    cache_misses: u64,
     /// A reader that is asked to stop when `read_bytes` reaches the number.
     stops: Option<(u64, Arc<Progress>)>,
 }
@@ -213,6 +216,16 @@ impl FaultyDisk {
     /// Returns the number of bytes that have been read.
     pub fn read_bytes(&self) -> u64 {
         self.0.lock().read_bytes
+    }
+
+    /// Makes the next `misses` calls of [`SegmentFile::read_cached`] find no data in memory.
+    pub fn miss_cache(&self, misses: u64) {
+        self.0.lock().cache_misses = misses;
+    }
+
+    /// Returns the number of calls of [`SegmentFile::read_cached`].
+    pub fn cached_reads(&self) -> u64 {
+        self.0.lock().cached_reads
     }
 
     /// Returns the number of syncs of segments.
@@ -376,6 +389,17 @@ impl SegmentFile for Segment {
             progress.stop();
         }
         Ok(bytes)
+    }
+
+    fn read_cached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut state = self.disk.state()?;
+        state.cached_reads += 1;
+        if state.cache_misses > 0 {
+            state.cache_misses -= 1;
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        drop(state);
+        self.read_at(offset, length)
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -97,6 +97,10 @@ impl IndexDatabase for Opened {
         Ok(self.state()?.now.get(key).cloned())
     }
 
+    fn get_cached(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.get(key).ok()?
+    }
+
     fn write(&self, writes: Writes) -> Result<(), IndexError> {
         let mut state = self.state()?;
         if state.is_full {

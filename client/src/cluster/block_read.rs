@@ -14,15 +14,14 @@ use super::chunk_client::{ChunkClient, Shared, VerifiedRange};
 use super::error::ClientError;
 use bytes::Bytes;
 use cairn_net::short_circuit::{LocalBlock, LocalBlocks, Replica};
+use cairn_net::transport::TransportError;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
-use cairn_net::transport::{TransportError, request as send_request};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree;
 use cairn_proto::ids::{DiskId, RequestId};
 use cairn_proto::partition_table::{DiskLocation, PartitionTable};
-use cairn_proto::protocol::chunk::{ChunkRequest, GetRange, GotRange};
-use cairn_proto::protocol::{Service, ServiceError};
-use cairn_proto::typed;
+use cairn_proto::protocol::ServiceError;
+use cairn_proto::protocol::chunk::{GetRange, GotRange};
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::telemetry::metric_names::{
     MOUNT_FAILOVERS, MOUNT_GET_BYTES, MOUNT_LOCAL_READ_BYTES, MOUNT_SAME_MACHINE_READ_BYTES,
@@ -240,22 +239,16 @@ async fn read_replica(
     let ReadRequest { request, block, block_bytes, offset, length } = wanted;
     let address = location.address;
     let say = |what: &str| format!("{} (disk {disk}): {what}", location.name);
-    let (_reading, begun) = (shared.health.reading(address), Instant::now());
-    let get = typed!(ChunkRequest::Get { ranges: vec![GetRange { block, disk, offset, length }] });
-    let timeout = shared.settings.get_timeout;
-    let sent = send_request(&*shared.transport, address, Service::Chunk, request, timeout, &get.message, Vec::new());
-    let (reply, payload) = match TransferTimeout::new(&*shared.transport, Some(address), timeout).wait(sent).await {
-        Some(Ok(answer)) => answer,
-        Some(Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. })) => {
+    let (reading, begun) = (shared.health.reading(address), Instant::now());
+    let range = GetRange { block, disk, offset, length };
+    let (got, payload) = match shared.gets.get(address, request, range, reading.reads).await {
+        Ok(response) => response,
+        Err(TransportError::Refused { error: ServiceError::Forbidden { reason }, .. }) => {
             return Err(Miss::Forbidden(say(&reason)));
         }
-        Some(Err(error)) => {
+        Err(error) => {
             shared.health.failed(address);
             return Err(Miss::Unsure(say(&error.to_string())));
-        }
-        None => {
-            shared.health.failed(address);
-            return Err(Miss::Unsure(say("no answer")));
         }
     };
     shared.health.answered(address);
@@ -268,9 +261,6 @@ async fn read_replica(
         tracing::warn!(%request, %block, %disk, server = location.name, what, "bad replica; reading from another one");
         shared.report_damage(block, disk);
         Err(Miss::Bad(say(what)))
-    };
-    let Ok(&[got]) = get.expected.of(reply).as_deref() else {
-        return Err(Miss::Unsure(say("the response does not match the request")));
     };
     match got {
         GotRange::Missing => {

@@ -2,16 +2,18 @@
 //! quorum of its owners ([`super::block_write`]). [`ChunkClient::read`] returns only verified bytes
 //! ([`super::block_read`]). The chunk client caches no data.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::duplicates::Duplicates;
 use super::error::ClientError;
+use super::get_queue::GetQueues;
 use super::hedges::Hedges;
 use super::put_queue::PutQueues;
 use super::server_health::ServerHealth;
@@ -24,6 +26,9 @@ use cairn_proto::partition_table::PartitionTable;
 
 /// The maximum number of damaged replicas that are remembered to avoid duplicate reports.
 const REPORTED_MAX: usize = 4096;
+/// A replica that is still bad after this time is reported again. It may have been repaired and become corrupt once
+/// more, and a chunk server does not notice that when it serves a client.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// Provides the partition table and receives damage reports. In production, this is the metadata group.
 #[async_trait]
@@ -89,11 +94,12 @@ pub(super) struct Shared {
     pub(super) settings: ChunkClientSettings,
     pub(super) health: Arc<ServerHealth>,
     pub(super) puts: Arc<PutQueues>,
+    pub(super) gets: Arc<GetQueues>,
     pub(super) duplicates: Duplicates,
     pub(super) hedges: Hedges,
     /// Direct access to the files of chunk servers on this machine. If this is `None`, all reads use the network.
     pub(super) local: Option<Arc<LocalBlocks>>,
-    reported: Mutex<HashSet<(BlockId, DiskId)>>,
+    reported: Mutex<HashMap<(BlockId, DiskId), Instant>>,
 }
 
 impl ChunkClient {
@@ -103,9 +109,9 @@ impl ChunkClient {
         let puts = PutQueues::new(transport.clone(), health.clone(), settings.put_timeout);
         let (duplicates, hedges, reported) = (Duplicates::default(), Hedges::default(), Mutex::default());
         let local = settings.reads_local_files.then(|| LocalBlocks::start(transport.clone()));
-        Self {
-            shared: Arc::new(Shared { transport, tables, settings, health, puts, duplicates, hedges, local, reported }),
-        }
+        let gets = GetQueues::new(transport.clone(), settings.get_timeout);
+        let shared = Shared { transport, tables, settings, health, puts, gets, duplicates, hedges, local, reported };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Returns the transport that this client uses.
@@ -115,16 +121,17 @@ impl ChunkClient {
 }
 
 impl Shared {
-    /// Reports a bad replica in the background, unless it was already reported.
+    /// Reports a bad replica in the background, unless it was reported recently.
     pub(super) fn report_damage(self: &Arc<Self>, block: BlockId, disk: DiskId) {
         {
             let mut reported = self.reported.lock();
             if reported.len() >= REPORTED_MAX {
                 reported.clear();
             }
-            if !reported.insert((block, disk)) {
+            if reported.get(&(block, disk)).is_some_and(|at| at.elapsed() < REPORT_AGAIN_AFTER) {
                 return;
             }
+            reported.insert((block, disk), Instant::now());
         }
         let shared = self.clone();
         tokio::spawn(async move {

@@ -10,6 +10,7 @@ mod compat;
 mod distances;
 mod duplicates;
 pub mod error;
+mod get_queue;
 mod hedges;
 mod held;
 mod introduction;

@@ -92,8 +92,10 @@ impl ServerHealth {
 
     /// Counts a read as in flight until the guard is dropped.
     pub fn reading(&self, address: SocketAddr) -> Reading<'_> {
-        self.servers.lock().entry(address).or_default().reads += 1;
-        Reading { health: self, address }
+        let mut servers = self.servers.lock();
+        let record = servers.entry(address).or_default();
+        record.reads += 1;
+        Reading { health: self, address, reads: record.reads }
     }
 }
 
@@ -108,6 +110,8 @@ fn is_own_address(address: IpAddr) -> bool {
 pub struct Reading<'a> {
     health: &'a ServerHealth,
     address: SocketAddr,
+    /// The number of reads in flight to the server when this read began, including this read.
+    pub reads: u32,
 }
 
 impl Drop for Reading<'_> {

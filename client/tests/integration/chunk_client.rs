@@ -17,7 +17,7 @@ use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::{BlockTree, covering_groups, proof};
 use cairn_proto::ids::{ChunkNodeId, DiskId, Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GotRange, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::{ServiceError, WireVersion};
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
@@ -152,6 +152,35 @@ impl Servers {
         blocks.iter().zip(at_least).map(outcome).collect()
     }
 
+    fn get(&self, port: u16, mood: Mood, range: &GetRange) -> (GotRange, Vec<u8>) {
+        let block = self.blocks.lock().get(&(port, range.block)).cloned().filter(|_| mood != Mood::Empty);
+        let Some(block) = block else { return (GotRange::Missing, Vec::new()) };
+        let block_bytes = block.len() as u32;
+        let groups = covering_groups(block_bytes, range.offset, range.length).unwrap();
+        let mut data = block[groups.start as usize..groups.end as usize].to_vec();
+        let proof = proof(&BlockTree::of(&block).groups, block_bytes, &groups);
+        if mood == Mood::Liar {
+            data[0] ^= 1;
+        }
+        let found = GotRange::Found {
+            block_bytes,
+            data_offset: groups.start,
+            data_bytes: data.len() as u32,
+            proof_bytes: proof.len() as u32,
+        };
+        data.extend(proof);
+        (found, data)
+    }
+
+    /// Gives every owner `count` blocks of `bytes` bytes.
+    fn fill(&self, count: u8, bytes: usize) -> Vec<(BlockId, Bytes)> {
+        let blocks = Vec::from_iter((0..count).map(|seed| block(bytes, seed)));
+        for (id, bytes) in &blocks {
+            self.blocks.lock().extend((1..=3).map(|port| ((port, *id), bytes.clone())));
+        }
+        blocks
+    }
+
     fn answer(&self, port: u16, mood: Mood, message: ChunkRequest, payload: Bytes) -> (ChunkReply, Bytes) {
         match message {
             ChunkRequest::Put { blocks, .. } => {
@@ -178,24 +207,8 @@ impl Servers {
                 (ChunkReply::Held(blocks.iter().map(held).collect()), Bytes::new())
             }
             ChunkRequest::Get { ranges } => {
-                let range = &ranges[0];
-                let block = self.blocks.lock().get(&(port, range.block)).cloned().filter(|_| mood != Mood::Empty);
-                let Some(block) = block else { return (ChunkReply::Got(vec![GotRange::Missing]), Bytes::new()) };
-                let block_bytes = block.len() as u32;
-                let groups = covering_groups(block_bytes, range.offset, range.length).unwrap();
-                let mut data = block[groups.start as usize..groups.end as usize].to_vec();
-                let proof = proof(&BlockTree::of(&block).groups, block_bytes, &groups);
-                if mood == Mood::Liar {
-                    data[0] ^= 1;
-                }
-                let found = GotRange::Found {
-                    block_bytes,
-                    data_offset: groups.start,
-                    data_bytes: data.len() as u32,
-                    proof_bytes: proof.len() as u32,
-                };
-                data.extend(proof);
-                (ChunkReply::Got(vec![found]), data.into())
+                let (got, parts): (Vec<_>, Vec<_>) = ranges.iter().map(|range| self.get(port, mood, range)).unzip();
+                (ChunkReply::Got(got), parts.concat().into())
             }
             other => panic!("{other:?}"),
         }
@@ -529,4 +542,86 @@ async fn a_slow_read_is_hedged_and_a_dead_server_is_remembered() {
     }
     let asked = servers.transport.sent().len() - asked;
     assert!(asked <= 24, "{asked} requests for 20 reads: the dead are asked again and again");
+}
+
+/// Reads the first `length` bytes of all blocks at once, and returns how long that took.
+#[boxed]
+async fn read_together(client: &ChunkClient, blocks: &[(BlockId, Bytes)], length: usize) -> Duration {
+    let begun = Instant::now();
+    let mut reads = tokio::task::JoinSet::new();
+    for (id, bytes) in blocks.iter().cloned() {
+        let client = client.clone();
+        reads.spawn(async move {
+            let range = client.read(RequestId::random(), id, bytes.len() as u32, 0, length as u32).await.unwrap();
+            assert!(range.bytes[..length] == bytes[..length]);
+        });
+    }
+    reads.join_all().await;
+    begun.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_reads_that_are_issued_together_share_requests_without_waiting() {
+    let cases: [(u8, usize, &[usize]); 5] = [
+        (3, 100, &[1, 1, 1]),
+        (19, 100, &[1, 1, 1, 16]),
+        (20, 100, &[1, 1, 1, 16, 1]),
+        (5, 128 << 10, &[1, 1, 1, 2]),
+        (5, (128 << 10) + 1, &[1; 5]),
+    ];
+    for (count, length, expected) in cases {
+        let (servers, client) = Servers::with_client();
+        let mut one_owner = table(1, [1, 2, 3]);
+        one_owner.rows[0].current.truncate(1);
+        *servers.table.lock() = Arc::new(one_owner);
+        let took = read_together(&client, &servers.fill(count, 150_000), length).await;
+        assert_eq!(took, Duration::from_millis(2), "one round trip");
+        let ranges = |sent: &fake::Sent| match fake::message(&sent.call) {
+            ChunkRequest::Get { ranges } => ranges.len(),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(Vec::from_iter(servers.transport.sent().iter().map(ranges)), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bad_range_does_not_affect_the_others_of_its_request() {
+    let (servers, client) = Servers::with_client();
+    let blocks = servers.fill(30, 40_000);
+    let (missing, corrupt) = (blocks[15].0, blocks[20].0);
+    for port in [1, 2] {
+        servers.blocks.lock().remove(&(port, missing));
+        servers.blocks.lock().insert((port, corrupt), vec![0; 40_000].into());
+    }
+    // The third server is asked last after it has failed once.
+    servers.mood(3, Mood::Dead);
+    read_together(&client, &blocks[..3], 100).await;
+    servers.mood(3, Mood::Well);
+    read_together(&client, &blocks, 100).await;
+    let mut expected = [missing, corrupt].map(|id| [(id, DiskId(1)), (id, DiskId(2))]).concat();
+    expected.sort();
+    servers.damaged.lock().sort();
+    assert_eq!(*servers.damaged.lock(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_read_of_a_shared_request_fails_over_and_is_hedged() {
+    for (mood, limit_ms) in [(Mood::Dead, 10), (Mood::Silent, 50)] {
+        let (servers, client) = Servers::with_client();
+        servers.mood(1, mood);
+        let took = read_together(&client, &servers.fill(60, 5000), 5000).await;
+        assert!(took < Duration::from_millis(limit_ms), "{mood:?}: {took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_is_still_bad_after_a_minute_is_reported_again() {
+    let (servers, client) = Servers::with_client();
+    let (id, _) = servers.fill(1, 5000)[0];
+    servers.moods(&[1, 2, 3], Mood::Liar);
+    for (pause_s, reports) in [(0, 3), (59, 3), (1, 6)] {
+        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        client.read(RequestId::random(), id, 5000, 0, 5000).await.unwrap_err();
+        assert_eq!(servers.damaged.lock().len(), reports);
+    }
 }

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
@@ -137,10 +137,16 @@ impl AsyncUdpSocket for TunedSocket {
     ) -> Poll<io::Result<usize>> {
         loop {
             ready!(self.io.poll_recv_ready(cx))?;
-            match self.io.try_io(Interest::READABLE, || self.state.recv((&self.io).into(), bufs, meta)) {
-                Ok(received) => return Poll::Ready(Ok(received)),
+            let mut received = 0;
+            let result = self.io.try_io(Interest::READABLE, || {
+                received = self.state.recv((&self.io).into(), bufs, meta)?;
+                // If buffers are left over, the socket is empty. Saying so saves the system call that would find out.
+                if received < bufs.len().min(BATCH_SIZE) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+            });
+            match result {
                 // A socket error affects only one packet and must never shut down the endpoint.
-                Err(e) => self.note(&e),
+                Err(e) if received == 0 => self.note(&e),
+                _ => return Poll::Ready(Ok(received)),
             }
         }
     }

@@ -32,6 +32,10 @@ const LOOPBACK_INITIAL_WINDOW_BYTES: usize = 1 << 20;
 /// round trip. A large value would cause packet loss, because several connections start at once and could overflow the
 /// queue of a low-bandwidth link.
 const NETWORK_INITIAL_WINDOW_BYTES: usize = 64 << 10;
+/// The number of packets that a peer may receive without acknowledging them at once. A response with one verification
+/// group has 12 packets at an MTU of 1,500, so its acknowledgment travels with the next request. A much larger value
+/// would stall connections whose congestion window is small.
+const UNACKNOWLEDGED_PACKETS: u32 = 14;
 
 /// The configurable QUIC parameters. The defaults are the values that performed best in measurements.
 #[derive(Clone, Debug)]
@@ -132,7 +136,7 @@ impl Tuning {
         let mut discovery = MtuDiscoveryConfig::default();
         discovery.upper_bound(mtu);
         let mut acks = AckFrequencyConfig::default();
-        acks.ack_eliciting_threshold(VarInt::from_u32(10));
+        acks.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS));
         let mut congestion = CubicConfig::default();
         let window = match peer.is_loopback() {
             true => LOOPBACK_INITIAL_WINDOW_BYTES.min(self.socket_buffer_bytes / 2),

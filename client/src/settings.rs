@@ -10,6 +10,7 @@ use cairn_proto::protocol::access::{Grant, KnownGrant};
 use cairn_proto::protocol::metadata::AccessRule;
 use cairn_proto::tunables::tunables;
 
+use crate::disk_cache::DiskCache;
 use crate::lease::CacheLimits;
 
 /// Whether reads update access times. A remount may change the setting, and all clones share it.
@@ -88,6 +89,8 @@ pub struct MountSettings {
     pub uploads_at_once: usize,
     /// The memory for read-ahead and for the cache of verified block data, in bytes.
     pub read_memory_bytes: usize,
+    /// The cache of block data on a local disk, if there is one. The `Connector` sets its scope for each session.
+    pub disk_cache: Option<DiskCache>,
     /// The size of the kernel's own read-ahead, in KiB. Linux also reads this much around every page fault.
     pub kernel_read_ahead_kib: u32,
     /// How long a file stays registered as open for reading after its last close, so that reopening it needs no
@@ -149,6 +152,7 @@ impl Default for MountSettings {
             access_time_delay: Duration::from_secs(1),
             uploads_at_once: 8,
             read_memory_bytes: 96 << 20,
+            disk_cache: None,
             kernel_read_ahead_kib: 128,
             read_release_delay: Duration::from_secs(1),
             write_release_delay: Duration::from_secs(1),

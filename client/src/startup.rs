@@ -16,6 +16,7 @@ use cairn_net::transport::local::LocalTransport;
 use cairn_net::transport::quic::{QuicError, QuicTransport};
 use cairn_proto::clock::SystemClock;
 use cairn_proto::ids::{ClusterId, InodeId};
+use cairn_proto::protocol::access::KnownGrant;
 use cairn_runtime::backoff::Backoff;
 use cairn_runtime::boxed;
 use cairn_runtime::config::NodeConfig;
@@ -27,6 +28,7 @@ use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Cluster};
 use crate::chosen_root::{self, RootError};
+use crate::disk_cache::Scope;
 use crate::filesystem::Filesystem;
 use crate::filesystem::session_recovery::KernelLeftovers;
 use crate::handover::{HandoverError, Journal, Record, Remains};
@@ -100,6 +102,8 @@ pub struct Connector {
     settings: MountSettings,
     folder: PathBuf,
     cluster: ClusterId,
+    /// The name in the client's certificate.
+    certificate: String,
     /// The inode of the mount's root directory, once it has been resolved.
     root: Mutex<Option<InodeId>>,
 }
@@ -144,8 +148,16 @@ impl Connector {
         let client = format!("{host}:{} ({})", mount_point.display(), config.name);
         let mut metadata = MetadataClientSettings::new(servers, client);
         metadata.call_timeout = settings.call_timeout;
-        let cluster = identity.peer().cluster;
-        Ok(Self { transport, metadata, settings, folder: folder.to_owned(), cluster, root: Mutex::default() })
+        let (cluster, certificate) = (identity.peer().cluster, identity.peer().name.clone());
+        Ok(Self {
+            transport,
+            metadata,
+            settings,
+            folder: folder.to_owned(),
+            cluster,
+            certificate,
+            root: Mutex::default(),
+        })
     }
 
     /// Mounts the directory with this inode number instead of looking up a path.
@@ -200,10 +212,16 @@ impl Connector {
             },
         };
         metadata.choose_root(*self.root.lock().get_or_insert(root));
-        let settings = self.settings.clone().under(metadata.grant().await?);
+        let settings = self.settings_of_session(metadata.grant().await?, root);
         let filesystem = Filesystem::start(self.backend(metadata), settings, received);
         tokio::spawn(publish_metrics(Arc::downgrade(&filesystem)));
         Ok(filesystem)
+    }
+
+    fn settings_of_session(&self, grant: KnownGrant, root: InodeId) -> MountSettings {
+        let scope = Scope::of(self.cluster, &self.certificate, grant, root);
+        let disk_cache = self.settings.disk_cache.as_ref().map(|cache| cache.in_scope(scope));
+        MountSettings { disk_cache, ..self.settings.clone().under(grant) }
     }
 
     fn no_session(&self, error: ClientError) -> StartError {
@@ -262,7 +280,7 @@ impl Connector {
         let (transport, clock) = (self.transport.clone(), Arc::new(SystemClock));
         let resumed = MetadataClient::resume(transport, self.metadata.clone(), clock, events, &record).await;
         let backend = self.backend(resumed.map_err(|error| self.no_session(error))?);
-        let settings = self.settings.clone().under(record.grant());
+        let settings = self.settings_of_session(record.grant(), record.session.key.root);
         let (filesystem, leftovers) = Filesystem::resume(backend, settings, received, record, snapshots).await;
         filesystem.set_kernel(kernel);
         filesystem.inherit_losses(journal);

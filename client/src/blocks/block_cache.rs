@@ -1,9 +1,8 @@
-//! An in-memory LRU cache of verified block data. The unit of caching is a verification group, which is the smallest
-//! part of a block that can be verified against the block hash. Blocks never change, so entries never become stale.
-//! Each group has its own allocation, because a slice of a block would keep the whole block in memory. Read-ahead
-//! reserves its memory here, so that one limit applies to both.
+//! An in-memory LRU cache of verified block data. Blocks never change, so entries never become stale. An entry is one
+//! verification group or a run of them, and has its own allocation, because a slice of a block would keep the whole
+//! block in memory. Read-ahead reserves its memory here, so that one limit applies to both.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -13,9 +12,10 @@ use parking_lot::Mutex;
 
 const GROUP: u32 = VERIFY_GROUP_BYTES as u32;
 
-/// The memory overhead of one cached group in bytes, which accounts for the group's entries in the cache's two maps.
+/// The memory overhead of one entry in bytes, which accounts for its place in the cache's two maps.
 const ENTRY_BYTES: usize = 192;
 
+/// A block, and the offset at which an entry begins.
 type Key = (BlockId, u32);
 
 /// The cache of verified block data.
@@ -27,7 +27,8 @@ pub struct BlockCache {
 
 #[derive(Debug, Default)]
 struct Inner {
-    groups: HashMap<Key, (Bytes, u64)>,
+    /// Entries may overlap, but none lies within another. The last one that begins before a byte thus reaches furthest.
+    entries: BTreeMap<Key, (Bytes, u64)>,
     by_age: BTreeMap<u64, Key>,
     clock: u64,
     /// The value of `clock` at the last check for use.
@@ -43,14 +44,21 @@ impl BlockCache {
         Self { inner: Mutex::default(), limit }
     }
 
-    /// Inserts verified bytes that begin at `offset`, which must be a multiple of the group size.
+    /// Copies verified bytes that begin at `offset`, which must be a multiple of the group size. Each group is evicted
+    /// separately.
     pub fn insert(&self, block: BlockId, offset: u32, bytes: &[u8]) {
         let mut inner = self.inner.lock();
-        let first = offset / GROUP;
-        for (index, start) in (0..bytes.len()).step_by(VERIFY_GROUP_BYTES).enumerate() {
-            let group = Bytes::copy_from_slice(&bytes[start..(start + VERIFY_GROUP_BYTES).min(bytes.len())]);
-            inner.put((block, first + index as u32), group);
+        for (index, group) in bytes.chunks(VERIFY_GROUP_BYTES).enumerate() {
+            inner.put((block, offset + index as u32 * GROUP), Bytes::copy_from_slice(group));
         }
+        inner.shrink_to(self.limit);
+    }
+
+    /// Works like [`Self::insert`] for bytes that fill an allocation of their own. They are not copied, and are evicted
+    /// together.
+    pub fn adopt(&self, block: BlockId, offset: u32, bytes: Bytes) {
+        let mut inner = self.inner.lock();
+        inner.put((block, offset), bytes);
         inner.shrink_to(self.limit);
     }
 
@@ -75,17 +83,15 @@ impl BlockCache {
         self.inner.lock().reserved -= bytes;
     }
 
-    /// Copies a block's data from `offset` into `target`, up to the first byte that is not cached. Returns the number of
-    /// bytes.
+    /// Copies a block's data from `offset` into `target`, up to the first byte that is not cached. Returns the number
+    /// of bytes.
     pub fn copy(&self, block: BlockId, offset: u32, target: &mut [u8]) -> usize {
         let mut inner = self.inner.lock();
         let mut done = 0;
         while done < target.len() {
-            let at = offset + done as u32;
-            let within = (at % GROUP) as usize;
-            let Some(group) = inner.touch((block, at / GROUP)).filter(|group| within < group.len()) else { break };
-            let length = (group.len() - within).min(target.len() - done);
-            target[done..done + length].copy_from_slice(&group[within..within + length]);
+            let Some(rest) = inner.touch((block, offset + done as u32)) else { break };
+            let length = rest.len().min(target.len() - done);
+            target[done..done + length].copy_from_slice(&rest[..length]);
             done += length;
         }
         done
@@ -94,8 +100,13 @@ impl BlockCache {
     /// Returns the offset of the first group in a range that is not cached, or the end of the range. The groups before
     /// it count as used.
     pub fn cached_until(&self, block: BlockId, range: Range<u32>) -> u32 {
-        let (mut inner, end) = (self.inner.lock(), range.end);
-        range.step_by(VERIFY_GROUP_BYTES).find(|at| inner.touch((block, at / GROUP)).is_none()).unwrap_or(end)
+        let (mut inner, mut at) = (self.inner.lock(), range.start);
+        while at < range.end
+            && let Some(rest) = inner.touch((block, at))
+        {
+            at += rest.len() as u32;
+        }
+        at.min(range.end)
     }
 
     /// Empties the cache if it has not been used since the previous call.
@@ -109,41 +120,58 @@ impl BlockCache {
 
     /// Returns whether the group at `offset` of a block is cached.
     pub fn has(&self, block: BlockId, offset: u32) -> bool {
-        self.inner.lock().groups.contains_key(&(block, offset / GROUP))
+        let inner = self.inner.lock();
+        let last = inner.entries.range((block, 0)..=(block, offset)).next_back();
+        last.is_some_and(|((_, start), (bytes, _))| ((offset - start) as usize) < bytes.len())
     }
 }
 
 impl Inner {
-    fn put(&mut self, key: Key, group: Bytes) {
-        self.clock += 1;
-        self.bytes += cost(&group);
-        if let Some((old, stamp)) = self.groups.insert(key, (group, self.clock)) {
-            self.bytes -= cost(&old);
-            self.by_age.remove(&stamp);
+    fn put(&mut self, (block, start): Key, bytes: Bytes) {
+        if self.touch((block, start)).is_some_and(|rest| rest.len() >= bytes.len()) {
+            return;
         }
-        self.by_age.insert(self.clock, key);
+        let end = start + bytes.len() as u32;
+        while let Some((&key, (old, _))) = self.entries.range((block, start)..(block, end)).next()
+            && key.1 + old.len() as u32 <= end
+        {
+            self.remove(key);
+        }
+        self.clock += 1;
+        self.bytes += cost(&bytes);
+        self.entries.insert((block, start), (bytes, self.clock));
+        self.by_age.insert(self.clock, (block, start));
     }
 
-    fn touch(&mut self, key: Key) -> Option<Bytes> {
+    /// Returns the rest of the entry that contains an offset of a block, and makes that entry the newest.
+    fn touch(&mut self, (block, offset): Key) -> Option<&[u8]> {
         self.clock += 1;
-        let (group, stamp) = self.groups.get_mut(&key)?;
+        let (key, (bytes, stamp)) = self.entries.range_mut((block, 0)..=(block, offset)).next_back()?;
+        let rest = bytes.get((offset - key.1) as usize..).filter(|rest| !rest.is_empty())?;
         self.by_age.remove(stamp);
         *stamp = self.clock;
-        self.by_age.insert(self.clock, key);
-        Some(group.clone())
+        self.by_age.insert(self.clock, *key);
+        Some(rest)
+    }
+
+    fn remove(&mut self, key: Key) {
+        if let Some((bytes, stamp)) = self.entries.remove(&key) {
+            self.bytes -= cost(&bytes);
+            self.by_age.remove(&stamp);
+        }
     }
 
     fn shrink_to(&mut self, limit: usize) {
         while self.bytes + self.reserved > limit
             && let Some((_, key)) = self.by_age.pop_first()
         {
-            self.bytes -= self.groups.remove(&key).map_or(0, |(group, _)| cost(&group));
+            self.remove(key);
         }
     }
 }
 
-fn cost(group: &Bytes) -> usize {
-    group.len() + ENTRY_BYTES
+fn cost(entry: &Bytes) -> usize {
+    entry.len() + ENTRY_BYTES
 }
 
 #[cfg(test)]
@@ -211,6 +239,20 @@ mod tests {
             let held = alive.load(Ordering::Relaxed) + cache.inner.lock().bytes;
             assert!(held <= LIMIT, "{held} bytes are held alive after {} blocks", number + 1);
         }
+    }
+
+    #[test]
+    fn adopted_ranges_may_overlap_and_are_counted_for_as_long_as_they_are_alive() {
+        let (cache, alive) = (BlockCache::new(12 * VERIFY_GROUP_BYTES), Arc::new(AtomicUsize::new(0)));
+        let adopt = |number, first: u32, groups: usize| {
+            cache.adopt(id(number), first * GROUP, Counted::some(groups * VERIFY_GROUP_BYTES, &alive));
+            alive.load(Ordering::Relaxed) / VERIFY_GROUP_BYTES
+        };
+        assert_eq!([adopt(1, 1, 1), adopt(1, 3, 3), adopt(1, 0, 4), adopt(1, 2, 1)], [1, 4, 7, 7]);
+        assert_eq!(cache.copy(id(1), 5, &mut vec![0; 8 * VERIFY_GROUP_BYTES]), 6 * VERIFY_GROUP_BYTES - 5);
+        assert_eq!(cache.cached_until(id(1), 2 * GROUP..8 * GROUP), 6 * GROUP);
+        assert_eq!([adopt(2, 0, 4), adopt(3, 0, 1)], [11, 8]);
+        assert!(!cache.has(id(1), 2 * GROUP) && cache.has(id(1), 3 * GROUP));
     }
 
     #[test]

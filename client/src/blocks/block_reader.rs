@@ -1,4 +1,5 @@
-//! Reads verified block data from the cache, from a prefetch, from a file on this machine, or from a replica.
+//! Reads verified block data from memory, from a chunk server's file on this machine, from the disk cache, or from a
+//! replica.
 
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -13,8 +14,10 @@ use futures::future::try_join_all;
 
 use super::block_cache::BlockCache;
 use super::prefetch::{Prefetch, Prefetches};
+use super::source::Source;
 use crate::backend::{Backend, unexpected};
 use crate::cluster::ClientError;
+use crate::disk_cache::{DiskCache, Origin};
 
 /// The interval at which the client checks whether the cache is in use.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -31,24 +34,39 @@ pub(crate) async fn clear_when_idle(reader: Weak<BlockReader>) {
 /// Reads blocks.
 pub struct BlockReader {
     backend: Arc<dyn Backend>,
+    source: Source,
     cache: Arc<BlockCache>,
     prefetches: Arc<Prefetches>,
 }
 
 /// A range of whole groups of a block that a file needs.
-struct Needed {
-    block: BlockId,
-    block_length: u32,
-    range: Range<u32>,
+pub(crate) struct Needed {
+    pub(crate) block: BlockId,
+    pub(crate) block_length: u32,
+    pub(crate) range: Range<u32>,
+    /// The number of the file's bytes that lie in the range.
+    pub(crate) file_bytes: u64,
     /// The first offset in the file that needs the range.
     first_use: u64,
 }
 
 impl BlockReader {
-    /// Creates a reader that has `memory_bytes` for its cache and its prefetches.
-    pub fn new(backend: Arc<dyn Backend>, memory_bytes: usize) -> Arc<Self> {
-        let cache = Arc::new(BlockCache::new(memory_bytes));
-        Arc::new(Self { prefetches: Prefetches::new(backend.clone(), cache.clone()), backend, cache })
+    /// Creates a reader that has `memory_bytes` for its cache and its prefetches. It maintains the disk cache for as
+    /// long as it exists.
+    pub fn new(backend: Arc<dyn Backend>, memory_bytes: usize, disk: Option<DiskCache>) -> Arc<Self> {
+        let (cache, source) = (Arc::new(BlockCache::new(memory_bytes)), Source { backend: backend.clone(), disk });
+        let prefetches = Prefetches::new(source.clone(), cache.clone());
+        let reader = Arc::new(Self { backend, source, cache, prefetches });
+        if let Some(disk) = reader.source.disk.clone() {
+            let user = Arc::downgrade(&reader);
+            tokio::spawn(disk.maintain(move || user.strong_count() > 0));
+        }
+        reader
+    }
+
+    /// Returns whether reads may be served from a disk cache now.
+    pub(crate) fn uses_disk_cache(&self) -> bool {
+        self.source.usable_disk().is_some()
     }
 
     /// Copies data from the client's memory or the kernel's page cache. Returns false if any part is in neither.
@@ -105,8 +123,13 @@ impl BlockReader {
         {
             return Ok(());
         }
-        let range = self.backend.get(request, block, block_length, offset, target.len() as u32).await?;
-        self.cache.insert(block, range.offset, &range.bytes);
+        let fetched = self.source.get(request, (block, block_length), offset, target.len() as u32).await?;
+        self.source.offer((block, block_length), &fetched, Duration::ZERO).await;
+        let (range, origin) = fetched;
+        match origin {
+            Origin::Disk => self.cache.adopt(block, range.offset, range.bytes.clone()),
+            Origin::Network => self.cache.insert(block, range.offset, &range.bytes),
+        }
         let start = offset.checked_sub(range.offset).map(|start| start as usize);
         let Some(bytes) = start.and_then(|start| range.bytes.get(start..start + target.len())) else {
             let reason = format!("block {block} is shorter than the extent that references it");
@@ -147,8 +170,8 @@ impl BlockReader {
         self.cache.budget() as u64
     }
 
-    /// Starts to fetch the data of extents, and adds the prefetches to `held`. With `is_cached`, the data is cached after
-    /// its use. Returns false if the budget does not suffice for all of it.
+    /// Starts to fetch the data of extents, and adds the prefetches to `held`. With `is_cached`, the data is cached
+    /// after its use. Returns false if the budget does not suffice for all of it.
     pub(crate) fn prefetch(&self, extents: &[Extent], is_cached: bool, held: &mut Vec<Arc<Prefetch>>) -> bool {
         let mut needed = needed_ranges(extents).into_iter();
         needed.all(|one| self.prefetches.cover((one.block, one.block_length), one.range, is_cached, held))
@@ -156,13 +179,13 @@ impl BlockReader {
 }
 
 /// Returns the groups that contain the data of extents, with neighbors joined, in the order of their first use.
-fn needed_ranges(extents: &[Extent]) -> Vec<Needed> {
+pub(crate) fn needed_ranges(extents: &[Extent]) -> Vec<Needed> {
     let of_extent = |extent: &Extent| {
         let ExtentContent::Block(BlockReference { block, block_offset, block_length }) = extent.content else {
             return None;
         };
         let range = covering_groups(block_length, block_offset, extent.length as u32)?;
-        Some(Needed { block, block_length, range, first_use: extent.offset })
+        Some(Needed { block, block_length, range, file_bytes: extent.length, first_use: extent.offset })
     };
     let mut needed = Vec::from_iter(extents.iter().filter_map(of_extent));
     needed.sort_by_key(|one| (one.block, one.range.start));
@@ -170,6 +193,7 @@ fn needed_ranges(extents: &[Extent]) -> Vec<Needed> {
         let touches = next.block == joined.block && next.range.start <= joined.range.end;
         if touches {
             joined.range.end = joined.range.end.max(next.range.end);
+            joined.file_bytes += next.file_bytes;
             joined.first_use = joined.first_use.min(next.first_use);
         }
         touches

@@ -7,5 +7,6 @@ pub mod block_cache;
 pub mod block_reader;
 pub mod discards;
 pub(crate) mod prefetch;
+mod source;
 pub mod upload;
 pub mod upload_slots;

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::RequestId;
@@ -12,15 +14,19 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::block_cache::BlockCache;
-use crate::backend::Backend;
+use super::source::Source;
 use crate::cluster::VerifiedRange;
+
+/// How long prefetched data waits for room in the queue of the disk cache. No reader waits for that, and a burst of
+/// prefetches can be larger than the queue.
+const OFFER_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The ends of the ranges and their prefetches, by block and start.
 type Ranges = BTreeMap<(BlockId, u32), (u32, Weak<Prefetch>)>;
 
 /// The prefetched ranges of a client. Their memory is reserved in the block cache.
 pub(crate) struct Prefetches {
-    backend: Arc<dyn Backend>,
+    source: Source,
     cache: Arc<BlockCache>,
     runtime: Handle,
     /// No [`Prefetch`] may be dropped while this lock is held.
@@ -32,6 +38,8 @@ pub(crate) struct Prefetch {
     owner: Arc<Prefetches>,
     block: BlockId,
     range: Range<u32>,
+    /// The bytes that are reserved in the block cache.
+    reserved: AtomicU32,
     /// Whether the data moves to the block cache when the last reader is done with it.
     is_cached: bool,
     /// The data, unless the fetch is in progress or has failed, or the block can be read from a file on this machine.
@@ -42,8 +50,8 @@ pub(crate) struct Prefetch {
 
 impl Prefetches {
     /// Creates an empty table. Its fetches run on the current runtime.
-    pub(crate) fn new(backend: Arc<dyn Backend>, cache: Arc<BlockCache>) -> Arc<Self> {
-        Arc::new(Self { backend, cache, runtime: Handle::current(), ranges: Mutex::default() })
+    pub(crate) fn new(source: Source, cache: Arc<BlockCache>) -> Arc<Self> {
+        Arc::new(Self { source, cache, runtime: Handle::current(), ranges: Mutex::default() })
     }
 
     /// Returns the prefetch that contains this offset of a block.
@@ -51,8 +59,8 @@ impl Prefetches {
         containing(&self.ranges.lock(), block, offset)
     }
 
-    /// Adds the prefetches that cover a range of whole groups to `held`, and starts those that are missing. Data that is
-    /// cached needs none. Returns false if the budget does not suffice for all of them.
+    /// Adds the prefetches that cover a range of whole groups to `held`, and starts those that are missing. Data that
+    /// is cached needs none. Returns false if the budget does not suffice for all of them.
     pub(crate) fn cover(
         self: &Arc<Self>,
         (block, block_length): (BlockId, u32),
@@ -74,15 +82,12 @@ impl Prefetches {
                 return false;
             }
             let (ending, ended) = watch::channel(());
-            let (owner, data) = (self.clone(), OnceLock::new());
-            let prefetch = Arc::new(Prefetch { owner, block, range: at..end, is_cached, data, ended });
+            let (owner, reserved, data) = (self.clone(), AtomicU32::new(end - at), OnceLock::new());
+            let prefetch = Arc::new(Prefetch { owner, block, range: at..end, reserved, is_cached, data, ended });
             ranges.insert((block, at), (end, Arc::downgrade(&prefetch)));
             drop(ranges);
             held.push(prefetch.clone());
-            self.runtime.spawn(async move {
-                prefetch.fetch(block_length).await;
-                drop(ending);
-            });
+            self.runtime.spawn(async move { prefetch.fetch(block_length, ending).await });
             at = end;
         }
         true
@@ -96,15 +101,28 @@ fn containing(ranges: &Ranges, block: BlockId, offset: u32) -> Option<Arc<Prefet
 
 impl Prefetch {
     /// A failure is not kept. A reader that needs the data fetches it again, and gets an error of its own.
-    async fn fetch(&self, block_length: u32) {
+    async fn fetch(&self, block_length: u32, ending: watch::Sender<()>) {
         let (request, block, Range { start, end }) = (RequestId::random(), self.block, self.range.clone());
-        if self.owner.backend.expect_local(block, block_length).await {
-            return;
+        let source = &self.owner.source;
+        if source.backend.expect_local(block, block_length).await {
+            return self.release();
         }
-        match self.owner.backend.get(request, block, block_length, start, end - start).await {
-            Ok(data) => _ = self.data.set(data),
-            Err(error) => tracing::debug!(%request, %block, %error, "cannot read ahead"),
+        match source.get(request, (block, block_length), start, end - start).await {
+            Ok(fetched) => {
+                let _ = self.data.set(fetched.0.clone());
+                drop(ending);
+                source.offer((block, block_length), &fetched, OFFER_PATIENCE).await;
+            }
+            Err(error) => {
+                tracing::debug!(%request, %block, %error, "cannot read ahead");
+                self.release();
+            }
         }
+    }
+
+    /// Returns the reserved memory to the block cache.
+    fn release(&self) {
+        self.owner.cache.release(self.reserved.swap(0, Ordering::Relaxed) as usize);
     }
 
     /// Returns the number of bytes in the range.
@@ -132,9 +150,9 @@ impl Prefetch {
 impl Drop for Prefetch {
     fn drop(&mut self) {
         let (cache, key) = (&self.owner.cache, (self.block, self.range.start));
-        cache.release(self.bytes() as usize);
+        self.release();
         if let Some(data) = self.data.get().filter(|_| self.is_cached) {
-            cache.insert(self.block, data.offset, &data.bytes);
+            cache.adopt(self.block, data.offset, data.bytes.clone());
         }
         let mut ranges = self.owner.ranges.lock();
         // Another reader may already have started to fetch the range again.

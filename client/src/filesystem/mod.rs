@@ -32,6 +32,7 @@ mod shared;
 pub mod shutdown;
 pub mod updates;
 pub mod usage;
+pub mod warming;
 pub mod writeback;
 pub mod writes;
 
@@ -69,12 +70,14 @@ use self::registrations::Registrations;
 use self::router::Router;
 use self::shared::Shared;
 use self::updates::Updates;
+use self::warming::Warming;
 use self::writeback::{SyncScope, Writeback};
 use self::writes::{Place, Writer};
 use crate::backend::Backend;
 use crate::blocks::block_reader::{self, BlockReader};
 use crate::cluster::{ClientError, ClientEvent};
 use crate::detached_call::Bound;
+use crate::disk_cache::{CacheError, CacheStatus, CachedShare, DiskCache, Warmed};
 use crate::handover::{HandoverError, Journal};
 use crate::kernel_caches::KernelCaches;
 use crate::open_files::data_reader::DataReader;
@@ -103,6 +106,7 @@ pub struct Filesystem {
     names: Arc<Names>,
     objects: Arc<Objects>,
     reader: Arc<Reader>,
+    warming: Arc<Warming>,
     writer: Arc<Writer>,
     kernel_writes: Arc<KernelWrites>,
     snapshots: SnapshotReader,
@@ -129,7 +133,7 @@ impl Filesystem {
         events: UnboundedReceiver<ClientEvent>,
         is_paused: bool,
     ) -> Arc<Self> {
-        let blocks = BlockReader::new(backend.clone(), settings.read_memory_bytes);
+        let blocks = BlockReader::new(backend.clone(), settings.read_memory_bytes, settings.disk_cache.clone());
         let data = DataReader::new(blocks.clone());
         let snapshots = SnapshotReader::new(backend.clone(), data.clone());
         let shared = Shared::new(backend, settings, is_paused);
@@ -149,6 +153,7 @@ impl Filesystem {
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);
         let reader = Reader::new(&shared, &cache, &router, &access_times, &lookups, &writeback, &data);
+        let warming = Warming::new(&shared, &router, &writeback, &reader);
         let writer = Writer::new(&shared, &delegations, &router, &lookups, &registrations, &writeback, &updates);
         let kernel_writes = KernelWrites::new(&shared, &cache, &writeback, &handles, &writer);
         let recalls = Recalls::new(&shared, &cache, &delegations, &router, &registrations, &writeback, &locks);
@@ -180,6 +185,7 @@ impl Filesystem {
             names,
             objects,
             reader,
+            warming,
             writer,
             kernel_writes,
             snapshots,
@@ -257,6 +263,11 @@ impl Filesystem {
         self.shared.leases.hits_and_misses()
     }
 
+    /// Returns the state of the disk cache, if the client has one. This does not wait for the disk.
+    pub fn disk_cache_status(&self) -> Option<CacheStatus> {
+        self.shared.settings.disk_cache.as_ref().map(DiskCache::status)
+    }
+
     /// Returns the number of inodes that are cached under shared leases.
     pub fn leases_held(&self) -> usize {
         self.shared.leases.lock().len()
@@ -332,8 +343,9 @@ impl Filesystem {
     }
 }
 
-/// Defines methods of [`Filesystem`] that call the method of the same name on a component. An `async fn` returns a boxed
-/// future, so that other crates do not compile it again. Generic methods are thin, and return their future as it is.
+/// Defines methods of [`Filesystem`] that call the method of the same name on a component. An `async fn` returns a
+/// boxed future, so that other crates do not compile it again. Generic methods are thin, and return their future as it
+/// is.
 macro_rules! forward {
     ($field:ident: $component:ident {
         $(fn $name:ident($($argument:ident: $kind:ty),*) $(-> $result:ty)?;)*
@@ -483,6 +495,14 @@ forward! { reader: Reader {
     async fn seek(request: RequestId, handle: &FileHandle, offset: u64, data: bool) -> Result<u64>;
     async fn read(request: RequestId, handle: &FileHandle, offset: u64, length: u32) -> Result<Vec<u8>>;
     async fn attributes(request: RequestId, inode: InodeId) -> Result<Attributes>;
+}}
+
+forward! { warming: Warming {
+    async fn warm(request: RequestId, inode: InodeId, from: u64) -> Result<Warmed, CacheError>;
+    async fn warm_in_snapshot(request: RequestId, file: (SnapshotId, InodeId), from: u64) -> Result<Warmed, CacheError>;
+    async fn cached_share(request: RequestId, inode: InodeId, from: u64) -> Result<CachedShare, CacheError>;
+    async fn cached_share_in_snapshot(request: RequestId, file: (SnapshotId, InodeId), from: u64)
+        -> Result<CachedShare, CacheError>;
 }}
 
 forward! { writer: Writer {

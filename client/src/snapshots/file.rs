@@ -2,6 +2,7 @@
 //! conversion to another pool can move them to other blocks, and then delete the old blocks.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId, SnapshotId};
@@ -9,6 +10,7 @@ use cairn_proto::protocol::metadata::Query;
 use cairn_proto::tunables::tunables;
 use cairn_runtime::boxed;
 use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
 
 use super::reader::SnapshotReader;
 use crate::backend::unexpected;
@@ -21,6 +23,12 @@ use crate::open_files::read_ahead::Streams;
 
 type Result<T> = std::result::Result<T, ClientError>;
 
+/// A disk cache keeps the blocks of a deleted snapshot, so a reader asks the leader at this interval whether it may
+/// still read the file.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
+/// Reads continue without the leader's response after this time, because they do not need a leader.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// An open file in a snapshot. The cluster does not know that it is open, so it can be read through any session.
 #[derive(Debug)]
 pub struct SnapshotFile {
@@ -30,6 +38,8 @@ pub struct SnapshotFile {
     version: DataVersion,
     extents: Mutex<ExtentMap>,
     streams: Streams,
+    /// When the leader was last asked about the file.
+    confirmed: Mutex<Option<Instant>>,
 }
 
 impl SnapshotFile {
@@ -46,7 +56,8 @@ impl SnapshotFile {
         let mut extents = ExtentMap::default();
         extents.insert_page(&page);
         let (size, version) = (page.file_size(), page.version());
-        Ok(Self { snapshot, inode, size, version, extents: Mutex::new(extents), streams: Streams::default() })
+        let (extents, confirmed) = (Mutex::new(extents), Mutex::new(Some(Instant::now())));
+        Ok(Self { snapshot, inode, size, version, extents, streams: Streams::default(), confirmed })
     }
 
     /// Returns what a successor needs to recreate the handle with this number.
@@ -57,7 +68,8 @@ impl SnapshotFile {
     /// Reverses [`Self::save`].
     pub(super) fn restore(saved: &SavedSnapshotFile) -> Self {
         let SavedSnapshotFile { snapshot, inode, size, version, .. } = *saved;
-        Self { snapshot, inode, size, version, extents: Mutex::default(), streams: Streams::default() }
+        let (extents, streams, confirmed) = Default::default();
+        Self { snapshot, inode, size, version, extents, streams, confirmed }
     }
 
     /// Returns the snapshot, and the number of the file without a tag.
@@ -84,6 +96,9 @@ impl SnapshotFile {
             return Ok(Vec::new());
         }
         let extents = SnapshotExtents { file: self, reader, request };
+        if reader.data.blocks.uses_disk_cache() {
+            extents.confirm(offset).await?;
+        }
         loop {
             let mut buffer = vec![0; (end - offset) as usize];
             let read = reader.data.read(request, (&extents, Some(self.version)), offset, &mut buffer, streams);
@@ -106,6 +121,22 @@ struct SnapshotExtents<'r> {
     file: &'r SnapshotFile,
     reader: &'r SnapshotReader,
     request: RequestId,
+}
+
+impl SnapshotExtents<'_> {
+    /// Fails if the leader no longer lets this client read the file.
+    async fn confirm(&self, offset: u64) -> Result<()> {
+        if self.file.confirmed.lock().is_some_and(|time| time.elapsed() < CONFIRM_INTERVAL) {
+            return Ok(());
+        }
+        match timeout(CONFIRM_TIMEOUT, self.recheck(offset..offset + 1)).await {
+            Ok(Err(error @ (ClientError::Fs(_) | ClientError::Refused { .. } | ClientError::SessionFenced { .. }))) => {
+                return Err(error);
+            }
+            _ => *self.file.confirmed.lock() = Some(Instant::now()),
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]

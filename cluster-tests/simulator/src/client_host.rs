@@ -13,6 +13,7 @@ use cairn_net::transport::Transport;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use crate::cache_disks::with_cache;
 use crate::counted_requests::counted;
 use crate::handovers::Handovers;
 use crate::inode_locks::InodeLocks;
@@ -65,6 +66,8 @@ pub(crate) async fn run(
     }
     let settings =
         MountSettings { call_timeout: CALL_TIMEOUT, holds_eagerly: life.client % 2 == 1, ..MountSettings::default() };
+    // A run with a planted bug keeps the timing for which its number of seeds was measured.
+    let settings = if planted.is_none() { with_cache(settings, life, &workload, chance) } else { settings };
     let servers: Vec<_> = (0..metadata).map(address_of).collect();
     let mut metadata = MetadataClientSettings::new(servers, format!("client{}", life.client));
     metadata.call_timeout = CALL_TIMEOUT;

@@ -3,6 +3,7 @@
 //! by event. See `docs/testing.md`.
 
 mod batch;
+mod cache_disks;
 mod chunk_host;
 mod client_host;
 mod clock;

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
+use cairn_client::disk_cache::MemoryDisk;
 use cairn_cluster_tests::checker::{Call, History, Inode, Life, ROOT, Reply, Value};
 use cairn_proto::ids::{RequestId, SessionId};
 use cairn_proto::protocol::FsError;
@@ -85,6 +86,8 @@ pub(crate) struct Workload {
     pub(crate) is_supervised: AtomicBool,
     /// The journals that the supervisors hold.
     pub(crate) journals: Mutex<BTreeMap<Life, File>>,
+    /// The disks on which clients cache data, by the number of the client.
+    pub(crate) cache_disks: Mutex<BTreeMap<u32, Arc<MemoryDisk>>>,
     /// Whether clients hand over their sessions. It must be set before the first session is opened.
     pub(crate) hands_over: AtomicBool,
     state: Mutex<State>,
@@ -147,6 +150,7 @@ impl Workload {
             snapshots: Mutex::default(),
             is_supervised: AtomicBool::new(false),
             journals: Mutex::default(),
+            cache_disks: Mutex::default(),
             hands_over: AtomicBool::new(false),
             state: Mutex::new(state),
         })

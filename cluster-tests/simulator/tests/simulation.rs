@@ -1,5 +1,5 @@
-//! A fresh batch of simulated clusters, and proof that the simulation finds bugs: each planted one
-//! within a stated number of seeds. `CAIRN_SIMULATED_SEEDS` sets the size of the batch, and `CAIRN_SEED` its first seed.
+//! A fresh batch of simulated clusters, and proof that the simulation finds bugs: each planted one within a stated
+//! number of seeds. `CAIRN_SIMULATED_SEEDS` sets the size of the batch, and `CAIRN_SEED` its first seed.
 
 use std::process::Command;
 
@@ -90,6 +90,7 @@ fn the_workload_reaches_the_paths_for_large_directories_and_default_acls() {
     for path in ["query for neighbors", "local create under a default ACL", "shared acknowledgment"]
         .into_iter()
         .chain(of_snapshots)
+        .chain(["hit in a disk cache", "corrupt cache file", "dropped cache write"])
     {
         assert!(said.contains(path), "no seed has reached this path: {path}");
     }

@@ -174,6 +174,41 @@ pub fn group_is_whole(hash: &BlockHash, groups: &[ChainingValue], offset: u32, g
     }
 }
 
+/// Returns the number of nodes in the tree of a block. A block of one group needs none.
+pub fn node_count(block_bytes: u32) -> usize {
+    (2 * stored_group_count(block_bytes) as usize).saturating_sub(1)
+}
+
+/// Returns the nodes that follow from verified data and its proof, by ascending number. They suffice to prove any range
+/// within the data, or within the data of several calls. Nodes are numbered from left to right, so that group `n` has
+/// the number `2 * n`, and each parent lies between its two subtrees.
+pub fn known_nodes(block_bytes: u32, data_offset: u32, data: &[u8], proof: &[u8]) -> Vec<(usize, ChainingValue)> {
+    let mut nodes = Vec::new();
+    if node_count(block_bytes) > 0 {
+        let range = data_offset..data_offset + data.len() as u32;
+        Source { range, data, proof: proof.as_chunks().0.iter() }.collect(0, block_bytes.into(), &mut nodes);
+    }
+    nodes.sort_unstable_by_key(|(number, _)| *number);
+    nodes
+}
+
+/// Builds the proof for the groups in `data` from chaining values that lie at the positions of their numbers (see
+/// [`known_nodes`]). If a node is missing or wrong, the proof fails verification.
+pub fn proof_from_nodes(nodes: &[u8], block_bytes: u32, data: &Range<u32>) -> Vec<u8> {
+    let (nodes, mut proof) = (nodes.as_chunks::<CHAINING_VALUE_BYTES>().0, Vec::new());
+    walk(0, u64::from(block_bytes), data, &mut |offset, length, inside| {
+        if !inside {
+            proof.extend(nodes.get(node_number(offset, length)).into_iter().flatten());
+        }
+    });
+    proof
+}
+
+fn node_number(offset: u64, length: u64) -> usize {
+    let first = (offset / u64::from(GROUP)) as usize;
+    if length <= u64::from(GROUP) { 2 * first } else { 2 * (first + left_groups(length)) - 1 }
+}
+
 /// The data and proof of a response, which are consumed while the tree is traversed.
 struct Source<'a> {
     range: Range<u32>,
@@ -182,6 +217,20 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
+    /// Works like [`Self::chaining_value`], but descends to the groups, and adds every node that it passes to `nodes`.
+    fn collect(&mut self, offset: u64, length: u64, nodes: &mut Vec<(usize, ChainingValue)>) -> ChainingValue {
+        let value = if length <= u64::from(GROUP) || matches!(position(offset, length, &self.range), Position::Outside)
+        {
+            self.chaining_value(offset, length)
+        } else {
+            let split = left_subtree_len(length);
+            let left = self.collect(offset, split, nodes);
+            merge_subtrees_non_root(&left, &self.collect(offset + split, length - split, nodes), Mode::Hash)
+        };
+        nodes.push((node_number(offset, length), value));
+        value
+    }
+
     fn chaining_value(&mut self, offset: u64, length: u64) -> ChainingValue {
         match position(offset, length, &self.range) {
             // The proof cannot run out of chaining values here, because its length was already checked. Even if it did,
@@ -315,6 +364,27 @@ mod tests {
         assert_eq!(range.len(), VERIFY_GROUP_BYTES);
         assert_eq!(proof(&tree.groups, size, &range).len(), 8 * CHAINING_VALUE_BYTES);
         assert!(proof(&tree.groups, size, &(0..size)).is_empty());
+    }
+
+    #[test]
+    fn the_nodes_of_two_adjacent_ranges_prove_every_range_within_them() {
+        for size in [1, GROUP, GROUP + 1, 4 * GROUP, 7 * GROUP - 5] {
+            let bytes = block(size as usize, 5);
+            let (tree, groups) = (BlockTree::of(&bytes), group_count(size));
+            let bytes_of = |first: u32, end: u32| first * GROUP..size.min(end * GROUP);
+            let within = |first, end| (first..end).flat_map(move |from| (from + 1..=end).map(move |to| (from, to)));
+            for (first, end) in within(0, groups) {
+                let (mut nodes, middle) = (vec![[0; CHAINING_VALUE_BYTES]; node_count(size)], (first + end) / 2);
+                for range in [bytes_of(first, middle), bytes_of(middle, end)].iter().filter(|range| !range.is_empty()) {
+                    let (data, proof) =
+                        (&bytes[range.start as usize..][..range.len()], proof(&tree.groups, size, range));
+                    known_nodes(size, range.start, data, &proof).into_iter().for_each(|(at, node)| nodes[at] = node);
+                }
+                for range in within(first, end).map(|(from, to)| bytes_of(from, to)) {
+                    assert_eq!(proof_from_nodes(nodes.as_flattened(), size, &range), proof(&tree.groups, size, &range));
+                }
+            }
+        }
     }
 
     #[test]

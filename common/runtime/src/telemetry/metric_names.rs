@@ -126,6 +126,12 @@ metrics! {
     MOUNT_GET_BYTES = "cairn_mount_get_bytes_total", Counter, Bytes, "Block bytes received from chunk servers.";
     MOUNT_LOCAL_READ_BYTES = "cairn_mount_local_read_bytes_total", Counter, Bytes, "Block bytes read directly from the files of chunk servers on the same machine. They also count as received.";
     MOUNT_SAME_MACHINE_READ_BYTES = "cairn_mount_same_machine_read_bytes_total", Counter, Bytes, "Block bytes received from chunk servers on the same machine, from their files or in responses.";
+    MOUNT_DISK_CACHE_HIT_BYTES = "cairn_mount_disk_cache_hit_bytes_total", Counter, Bytes, "Block bytes that the disk cache has served.";
+    MOUNT_DISK_CACHE_MISS_BYTES = "cairn_mount_disk_cache_miss_bytes_total", Counter, Bytes, "Block bytes that reads have fetched from the network instead of the disk cache.";
+    MOUNT_DISK_CACHE_USED_BYTES = "cairn_mount_disk_cache_used_bytes", Gauge, Bytes, "The space that all clients use in the directory of the disk cache.";
+    MOUNT_DISK_CACHE_DROPPED_WRITES = "cairn_mount_disk_cache_dropped_writes_total", Counter, Count, "Fetched ranges that were not cached because the disk was too slow, full or failing.";
+    MOUNT_DISK_CACHE_CORRUPT_FILES = "cairn_mount_disk_cache_corrupt_files_total", Counter, Count, "Files of the disk cache that failed verification and were removed.";
+    MOUNT_DISK_CACHE_SUSPENDED = "cairn_mount_disk_cache_suspended", Gauge, Count, "1 while the disk cache is out of use because its disk fails or hangs.";
     MOUNT_FAILOVERS = "cairn_mount_failovers_total", Counter, Count, "Requests retried on another server, by kind (metadata, chunk).";
     MOUNT_VERIFICATION_FAILURES = "cairn_mount_verification_failures_total", Counter, Count, "Responses whose data did not match the block hash, so that the client tried another replica.";
     MOUNT_OPEN_FILES = "cairn_mount_open_files", Gauge, Count, "Files that applications have open.";

@@ -172,20 +172,22 @@ impl Handles {
     /// Decides how a new handle uses the kernel's page cache.
     fn kernel_pages(&self, file: &FileState, options: OpenOptions, known: Option<Attributes>) -> KernelPages {
         let time = self.shared.leases.time();
+        let Some(attributes) = known.or_else(|| self.cache.try_attributes_of(file)) else {
+            return KernelPages::Bypass;
+        };
+        // Current pages are worth keeping. A recall has left them only if it could not change the data.
+        let has_pages = self.shared.leases.lock().pages_of(file.inode) == Some(attributes.data_version);
         let is_alone = !self.cache.recent_recalls().contains(file.inode, time.now);
         let may_cache = match options.mode() {
             // Appends bypass the page cache, because the kernel may not know where the file currently ends.
             OpenMode::Write if options.append => false,
-            OpenMode::Write => is_alone && file.lock().exclusive_lease.may_buffer(&time),
-            OpenMode::Read => is_alone,
+            OpenMode::Write => has_pages || (is_alone && file.lock().exclusive_lease.may_buffer(&time)),
+            OpenMode::Read => has_pages || is_alone,
         };
         // Under `strictatime`, the client must see every read in order to update the access time.
         if !may_cache || self.shared.settings.access_rule == AccessRule::Strict {
             return KernelPages::Bypass;
         }
-        let Some(attributes) = known.or_else(|| self.cache.try_attributes_of(file)) else {
-            return KernelPages::Bypass;
-        };
         let version = attributes.data_version;
         // The kernel keeps its cached pages under two conditions: the pages belong to the current data version, and no
         // other client has changed the file since the pages were read.

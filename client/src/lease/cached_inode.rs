@@ -54,6 +54,8 @@ pub(super) struct CachedInode {
     numbered: Option<ListingEntries>,
     /// The data version of the pages in the kernel's page cache.
     pub(super) pages_of: Option<DataVersion>,
+    /// The data version that a page lease covers. Attributes replace it.
+    pub(super) page_lease: Option<DataVersion>,
     /// Whether the inode has been used since the last eviction scan that visited the inode.
     pub(super) used: bool,
 }
@@ -63,8 +65,14 @@ impl CachedInode {
         // Responses may arrive out of order, so the highest sequence number wins.
         if self.attributes.is_none() || sequence >= self.sequence {
             self.sequence = self.sequence.max(sequence);
-            self.attributes = Some(attributes);
+            (self.attributes, self.page_lease) = (Some(attributes), None);
         }
+    }
+
+    /// Returns the version of a file's data that the lease covers.
+    pub(super) fn leased_version(&self) -> Option<DataVersion> {
+        let file = self.attributes.filter(|known| known.kind == NodeKind::File);
+        file.map(|known| known.data_version).or(self.page_lease)
     }
 
     pub(super) fn name(&self, name: &Name) -> Option<KnownName> {
@@ -223,6 +231,11 @@ impl CachedInode {
             return None;
         }
         Some(self.names.iter().filter_map(|(name, inode)| Some((name.clone(), (*inode)?))).collect())
+    }
+
+    /// Returns the inodes of the cached entries, in the order of their names.
+    pub(super) fn by_name(&self) -> Vec<InodeId> {
+        self.names.values().flatten().copied().collect()
     }
 
     /// Assigns cookies to the names from [`Self::all_names`]. Returns `None` if two names would get the same cookie.

@@ -125,6 +125,12 @@ impl ExclusiveLease {
         }
     }
 
+    /// Lets the next write request the lease at once. An open gets no lease while another client keeps the file's
+    /// pages, which does not mean that a write would get none.
+    pub fn end_delay(&mut self) {
+        self.not_before = Duration::ZERO;
+    }
+
     /// Starts to release the lease, which makes new writes wait. Returns whether the lease was held.
     pub fn recalled(&mut self) -> bool {
         self.unseen = false;

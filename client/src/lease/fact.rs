@@ -1,6 +1,7 @@
 //! Splits a response from the cluster into cacheable facts, each of which concerns one inode.
 
 use bytes::Bytes;
+use cairn_proto::extent::Extent;
 use cairn_proto::ids::{DataVersion, InodeId};
 use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
@@ -161,6 +162,15 @@ impl Fact {
                 let extents = extents.clone().map(AllExtents::complete);
                 let xattrs = xattrs.map(|(name, value)| Self::Xattr { inode, name, value });
                 xattrs.chain(extents.map(|extents| Self::Extents { inode, version, extents })).collect()
+            }
+            (Query::Files { .. }, Ok(QueryResult::Files(files))) => {
+                let of_file = |(attributes, extents): &(Attributes, Option<Vec<Extent>>)| {
+                    let Attributes { inode, data_version: version, .. } = *attributes;
+                    let extents = extents.clone().map(AllExtents::complete);
+                    let extents = extents.map(|extents| Self::Extents { inode, version, extents });
+                    std::iter::once(Self::Attributes(*attributes)).chain(extents)
+                };
+                files.iter().flat_map(of_file).collect()
             }
             _ => Vec::new(),
         }

@@ -10,7 +10,7 @@
 //! The client serves a cached entry until the leases expire. It does not serve the entry while it has a mutation of the
 //! inode in flight. A recall drops the entry.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use super::cached_inode::{CachedInode, KnownName};
 use super::fact::Fact;
 use super::in_flight_mutations::InFlightMutations;
 use super::in_flight_requests::{InFlightRequest, InFlightRequests};
+use super::kernel_records::{KernelCached, KernelRecords};
 use super::last_attributes::LastAttributes;
 use super::listing::{ListingEntries, WholeListing};
 use super::unsent_accesses::UnsentAccesses;
@@ -81,41 +82,16 @@ pub struct LeaseCache {
     returning: BTreeMap<InodeId, ()>,
     /// The evicted inodes whose leases still have to be returned.
     surplus: VecDeque<InodeId>,
-    /// For each inode, the time until which the kernel may cache the attributes, and the time until which it may cache
-    /// the directory entries. This map includes inodes that are not in the lease cache.
-    kernel_ttls: BTreeMap<InodeId, (Duration, Duration)>,
-    /// The inodes for which the kernel may have cached access control lists (ACLs), or the fact that there are no ACLs.
-    /// Unlike attributes, ACLs have no TTL. The kernel requests the ACLs again whenever it requests the attributes. For
-    /// an open file, however, the kernel enforces the cached ACLs without sending any request.
-    kernel_acls: BTreeSet<InodeId>,
+    kernel: KernelRecords,
     /// The access times that have not been sent to the cluster yet. Recalls do not affect them.
     pub(super) accesses: UnsentAccesses,
     /// The last known attributes of inodes that were removed from `inodes`, and attributes that arrived without a
     /// lease.
     last: LastAttributes,
-    /// The data version of the kernel's pages, for files that were evicted while the kernel still had them.
-    evicted_pages: BTreeMap<InodeId, DataVersion>,
     /// The ACLs that new inodes have inherited most recently.
     inherited_acls: VecDeque<Bytes>,
     /// The position at which the next eviction scan begins.
     hand: InodeId,
-}
-
-/// What the kernel may have cached about an inode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KernelCached {
-    /// Whether the kernel may have cached the attributes.
-    pub attributes: bool,
-    /// Whether the kernel may have cached positive or negative entries of this directory.
-    pub names: bool,
-    /// Whether the kernel may have cached the access control lists.
-    pub acls: bool,
-}
-
-impl KernelCached {
-    fn at((attributes, names): (Duration, Duration), acls: bool, now: Duration) -> Self {
-        Self { attributes: attributes > now, names: names > now, acls }
-    }
 }
 
 impl LeaseCache {
@@ -136,11 +112,9 @@ impl LeaseCache {
             pins: BTreeMap::new(),
             returning: BTreeMap::new(),
             surplus: VecDeque::new(),
-            kernel_ttls: BTreeMap::new(),
-            kernel_acls: BTreeSet::new(),
+            kernel: KernelRecords::default(),
             accesses: UnsentAccesses::default(),
             last: LastAttributes::default(),
-            evicted_pages: BTreeMap::new(),
             inherited_acls: VecDeque::new(),
             hand: InodeId(0),
         }
@@ -165,17 +139,11 @@ impl LeaseCache {
             self.surplus.clear();
         }
         (self.names_known, self.inline_bytes) = (0, 0);
-        self.evicted_pages.clear();
-        for attributes in std::mem::take(&mut self.inodes).into_values().filter_map(|cached| cached.attributes) {
-            self.last.keep(attributes);
+        for (inode, cached) in std::mem::take(&mut self.inodes) {
+            cached.attributes.into_iter().for_each(|attributes| self.last.keep(attributes));
+            self.kernel.keep_pages(inode, cached.pages_of);
         }
-        let (mut ttls, acls) = (std::mem::take(&mut self.kernel_ttls), std::mem::take(&mut self.kernel_acls));
-        for inode in &acls {
-            ttls.entry(*inode).or_default();
-        }
-        let cached =
-            ttls.into_iter().map(|(inode, until)| (inode, KernelCached::at(until, acls.contains(&inode), now)));
-        cached.filter(|(_, cached)| *cached != KernelCached::default()).collect()
+        self.kernel.take_all(now)
     }
 
     /// Returns what a successor needs. The successor keeps the leases on open files, which protect these files from
@@ -185,7 +153,7 @@ impl LeaseCache {
         let cached = self.inodes.values().filter_map(|cached| cached.attributes);
         SavedCache {
             surplus: unused.chain(self.returning.keys()).copied().collect(),
-            kernel_acls: self.kernel_acls.iter().copied().collect(),
+            kernel_acls: self.kernel.acls.iter().copied().collect(),
             last_attributes: self.last.all().chain(cached.filter(|known| known.kind != NodeKind::File)).collect(),
         }
     }
@@ -195,7 +163,7 @@ impl LeaseCache {
         self.epoch = epoch;
         self.returning = saved.surplus.iter().map(|inode| (*inode, ())).collect();
         self.surplus = self.returning.keys().copied().collect();
-        self.kernel_acls = saved.kernel_acls.into_iter().collect();
+        self.kernel.acls = saved.kernel_acls.into_iter().collect();
         saved.last_attributes.into_iter().for_each(|attributes| self.last.keep(attributes));
     }
 
@@ -207,9 +175,7 @@ impl LeaseCache {
             self.exclusive_requests.recalled(inode);
         }
         self.forget(inode);
-        self.evicted_pages.remove(&inode);
-        let acls = self.kernel_acls.remove(&inode);
-        KernelCached::at(self.kernel_ttls.remove(&inode).unwrap_or_default(), acls, now)
+        self.kernel.take(inode, now)
     }
 
     pub(super) fn forget(&mut self, inode: InodeId) {
@@ -411,7 +377,7 @@ impl LeaseCache {
     ) -> bool {
         let is_true = self.xattr(inode, name, time).is_some_and(|known| known.as_ref() == value);
         if is_true {
-            self.kernel_acls.insert(inode);
+            self.kernel.acls.insert(inode);
         }
         is_true
     }
@@ -500,28 +466,17 @@ impl LeaseCache {
 
     /// Returns those of `inodes` whose attributes or access control lists the kernel may have cached.
     pub fn kernel_cached_among(&self, inodes: &[InodeId], now: Duration) -> Vec<InodeId> {
-        let cached = |inode: &InodeId| self.kernel_cached(*inode, now);
+        let cached = |inode: &InodeId| self.kernel.cached(*inode, now);
         inodes.iter().copied().filter(|inode| cached(inode).attributes || cached(inode).acls).collect()
     }
 
-    fn kernel_cached(&self, inode: InodeId, now: Duration) -> KernelCached {
-        let until = self.kernel_ttls.get(&inode).copied().unwrap_or_default();
-        KernelCached::at(until, self.kernel_acls.contains(&inode), now)
-    }
-
     fn kernel_ttls_of(&mut self, inode: InodeId, time: &LeaseTime) -> &mut (Duration, Duration) {
-        if self.kernel_ttls.len() > 2 * self.limits.inodes.max(1024) {
-            self.kernel_ttls.retain(|_, (attributes, names)| *attributes > time.now || *names > time.now);
-        }
-        self.kernel_ttls.entry(inode).or_default()
+        self.kernel.ttls_of(inode, 2 * self.limits.inodes.max(1024), time.now)
     }
 
-    /// Records that an application is opening a file whose data has this version. Returns whether the kernel's cached
-    /// pages belong to that version. From now on, the client assumes that the pages belong to that version.
-    pub fn opened(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> bool {
-        let evicted = self.evicted_pages.remove(&inode);
-        let Some(cached) = self.read_cached(inode, time) else { return false };
-        cached.pages_of.replace(version).or(evicted) == Some(version)
+    /// Returns the inodes of a directory's cached entries in the order of their names, even if the lease is not valid.
+    pub fn by_name(&self, directory: InodeId) -> Vec<InodeId> {
+        self.inodes.get(&directory).map(CachedInode::by_name).unwrap_or_default()
     }
 
     /// Returns a directory and its ancestors, as far as they are cached. The result includes inodes without a valid
@@ -576,9 +531,57 @@ impl LeaseCache {
         }
     }
 
+    // --- The kernel's pages. A recall for a mutation that cannot change a file's data leaves a page lease on an open
+    // file. The client may then serve no metadata of the file, but the leader still recalls it before the data changes.
+
+    /// Returns the version of a file's data, if a shared lease or a page lease keeps that data from changing.
+    pub fn leased_version(&mut self, inode: InodeId, time: &LeaseTime) -> Option<DataVersion> {
+        self.read_cached(inode, time)?.leased_version()
+    }
+
+    /// Applies the recall for a mutation that cannot change data, which leaves a page lease. Returns `None` and changes
+    /// nothing if no lease covers the file's data. The leader keeps the page lease only if the acknowledgment says that
+    /// the file is open. Otherwise the caller must call [`Self::end_page_lease`] first.
+    pub fn recall_metadata(&mut self, inode: InodeId, now: Duration) -> Option<KernelCached> {
+        let cached = self.inodes.get(&inode).filter(|_| !self.mutating.contains(&inode))?;
+        let (version, used) = (cached.leased_version()?, cached.used);
+        let pages_of = self.pages_of(inode);
+        let in_kernel = self.recall(inode, false, now);
+        let mut kept = CachedInode::default();
+        (kept.page_lease, kept.pages_of, kept.used) = (Some(version), pages_of, used);
+        self.inodes.insert(inode, kept);
+        Some(in_kernel)
+    }
+
+    /// Ends a page lease. The next open keeps the pages if the data is still the same.
+    pub fn end_page_lease(&mut self, inode: InodeId) {
+        if self.inodes.get(&inode).is_some_and(|cached| cached.attributes.is_none()) {
+            self.forget_all_but_pages(inode);
+        }
+    }
+
+    fn forget_all_but_pages(&mut self, inode: InodeId) {
+        self.kernel.keep_pages(inode, self.inodes.get(&inode).and_then(|cached| cached.pages_of));
+        self.forget(inode);
+    }
+
+    /// Returns the data version at the last open that used the kernel's pages, unless another client may have changed
+    /// the data under a recall since then.
+    pub fn pages_of(&self, inode: InodeId) -> Option<DataVersion> {
+        self.inodes.get(&inode).and_then(|cached| cached.pages_of).or(self.kernel.pages.get(&inode).copied())
+    }
+
+    /// Records that an application is opening a file whose data has this version. Returns whether the kernel's cached
+    /// pages belong to that version. From now on, the client assumes that the pages belong to that version.
+    pub fn opened(&mut self, inode: InodeId, version: DataVersion, time: &LeaseTime) -> bool {
+        let evicted = self.kernel.pages.remove(&inode);
+        let Some(cached) = self.read_cached(inode, time) else { return false };
+        cached.pages_of.replace(version).or(evicted) == Some(version)
+    }
+
     /// Records that the kernel's pages of a file contain data that was never committed and is lost.
     pub fn lost_bytes(&mut self, inode: InodeId) {
-        self.evicted_pages.remove(&inode);
+        self.kernel.pages.remove(&inode);
         if let Some(cached) = self.inodes.get_mut(&inode) {
             cached.pages_of = None;
         }
@@ -667,21 +670,21 @@ impl LeaseCache {
     }
 
     /// Records that the kernel has dropped the inode, which makes the inode a preferred candidate for eviction. Returns
-    /// whether the kernel may have cached the inode's access control lists, and removes the inode from `kernel_acls`.
+    /// whether the kernel may have cached the inode's access control lists, and removes that record.
     pub fn unused(&mut self, inode: InodeId) -> bool {
         if let Some(cached) = self.inodes.get_mut(&inode) {
             (cached.used, cached.pages_of) = (false, None);
         }
-        self.evicted_pages.remove(&inode);
+        self.kernel.pages.remove(&inode);
         self.last.remove(inode);
-        self.kernel_acls.remove(&inode)
+        self.kernel.acls.remove(&inode)
     }
 
     /// Returns the evicted inodes whose access control lists the kernel may have cached. The caller must invalidate
     /// those lists before the next [`Self::take_surplus`]. The kernel caches no new lists for these inodes in the
     /// meantime.
     pub fn surplus_acls(&mut self, limit: usize) -> Vec<InodeId> {
-        let (surplus, acls) = (&self.surplus, &mut self.kernel_acls);
+        let (surplus, acls) = (&self.surplus, &mut self.kernel.acls);
         surplus.iter().take(limit).copied().filter(|inode| acls.remove(inode)).collect()
     }
 
@@ -690,7 +693,7 @@ impl LeaseCache {
     pub fn take_surplus(&mut self, limit: usize, now: Duration) -> Vec<InodeId> {
         let mut taken = Vec::new();
         while let Some(inode) = self.surplus.front().copied() {
-            if taken.len() == limit || self.kernel_cached(inode, now) != KernelCached::default() {
+            if taken.len() == limit || self.kernel.cached(inode, now) != KernelCached::default() {
                 break;
             }
             self.surplus.pop_front();
@@ -742,12 +745,7 @@ impl LeaseCache {
             if is_used {
                 continue;
             }
-            if let Some(version) = cached.pages_of
-                && self.evicted_pages.len() < tunables().evicted_page_versions
-            {
-                self.evicted_pages.insert(inode, version);
-            }
-            self.forget(inode);
+            self.forget_all_but_pages(inode);
             self.returning.insert(inode, ());
             self.surplus.push_back(inode);
         }

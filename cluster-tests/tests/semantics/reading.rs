@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Read;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -115,4 +115,36 @@ fn a_page_fault_fetches_no_more_than_the_read_ahead_of_the_kernel() {
         assert!((kib / 2..=kib + 32).contains(&each), "a sample has fetched {each} KiB with {flags:?}");
         assert!(fs::read(mount.point().join("tokens")).expect("read") == bytes);
     }
+}
+
+#[test]
+fn harmless_calls_elsewhere_leave_the_pages_of_an_open_file() {
+    let cluster = DevCluster::with_shape(Shape::of(1));
+    let (there, bytes) = (cluster.mount(1).join("model"), random_bytes(&mut Seed::new("model").rng(0), 64 * PAGE));
+    write_synced(&there, &bytes);
+    let server = OwnMount::with_flags(&cluster, "server", &["--local-files=false"]);
+    let path = server.point().join("model");
+    let model = File::open(&path).expect("open");
+    let load = |file: &File| (0..64).flat_map(|page| with_mapping(file, page * PAGE as u64)).collect::<Vec<u8>>();
+    assert!(load(&model) == bytes);
+    fs::set_permissions(&there, fs::Permissions::from_mode(0o600)).expect("chmod");
+    fs::hard_link(&there, cluster.mount(1).join("link")).expect("link");
+    let writer = File::options().read(true).write(true).open(&there).expect("open");
+    let again = File::open(&path).expect("open");
+    assert_eq!(again.metadata().expect("fstat").nlink(), 2);
+    assert_eq!(cached_pages(&model, 64), 64);
+    writer.write_all_at(&[7; PAGE], 0).expect("write");
+    assert!(with_mapping(&model, 0) == [7; PAGE]);
+}
+
+/// Returns how many of a file's first pages the kernel has.
+fn cached_pages(file: &File, pages: usize) -> usize {
+    let mut present = vec![0_u8; pages];
+    // SAFETY: The mapping is new and never accessed, and `present` has one byte for each of its pages.
+    unsafe {
+        let start = mmap(std::ptr::null_mut(), pages * PAGE, ProtFlags::READ, MapFlags::SHARED, file, 0).expect("mmap");
+        assert_eq!(libc::mincore(start, pages * PAGE, present.as_mut_ptr()), 0);
+        munmap(start, pages * PAGE).expect("munmap");
+    }
+    present.iter().filter(|page| *page & 1 == 1).count()
 }

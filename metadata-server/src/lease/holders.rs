@@ -7,9 +7,9 @@ use cairn_proto::ids::{InodeId, SessionId};
 /// The lease state of one session for one inode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
-    /// The session has a shared lease.
+    /// The session has a shared lease, or a page lease.
     pub(super) leased: bool,
-    /// The session has no lease, but an application on its client has, or may have, the file open.
+    /// The session has no shared lease, but an application on its client has, or may have, the file open.
     pub(super) open: bool,
     /// The number of recalls that the session has not acknowledged.
     pub(super) recalls: u16,

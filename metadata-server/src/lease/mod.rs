@@ -17,6 +17,7 @@ mod contention;
 mod exclusive;
 mod holders;
 mod mutations;
+mod page_leases;
 mod pending_mutation;
 mod recall;
 mod report;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::metadata::AFTER_TURN;
+use cairn_proto::protocol::metadata::{AFTER_TURN, SAME_DATA};
 
 use super::contention::Access;
 use super::pending_mutation::{Kind, MutationId, Need, PendingMutation, Readiness};
@@ -156,13 +156,17 @@ impl LeaseTable {
             }
             let kind = if need.exclusive == Some(session) { Kind::Exclusive } else { Kind::Shared };
             let Some(known) = self.sessions.get_mut(&session) else { continue };
-            let after_turn = kind == Kind::Exclusive && change.in_turn;
-            let ticket = known.recalls.covering(need.inode, kind, need.last_name, after_turn).unwrap_or_else(|| {
+            let allowed = match kind {
+                Kind::Exclusive if change.in_turn => AFTER_TURN,
+                Kind::Shared if change.keeps_data => SAME_DATA,
+                _ => 0,
+            };
+            let ticket = known.recalls.covering(need.inode, kind, need.last_name, allowed).unwrap_or_else(|| {
                 // A shared recall that accompanies or follows an exclusive one belongs to the same conflict.
                 let mut earlier = known.recalls.of_inode(need.inode).map(|(_, recall)| recall.kind());
                 conflict |= !own && (kind == Kind::Exclusive || earlier.all(|earlier| earlier == Kind::Shared));
                 drop(earlier);
-                let ticket = self.next_ticket | if after_turn { AFTER_TURN } else { 0 };
+                let ticket = self.next_ticket | allowed;
                 self.next_ticket += 1;
                 known.recalls.insert(need.inode, ticket, Recall::new(kind, need.last_name, now, self.outages.storing));
                 self.holders.change(session, need.inode, |holding| {

@@ -75,6 +75,8 @@ pub(super) struct PendingMutation {
     pub(super) sender: SessionId,
     /// Whether the sender is a streaming writer that is willing to wait for its turn.
     pub(super) in_turn: bool,
+    /// Whether the mutation cannot change the data of any file.
+    pub(super) keeps_data: bool,
     /// The inodes on which the mutation blocks new leases.
     pub(super) fenced: BTreeSet<InodeId>,
     /// Further inodes on which new leases are blocked, so that the request finds them free when it is repeated.
@@ -92,6 +94,7 @@ impl PendingMutation {
         Self {
             sender,
             in_turn: false,
+            keeps_data: false,
             fenced: BTreeSet::new(),
             places: BTreeSet::new(),
             awaits: BTreeSet::new(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
-use cairn_proto::protocol::metadata::{AFTER_TURN, SessionEvent};
+use cairn_proto::protocol::metadata::{AFTER_TURN, SAME_DATA, SessionEvent};
 
 use super::pending_mutation::{Kind, MutationId};
 
@@ -65,11 +65,11 @@ impl Recalls {
         self.open.range((inode, 0)..=(inode, u64::MAX)).map(|((_, ticket), recall)| (*ticket, recall))
     }
 
-    /// Looks for an outstanding recall of the inode that has this kind and already asks for everything that `last_name`
-    /// and `after_turn` ask for. Returns the ticket of that recall.
-    pub(super) fn covering(&self, inode: InodeId, kind: Kind, last_name: bool, after_turn: bool) -> Option<u64> {
+    /// Looks for an outstanding recall of the inode that has this kind and asks for at least as much as a new one would.
+    /// `allowed` has the bits that the new ticket would have, each of which asks for less. Returns the recall's ticket.
+    pub(super) fn covering(&self, inode: InodeId, kind: Kind, last_name: bool, allowed: u64) -> Option<u64> {
         let suffices = |ticket: u64, recall: &Recall| {
-            recall.kind == kind && recall.last_name >= last_name && (after_turn || ticket & AFTER_TURN == 0)
+            recall.kind == kind && recall.last_name >= last_name && ticket & (AFTER_TURN | SAME_DATA) & !allowed == 0
         };
         self.of_inode(inode).find(|(ticket, recall)| suffices(*ticket, recall)).map(|(ticket, _)| ticket)
     }

@@ -74,6 +74,25 @@ pub fn needs_mutation_fence(mutation: &Mutation) -> bool {
     ops::needs_mutation_fence(mutation)
 }
 
+/// Returns whether a mutation leaves the data of all existing files as it is, so that other clients may keep their pages.
+/// A request for an exclusive lease counts if it can succeed without the lease.
+pub fn keeps_data(mutation: &Mutation) -> bool {
+    match mutation {
+        Mutation::SetAttributes { changes, .. } => changes.size.is_none(),
+        Mutation::Open { .. }
+        | Mutation::Hold { .. }
+        | Mutation::SetXattr { .. }
+        | Mutation::RemoveXattr { .. }
+        | Mutation::SetAcl { .. }
+        | Mutation::Link { .. }
+        | Mutation::Unlink { .. }
+        | Mutation::RemoveIf { .. }
+        | Mutation::Rename { .. }
+        | Mutation::Publish(_) => true,
+        _ => false,
+    }
+}
+
 struct Plan<'v> {
     view: &'v dyn ReadView,
     affected: Vec<AffectedInode>,

@@ -100,6 +100,12 @@ pub(super) async fn mutate(
         if sent.is_hold() {
             affected.retain(|known| !fence.is_open_elsewhere(session, known.inode));
         }
+        if plan::keeps_data(&sent.mutation) {
+            // Another client keeps its pages, so the first write has to request the exclusive lease.
+            affected
+                .iter_mut()
+                .for_each(|known| known.take = known.take && !fence.is_cached_elsewhere(session, known.inode));
+        }
         let action = Action::Mutate {
             stamp: sent.stamp,
             mutation: sent.mutation.clone(),
@@ -241,6 +247,9 @@ fn enter(
     let (session, now) = (sent.stamp.session, context.clock.monotonic());
     if sent.in_turn {
         table.wait_for_turn(id);
+    }
+    if plan::keeps_data(&sent.mutation) {
+        table.keep_data(id);
     }
     let mut needs = Vec::with_capacity(affected.len());
     for known in affected {

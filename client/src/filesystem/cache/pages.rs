@@ -114,7 +114,7 @@ impl PageCache {
     /// Returns whether a lease covers the pages of a file that the kernel fills now. Such pages are invalidated when
     /// the lease ends.
     fn covers_pages(&self, inode: InodeId) -> bool {
-        let shared = self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time)).is_some();
+        let shared = self.shared.leases.read_cached(|cache, time| cache.leased_version(inode, time)).is_some();
         shared
             || self
                 .shared
@@ -140,7 +140,7 @@ impl PageCache {
     fn leased_version(&self, inode: InodeId, file: &FileInner) -> Option<DataVersion> {
         match file.exclusive_lease.covers_pages(&self.shared.leases.time()) {
             true => file.version(),
-            false => Some(self.shared.leases.read_cached(|cache, time| cache.attributes(inode, time))?.data_version),
+            false => self.shared.leases.read_cached(|cache, time| cache.leased_version(inode, time)),
         }
     }
 

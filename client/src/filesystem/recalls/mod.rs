@@ -6,6 +6,8 @@
 //! 3. It flushes the dirty data, reports its locks to the cluster, and releases the exclusive lease.
 //! 4. It acknowledges the recall.
 //!
+//! If the waiting mutation cannot change the data, an open file keeps its pages under a page lease.
+//!
 //! Clients that write to a file in quick succession (streaming writers) take turns with the lease. If all waiting
 //! clients are streaming writers, this client finishes its turn before the first step.
 //!
@@ -23,7 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::{AFTER_TURN, OpenMode, SessionEvent};
+use cairn_proto::protocol::metadata::{AFTER_TURN, OpenMode, SAME_DATA, SessionEvent};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -37,6 +39,7 @@ use super::router::Router;
 use super::shared::Shared;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
+use crate::lease::KernelCached;
 use crate::open_files::FileState;
 use crate::release_task::as_release;
 
@@ -101,7 +104,13 @@ impl Recalls {
         let now = self.shared.leases.time().now;
         self.cache.recent_recalls().note(inode, now);
         let release = exclusive.then(|| self.shared.leases.begin_lease_release(|| vec![inode]));
-        let cached = self.shared.leases.lock().recall(inode, exclusive, now);
+        let (cached, keeps_pages) = {
+            let mut cache = self.shared.leases.lock();
+            match (ticket & SAME_DATA != 0).then(|| cache.recall_metadata(inode, now)).flatten() {
+                Some(cached) => (cached, true),
+                None => (cache.recall(inode, exclusive, now), false),
+            }
+        };
         // The delegations are stopped only after the recall has been recorded in the lease cache. In the opposite
         // order, a delegation that arrived between the two steps would not be released.
         let held =
@@ -111,14 +120,23 @@ impl Recalls {
         if let Some(file) = self.shared.files.get(inode).filter(|_| exclusive) {
             file.lock().exclusive_lease.announce_recall();
         }
-        self.cache.invalidate_kernel(inode, cached, exclusive).await;
+        match keeps_pages {
+            true => self.cache.invalidate_attributes(inode, cached).await,
+            false => self.cache.invalidate_kernel(inode, cached, exclusive).await,
+        }
         if let Some(held) = held {
             self.router.release_exclusive(request, held).await;
         } else if exclusive {
             self.flush_and_release(request, inode).await;
         }
         drop(release);
-        let open = self.is_open(inode, last_name);
+        let mut open = self.is_open(inode, last_name);
+        if keeps_pages && !open {
+            // The leader will not recall the pages. The file may be open for writing, or may be opened just now.
+            self.shared.leases.lock().end_page_lease(inode);
+            self.cache.invalidate_kernel(inode, KernelCached::default(), false).await;
+            open = self.is_open(inode, last_name);
+        }
         if let Err(error) = self.shared.backend.recall_done(ticket, open).await {
             tracing::warn!(%request, %inode, %error, "cannot respond to a recall");
         }

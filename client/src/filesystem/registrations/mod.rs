@@ -111,7 +111,11 @@ impl Registrations {
         self.delegations.leave_lease_to_file(reference.file().inode);
         let mutation =
             typed!(Mutation::Open { inode: reference.file().inode, mode, exclusive_lease: mode == OpenMode::Write });
-        self.open_in_cluster(request, reference.file(), mode, mutation).await
+        self.open_in_cluster(request, reference.file(), mode, mutation).await?;
+        if mode == OpenMode::Write {
+            reference.file().lock().exclusive_lease.end_delay();
+        }
+        Ok(())
     }
 
     /// Requests the exclusive lease on a file that is registered for writing. Does nothing if the lease is already held

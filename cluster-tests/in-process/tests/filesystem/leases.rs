@@ -457,7 +457,7 @@ async fn the_kernel_forgets_before_another_mount_changes_what_it_was_told() {
     let second = a.open(caller(), inode, read_only()).await.unwrap();
     assert_eq!(a.handle(second).unwrap().pages, KernelPages::Keep);
     a.release(second);
-    chmod(&b, inode, 0o600).await;
+    truncate(&b, inode, 1).await;
     assert!(take().contains(&("pages", inode)), "an open file may have pages");
     a.release(handle);
 }

@@ -13,7 +13,7 @@ use cairn_client::kernel_caches::KernelCaches;
 use cairn_client::release_task::as_release;
 use cairn_in_process::memory_cluster::{
     MemoryCluster, caller, chmod, create, create_written, make_directory, mount, one_mount, read_only, read_write,
-    sync, two_mounts, until, write,
+    sync, truncate, two_mounts, until, write,
 };
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::name::Name;
@@ -135,7 +135,7 @@ async fn shared_recall(delay: Duration) -> (u128, bool) {
     reader.filesystem.open(caller(), inode, read_only()).await.expect("open");
     SlowKernel::of(&reader.filesystem, delay);
     let epoch = reader.leases.read().generation;
-    let took = milliseconds_of(chmod(&other, inode, 0o600)).await;
+    let took = milliseconds_of(truncate(&other, inode, 1)).await;
     sleep(Duration::from_secs(3)).await;
     assert_eq!(reader.leases.read().generation, epoch, "the reader keeps its other leases");
     (took, reader.filesystem.answer_drops_pages(inode))

@@ -10,6 +10,11 @@ use crate::protocol::attributes::Attributes;
 /// turn before it handles the recall. An older client ignores the bit and releases the lease immediately.
 pub const AFTER_TURN: u64 = 1 << 62;
 
+/// A bit in the ticket of a `SessionEvent::Recall` for a shared lease. If the bit is set, the waiting mutations cannot
+/// change the file's data. If the client then reports the file as open, it may keep the file's pages, and the leader
+/// recalls them before the data changes. An older client ignores the bit and drops the pages.
+pub const SAME_DATA: u64 = 1 << 60;
+
 /// The highest bit that is set in a [`wake_ticket`]. The tickets of recalls do not have this bit, and those of release
 /// checks have a higher one.
 const WAKE: u64 = 1 << 61;

@@ -103,6 +103,11 @@ impl MutationFence {
         self.leader.leases.with(|table| table.is_open_elsewhere(sender, inode))
     }
 
+    /// See [`LeaseTable::is_cached_elsewhere`].
+    pub(crate) fn is_cached_elsewhere(&self, sender: SessionId, inode: InodeId) -> bool {
+        self.leader.leases.with(|table| table.is_cached_elsewhere(sender, inode))
+    }
+
     /// Extends the fence to further inodes that the mutation needs.
     pub(crate) fn extend(
         &mut self,

@@ -83,11 +83,12 @@ pub(super) fn answer_keep_alive(cluster: &mut Cluster, mount: usize) {
 
 /// Delivers recalls. Sending and receiving are one step, because a recall in flight is equivalent to one that has not
 /// been sent yet.
-pub(super) fn hand_out(cluster: &mut Cluster, mount: usize) {
+pub(super) fn hand_out(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let now = cluster.now();
     for SessionEvent::Recall { inode, ticket, exclusive, .. } in cluster.table.take_recalls(session(mount), now) {
         if super::mount::is_recalled(cluster, mount, inode, ticket, exclusive) {
-            recall_done(cluster, mount, ticket);
+            let open = model.pages && model.without != Without::OpenInAnswer;
+            cluster.table.recall_done(session(mount), ticket, open, now);
         }
     }
 }
@@ -159,7 +160,7 @@ pub(super) fn look_again(cluster: &mut Cluster, mount: usize) {
 fn touches(cluster: &Cluster, command: Command) -> (Vec<InodeId>, bool) {
     match command {
         Command::Change(_) => (vec![inode(cluster.name)], false),
-        Command::Flush(_) => (vec![inode(0)], false),
+        Command::Flush(_) | Command::Chmod => (vec![inode(0)], false),
         Command::Acquire => (vec![inode(0)], true),
         Command::GiveUp => (Vec::new(), false),
     }
@@ -215,14 +216,22 @@ pub(super) fn pin(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lan
     if model.turns && lane == Lane::Own {
         cluster.table.wait_for_turn(change);
     }
+    if work.command == Command::Chmod || (model.pages && work.command == Command::Acquire) {
+        cluster.table.keep_data(change);
+    }
     let pinned = enter(cluster, change, work.command, &[]);
     set_stage(cluster, mount, lane, Stage::Waiting { change, pinned });
 }
 
 pub(super) fn look(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lane) {
     let now = cluster.now();
-    let Some(Stage::Waiting { change, pinned }) = work(cluster, mount, lane).map(|work| work.stage) else { return };
+    let Some(Work { command, stage: Stage::Waiting { change, mut pinned }, .. }) = work(cluster, mount, lane) else {
+        return;
+    };
     if let Readiness::Ready { .. } = cluster.table.poll(change, now) {
+        if model.pages && command == Command::Acquire && model.without != Without::PageCheck {
+            pinned.retain(|inode| !cluster.table.is_cached_elsewhere(session(mount), *inode));
+        }
         if model.without == Without::Pins {
             cluster.table.abandon(change);
         }
@@ -259,6 +268,7 @@ pub(super) fn apply(model: &Leases, cluster: &mut Cluster, mount: usize, lane: L
             cluster.values[cluster.name] = value;
             touched
         }
+        Command::Chmod => touched,
         Command::Flush(value) => {
             cluster.flushed_late |= cluster.holder != Some(mount);
             cluster.values[0] = value;

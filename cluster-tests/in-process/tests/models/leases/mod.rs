@@ -10,6 +10,7 @@
 //! These properties must always hold:
 //! - *memory is true*: any value that a client may serve from its cache is the result of the last applied change. This
 //!   is stronger than linearizability, because it also holds before the change is answered.
+//! - *pages are true*: the same holds for the data that a shared lease or a page lease covers.
 //! - *one actor*: a client that may use an exclusive lease is its holder in the replicated state, and no other client
 //!   may then serve the file from its cache.
 //! - *no late flush*: data that was written under an exclusive lease is applied under that lease or not at all.
@@ -52,6 +53,10 @@ enum Without {
     FlushBeforeAnswer,
     /// A session ends only after it can no longer use any lease.
     EvictLate,
+    /// A client keeps a page lease only if it reports the file as open.
+    OpenInAnswer,
+    /// An open acquires no exclusive lease while another client keeps its pages.
+    PageCheck,
     /// A session that has ended cannot change anything.
     Fence,
 }
@@ -75,6 +80,9 @@ struct Leases {
     /// Changes and requests for the exclusive lease wait for their turn. The leader's queue and the holder's turn need
     /// no steps of their own, because any message may be late.
     turns: bool,
+    /// The clients have the first file open. A request for the exclusive lease is an open, and the second mount's first
+    /// change leaves the data as it is.
+    pages: bool,
 }
 
 impl Model for Leases {
@@ -105,10 +113,14 @@ impl Model for Leases {
                 };
                 (0..cluster.mounts.len()).all(|mount| (0..INODES).all(|inode| is_true(mount, inode)))
             }),
+            Property::always(PAGES, |_, cluster: &Cluster| {
+                let is_true = |mount: usize| cluster.pages(mount).is_none_or(|value| value == cluster.values[0]);
+                (0..cluster.mounts.len()).all(|mount| is_true(mount) || cluster.mounts[mount].dirty.is_some())
+            }),
             Property::always("one actor", |_, cluster: &Cluster| {
                 let mut actors = (0..cluster.mounts.len()).filter(|mount| cluster.may_buffer(*mount));
                 let Some(actor) = actors.next() else { return true };
-                let silent = |mount: usize| mount == actor || cluster.told(mount, 0).is_none();
+                let silent = |mount: usize| mount == actor || cluster.pages(mount).is_none();
                 cluster.holder == Some(actor) && actors.next().is_none() && (0..cluster.mounts.len()).all(silent)
             }),
             Property::always("no late flush", |_, cluster: &Cluster| !cluster.flushed_late),
@@ -136,6 +148,7 @@ const SHARED: Leases = Leases {
     held: false,
     evictions: 0,
     turns: false,
+    pages: false,
 };
 
 /// Like `SHARED`, with a leader change.
@@ -204,6 +217,19 @@ fn is_needed(model: Leases, without: Without, property: &'static str) {
 }
 
 const MEMORY: &str = "memory is true";
+const PAGES: &str = "pages are true";
+
+#[test]
+fn page_leases_are_coherent() {
+    let budgets = &[READER, Budget { changes: 2, ..IDLE }];
+    let changed = Leases { budgets, pages: true, ..SHARED };
+    check::holds("leases: a change of the data follows one of the attributes", changed.clone());
+    is_needed(changed, Without::OpenInAnswer, PAGES);
+    let budgets = &[READER, WRITER, Budget { acquires: 1, ..IDLE }];
+    let opened = Leases { mounts: 3, budgets, ticks: 0, pages: true, ..SHARED };
+    check::holds("leases: an open for writing beside a change of the attributes", opened.clone());
+    is_needed(opened, Without::PageCheck, "one actor");
+}
 
 #[test]
 fn each_rule_of_shared_leases_is_needed() {

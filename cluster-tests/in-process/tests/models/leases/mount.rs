@@ -6,7 +6,7 @@ use cairn_client::lease::{Fact, LeaseOutcome, MutationScope};
 use cairn_meta::lease::Renewal;
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{DataVersion, InodeId};
-use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, XattrPresence};
+use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, LeaseGrant, NodeKind, SAME_DATA, XattrPresence};
 
 use super::state::{Cluster, Command, KeepAlive, Lane, Mount, Query, QueryStage, Stage, Work, inode, rules};
 use super::{Leases, Without, leader};
@@ -119,9 +119,11 @@ fn send(model: &Leases, mount: &mut Mount, lane: Lane, command: Command) {
 
 pub(super) fn send_change(model: &Leases, cluster: &mut Cluster, mount: usize) {
     let value = 10 * (mount as u8 + 1);
+    let is_chmod = model.pages && mount == 1 && cluster.mounts[mount].budget.changes == model.budgets[mount].changes;
     let mount = &mut cluster.mounts[mount];
     mount.budget.changes -= 1;
-    send(model, mount, Lane::Own, Command::Change(value + mount.budget.changes));
+    let command = if is_chmod { Command::Chmod } else { Command::Change(value + mount.budget.changes) };
+    send(model, mount, Lane::Own, command);
 }
 
 pub(super) fn send_acquire(model: &Leases, cluster: &mut Cluster, mount: usize) {
@@ -168,7 +170,7 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
                 leader::recall_done(cluster, number, ticket);
             }
         }
-        Command::Change(_) | Command::Acquire => {}
+        Command::Change(_) | Command::Chmod | Command::Acquire => {}
     }
 }
 
@@ -178,7 +180,9 @@ pub(super) fn take_done(cluster: &mut Cluster, number: usize, lane: Lane) {
 pub(super) fn is_recalled(cluster: &mut Cluster, mount: usize, inode: InodeId, ticket: u64, exclusive: bool) -> bool {
     let now = cluster.now();
     let mount = &mut cluster.mounts[mount];
-    let _ = mount.cache.recall(inode, exclusive, now);
+    if ticket & SAME_DATA == 0 || mount.cache.recall_metadata(inode, now).is_none() {
+        let _ = mount.cache.recall(inode, exclusive, now);
+    }
     if exclusive {
         mount.exclusive.recalled();
         mount.obeying = Some(ticket);

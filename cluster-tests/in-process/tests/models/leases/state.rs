@@ -92,6 +92,8 @@ pub(super) enum QueryStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Command {
     Change(u8),
+    /// A change that leaves the data as it is.
+    Chmod,
     Acquire,
     Flush(u8),
     GiveUp,
@@ -248,6 +250,11 @@ impl Cluster {
     pub(super) fn told(&self, mount: usize, number: usize) -> Option<u8> {
         let mut cache = self.mounts[mount].cache.clone();
         cache.attributes(inode(number), &self.time(mount)).map(|attributes| attributes.size as u8)
+    }
+
+    /// Returns the value of the first file that a client's kernel may serve from its pages now.
+    pub(super) fn pages(&self, mount: usize) -> Option<u8> {
+        self.mounts[mount].cache.clone().leased_version(inode(0), &self.time(mount)).map(|version| version.0 as u8)
     }
 
     /// Returns whether a client may use its exclusive lease now.

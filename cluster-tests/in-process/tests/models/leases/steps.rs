@@ -173,7 +173,7 @@ pub(super) fn take(model: &Leases, cluster: &mut Cluster, step: Step) {
         Step::Apply { mount, lane } => leader::apply(model, cluster, mount, lane),
         Step::Answer { mount, lane } => leader::answer(model, cluster, mount, lane),
         Step::TakeDone { mount, lane } => mount::take_done(cluster, mount, lane),
-        Step::TakeMail { mount } => leader::hand_out(cluster, mount),
+        Step::TakeMail { mount } => leader::hand_out(model, cluster, mount),
     }
     leader::note_evictions(model, cluster);
 }

@@ -1,0 +1,35 @@
+//! The rules for mutations that cannot change the data of a file. Their shared recalls have the bit [`SAME_DATA`]. A
+//! client that has the file open then keeps the kernel's pages, and the table keeps that client as a holder.
+
+use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::protocol::metadata::SAME_DATA;
+
+use super::pending_mutation::{Kind, MutationId};
+use super::table::LeaseTable;
+
+impl LeaseTable {
+    /// Records that a mutation changes no file's data. Must be called before [`Self::need`]. Such a mutation may acquire
+    /// an exclusive lease only if [`Self::is_cached_elsewhere`] is false once the mutation is ready.
+    pub fn keep_data(&mut self, id: MutationId) {
+        if let Some(change) = self.pending.get_mut(&id) {
+            change.keeps_data = true;
+        }
+    }
+
+    /// Returns whether a session other than `session` may still use pages of the file. That includes a session whose
+    /// page lease another mutation is recalling.
+    pub fn is_cached_elsewhere(&self, session: SessionId, inode: InodeId) -> bool {
+        let is_recalled = |holder: SessionId| {
+            let mut recalls = self.sessions.get(&holder).into_iter().flat_map(|known| known.recalls.of_inode(inode));
+            recalls.any(|(_, recall)| recall.kind() == Kind::Shared)
+        };
+        self.holders.on(inode).any(|(holder, on)| holder != session && (on.leased || is_recalled(holder)))
+    }
+
+    /// Records the page lease that a client keeps when it acknowledges a recall of an open file.
+    pub(super) fn keep_page_lease(&mut self, session: SessionId, inode: InodeId, ticket: u64) {
+        if ticket & SAME_DATA != 0 {
+            self.holders.change(session, inode, |holding| holding.leased = true);
+        }
+    }
+}

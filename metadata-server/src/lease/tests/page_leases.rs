@@ -1,0 +1,45 @@
+//! Mutations that cannot change data, and the page leases that they leave.
+
+use cairn_proto::protocol::metadata::SAME_DATA;
+
+use super::*;
+
+fn begin_same_data(table: &mut LeaseTable, sender: SessionId) -> MutationId {
+    let change = table.begin(sender);
+    table.keep_data(change);
+    table.need(change, &[changes(X)], ms(0));
+    change
+}
+
+/// Returns for each new recall of a session whether the session may keep its pages.
+fn may_keep_pages(table: &mut LeaseTable, session: SessionId) -> Vec<bool> {
+    recalls(table, session, 0).into_iter().map(|(_, ticket, ..)| ticket & SAME_DATA != 0).collect()
+}
+
+#[test]
+fn a_recall_that_leaves_the_pages_does_not_serve_a_change_of_the_data() {
+    let mut table = table();
+    assert!(grant(&mut table, A, X, 0));
+    begin_same_data(&mut table, B);
+    assert_eq!(may_keep_pages(&mut table, A), [true]);
+    begin(&mut table, C, &[changes(X)], 0);
+    assert_eq!(may_keep_pages(&mut table, A), [false]);
+    begin_same_data(&mut table, C);
+    assert!(may_keep_pages(&mut table, A).is_empty());
+}
+
+#[test]
+fn only_an_open_file_keeps_a_page_lease() {
+    for open in [false, true] {
+        let mut table = table();
+        assert!(grant(&mut table, A, X, 0));
+        let change = begin_same_data(&mut table, B);
+        answer(&mut table, A, open, 0);
+        assert_eq!(table.poll(change, ms(0)), ready());
+        assert_eq!((table.is_cached_elsewhere(B, X), table.is_cached_elsewhere(A, X)), (open, false));
+        begin(&mut table, C, &[changes(X)], 0);
+        assert_eq!(table.is_cached_elsewhere(B, X), open, "the recall is outstanding");
+        assert_eq!(answer(&mut table, A, open, 0), usize::from(open));
+        assert!(!table.is_cached_elsewhere(B, X));
+    }
+}

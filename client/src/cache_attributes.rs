@@ -60,6 +60,8 @@ pub struct State {
     pub dropped_writes: u64,
     /// The files that failed verification and were removed.
     pub corrupt_files: u64,
+    /// Whether the disk has reached its floor of free bytes or inodes, so that the cache cannot grow.
+    pub disk_full: bool,
     /// Whether the cache is out of use until its disk works again.
     pub suspended: bool,
     /// The most recent failure of the disk, even if the disk has recovered since.

@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_volume_can_decline_the_cache_but_cannot_choose_its_place_or_size() {
-        let flags = access(5, "cached_files=100,nocache cached_files=1048576", "").unwrap().flags;
+        let flags = access(5, "cached_files=10000,nocache cached_files=1048576", "").unwrap().flags;
         assert_eq!(Vec::from_iter(flags), ["--cached-files=1048576", "--nocache"]);
         for options in ["cache_dir=/etc", "cache_size=1T", "cache_free=0%", "cached_files=1048577", "cached_files"] {
             assert!(matches!(access(5, options, ""), Err(Refusal::Unsupported(_))), "{options}");

@@ -12,8 +12,8 @@ use crate::quantity;
 const MIN_SIZE_MIB: u64 = 16;
 /// The largest share of a file system that can be kept free.
 const MAX_FREE_PERCENT: u8 = 90;
-/// The smallest number of cached files. A client with fewer would query the leader for almost every call.
-const MIN_CACHED_FILES: usize = 100;
+/// The smallest number of cached files. With fewer, each page of a listing would evict the files that are being read.
+const MIN_CACHED_FILES: usize = 10_000;
 
 /// The size of a disk cache, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,8 +108,8 @@ mod tests {
         assert_eq!(["500G", "500Gi", "500GiB", "500g"].map(size), [Some(500 << 30); 4]);
         let free = |text: &str| text.parse().ok().map(|free: CacheFree| free.0);
         assert_eq!(["0%", "90", "91%", "-1%", "0.2", "20G"].map(free), [Some(0), Some(90), None, None, None, None]);
-        let files = ["99", "100", "1048576", "1048577"].map(|text| cached_files(text).ok());
-        assert_eq!(files, [None, Some(100), Some(1 << 20), None]);
+        let files = ["9999", "10000", "1048576", "1048577"].map(|text| cached_files(text).ok());
+        assert_eq!(files, [None, Some(10_000), Some(1 << 20), None]);
     }
 
     #[test]

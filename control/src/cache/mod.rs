@@ -84,24 +84,25 @@ fn report(
     progress.finish();
     let views: Vec<PathView> = trees.iter().zip(&totals).map(|(tree, totals)| PathView::new(tree, totals)).collect();
     output::write_list(&views, arguments.json, |view| view.to_string());
-    let mut problems = trees.iter().zip(&totals).filter_map(|(tree, totals)| Some((tree, problem(totals, needs_all)?)));
+    let problem = |tree: &Tree, totals: &Totals| {
+        let is_missing = needs_all && totals.missing_bytes() > 0;
+        failure(totals).or_else(|| is_missing.then(|| not_kept(totals, tree)))
+    };
+    let mut problems = trees.iter().zip(&totals).filter_map(|(tree, totals)| Some((tree, problem(tree, totals)?)));
     problems.next().map_or(Ok(()), |(tree, problem)| Err(ControlError::failed(ShellPath(&tree.root), problem)))
 }
 
-fn problem(totals: &Totals, needs_all: bool) -> Option<String> {
-    if let Some(reason) = &totals.stopped {
-        return Some(reason.clone());
-    }
-    if totals.failed_files > 0 {
-        return Some(format!("{} could not be read", counted(totals.failed_files, "path")));
-    }
-    (needs_all && totals.missing_bytes() > 0).then(|| {
-        format!(
-            "{} did not stay in the disk cache. Either the data does not fit, or the files keep changing. Raise \
-             cache_size, lower cache_free, or free space on the cache's disk",
-            bytes(totals.missing_bytes())
-        )
-    })
+fn failure(totals: &Totals) -> Option<String> {
+    let unread = || format!("{} could not be read", counted(totals.failed_files, "path"));
+    totals.stopped.clone().or_else(|| (totals.failed_files > 0).then(unread))
+}
+
+fn not_kept(totals: &Totals, tree: &Tree) -> String {
+    format!(
+        "{} did not stay in the disk cache. Either the files keep changing, or the data does not fit into the cache. {}",
+        bytes(totals.missing_bytes()),
+        pass::remedy(&tree.current_state())
+    )
 }
 
 fn examine(trees: &[Tree], progress: &mut Progress) -> Vec<Totals> {
@@ -132,7 +133,7 @@ fn warm(trees: &[Tree], progress: &mut Progress) -> Vec<Totals> {
 fn until_complete(mut round: impl FnMut() -> Vec<Totals>) -> Vec<Totals> {
     for _ in 1..MAX_ROUNDS {
         let all = round();
-        let has_failed = all.iter().any(|totals| problem(totals, false).is_some());
+        let has_failed = all.iter().any(|totals| failure(totals).is_some());
         if has_failed || all.iter().all(|totals| totals.missing_bytes() == 0) {
             return all;
         }
@@ -153,7 +154,7 @@ mod tests {
                 let cached_bytes = if rounds > incomplete_rounds { 9 } else { 8 };
                 vec![Totals::default(), Totals { bytes: 9, cached_bytes, failed_files, ..Totals::default() }]
             });
-            (rounds, problem(&totals[1], true).is_none())
+            (rounds, failure(&totals[1]).is_none() && totals[1].missing_bytes() == 0)
         };
         assert_eq!([outcome(0, 0), outcome(MAX_ROUNDS - 1, 0)], [(1, true), (MAX_ROUNDS, true)]);
         assert_eq!([outcome(MAX_ROUNDS, 0), outcome(1, 1)], [(MAX_ROUNDS, false), (1, false)]);

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use cairn_admin::cluster_report::{bytes, counted};
-use cairn_client::cache_attributes::{DISK_FAILING, DOES_NOT_FIT, NO_CACHE, PART_BYTES, Part, SHARE, WARM};
+use cairn_client::cache_attributes::{DISK_FAILING, DOES_NOT_FIT, NO_CACHE, PART_BYTES, Part, SHARE, State, WARM};
 use cairn_proto::printable::ShellPath;
 use rustix::io::Errno;
 
@@ -140,7 +140,9 @@ impl Pass<'_> {
         };
         let Err(error) = self.handle_parts(&path, length) else { return };
         let reason = match error {
-            DOES_NOT_FIT => no_room(self.tree.current_state().used_bytes, self.tree.state.limit_bytes),
+            DOES_NOT_FIT => {
+                format!("the data does not fit into the disk cache. {}", remedy(&self.tree.current_state()))
+            }
             DISK_FAILING => {
                 let cause = self.tree.current_state().last_error.unwrap_or_else(|| "it does not respond".to_owned());
                 format!("the disk of the cache is failing: {cause}. Reads use the network until it works again")
@@ -180,17 +182,14 @@ fn does_not_fit(limit_bytes: u64) -> String {
     format!("the data does not fit into the disk cache, which may hold {}. Raise cache_size", bytes(limit_bytes))
 }
 
-/// Explains why the cache has refused data. A cache that is far below its size has run out of room on its disk.
-fn no_room(used_bytes: u64, limit_bytes: u64) -> String {
-    if used_bytes >= limit_bytes / 2 {
-        return format!("{}, or free space on the cache's disk", does_not_fit(limit_bytes));
+/// Says how to make room in a cache.
+pub(super) fn remedy(cache: &State) -> String {
+    match cache.disk_full {
+        true => {
+            "Its disk has no more free bytes or inodes than cache_free requires. Free some, or lower cache_free".into()
+        }
+        false => format!("It may hold {}. Raise cache_size", bytes(cache.limit_bytes)),
     }
-    format!(
-        "the data does not fit, because the cache's disk is full or has reached the floor of cache_free. The cache \
-         holds {} of {}. Free space on that disk, or lower cache_free",
-        bytes(used_bytes),
-        bytes(limit_bytes)
-    )
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -212,9 +211,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_that_is_far_below_its_size_blames_its_disk() {
-        assert!(no_room(49, 100).contains("lower cache_free") && !no_room(49, 100).contains("cache_size"));
-        assert!(no_room(50, 100).contains("Raise cache_size"));
+    fn the_remedy_names_the_limit_that_was_reached() {
+        assert!(remedy(&State::default()).ends_with("Raise cache_size"));
+        assert!(remedy(&State { disk_full: true, ..State::default() }).ends_with("lower cache_free"));
     }
 
     #[test]

@@ -72,14 +72,19 @@ impl Display for PathView {
         }
         writeln!(f, "  cache    {} in {}", share(cache.used_bytes, cache.limit_bytes), Printable(&cache.directory))?;
         writeln!(f, "  hits     {}", share(cache.hit_bytes, cache.hit_bytes + cache.miss_bytes))?;
-        write!(f, "  disk     {}", if cache.suspended { "SUSPENDED" } else { "working" })?;
+        let health = match (cache.suspended, cache.disk_full) {
+            (true, _) => "SUSPENDED",
+            (false, true) => "FULL, at the floor of cache_free",
+            (false, false) => "working",
+        };
+        write!(f, "  disk     {health}")?;
         for (count, what) in [(cache.dropped_writes, "dropped write"), (cache.corrupt_files, "corrupt file")] {
             if count > 0 {
                 write!(f, ", {}", counted(count, what))?;
             }
         }
         if let Some(error) = &cache.last_error {
-            write!(f, "; last error: {}", Printable(error))?;
+            write!(f, "; {}: {}", if cache.suspended { "cause" } else { "earlier error" }, Printable(error))?;
         }
         if self.files > cache.cached_files {
             let most = counted(cache.cached_files, "file");

@@ -171,6 +171,7 @@ fn state(status: CacheStatus) -> State {
         miss_bytes: status.miss_bytes,
         dropped_writes: status.dropped_writes,
         corrupt_files: status.corrupt_files,
+        disk_full: status.is_disk_full,
         suspended: status.is_suspended,
         last_error: status.last_error,
         cached_files: tunables().cached_inodes as u64,

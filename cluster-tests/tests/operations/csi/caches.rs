@@ -13,9 +13,9 @@ fn volumes_use_the_cache_of_their_node_unless_they_decline_it() {
     }
     ["node", "mounts"].into_iter().for_each(|role| driver.wait_until_ready(role));
     let volume = |name, option| NodeVolume::create(&driver, name).with_options(&[option], "");
-    let cache = json("status", volume("cached", "cached_files=500").start_pod("a"))["cache"].take();
+    let cache = json("status", volume("cached", "cached_files=50000").start_pod("a"))["cache"].take();
     assert!(
-        cache["directory"] == directory && cache["limit_bytes"] == 64 * MIB && cache["cached_files"] == 500,
+        cache["directory"] == directory && cache["limit_bytes"] == 64 * MIB && cache["cached_files"] == 50_000,
         "{cache}"
     );
     assert_fails(&mut command("status", volume("plain", "nocache").start_pod("b")), "has no disk cache");

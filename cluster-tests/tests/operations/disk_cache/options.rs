@@ -47,18 +47,18 @@ fn a_bad_value_or_an_unsafe_directory_is_refused() {
 fn the_mount_options_outlast_a_remount_and_a_handover() {
     let machine = Machine::new();
     let cache = machine.cluster.outside().join("cache");
-    let options = format!("{OPTIONS},cached_files=500,cache_dir={}", cache.display());
+    let options = format!("{OPTIONS},cached_files=50000,cache_dir={}", cache.display());
     let client = machine.client("data", &options);
     let (point, bytes) = (&client.point, store(&machine.cluster, "data/file", MIB));
     json("warm", point);
     must(&mut remount(point, &format!("noexec,{options}")));
-    for option in ["cache_size=1G", "cached_files=501", "nocache"] {
+    for option in ["cache_size=1G", "cached_files=50001", "nocache"] {
         assert!(refused(32, &mut remount(point, option)).contains("cannot change"), "{option}");
     }
     reload(point);
     let status = json("status", point);
     let found = [&status["cached_bytes"], &status["cache"]["limit_bytes"], &status["cache"]["cached_files"]];
-    assert_eq!(found.map(|value| value.as_u64().expect("a number") as usize), [MIB, 64 * MIB, 500]);
+    assert_eq!(found.map(|value| value.as_u64().expect("a number") as usize), [MIB, 64 * MIB, 50_000]);
 
     // A successor does without a directory that has become unsafe.
     fs::set_permissions(&cache, Permissions::from_mode(0o755)).expect("chmod");

@@ -137,7 +137,7 @@ fn only_the_mounts_get_the_cache_and_a_volume_cannot_move_it() {
         (cache("size: 16M"), "- --cache-free=20%\n"),
         (cache("size: 1G, free: 0"), "- --cache-free=0\n"),
         (cache("size: 1G, free: 90%"), "- --cache-free=90%\n"),
-        (option("nocache,cached_files=100"), "nocache,cached_files=100"),
+        (option("nocache,cached_files=10000"), "nocache,cached_files=10000"),
         (option("cached_files=1048576"), "cached_files=1048576"),
     ] {
         let (status, text) = with_values(&values);
@@ -152,8 +152,8 @@ fn only_the_mounts_get_the_cache_and_a_volume_cannot_move_it() {
         (cache("size: 1G, free: 91%"), "schema"),
         (option("cache_dir=/etc"), "refuses the mount option"),
         (option("cache_size=1T"), "refuses the mount option"),
-        (option("cached_files=99"), "from 100 to 1048576"),
-        (option("cached_files=1048577"), "from 100 to 1048576"),
+        (option("cached_files=9999"), "from 10000 to 1048576"),
+        (option("cached_files=1048577"), "from 10000 to 1048576"),
     ] {
         let (status, text) = with_values(&values);
         assert!(status != 0 && text.contains(reason), "{values}: {text}");

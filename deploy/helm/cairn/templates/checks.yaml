@@ -33,8 +33,8 @@
 {{- range join "," (.mountOptions | default list) | splitList "," | compact }}
   {{- if regexMatch "^cached_files=[1-9][0-9]{0,17}$" . }}
     {{- $files := trimPrefix "cached_files=" . | atoi }}
-    {{- if or (lt $files 100) (gt $files 1048576) }}
-      {{- fail (printf "the driver refuses the mount option %s. Use a number from 100 to 1048576" .) }}
+    {{- if or (lt $files 10000) (gt $files 1048576) }}
+      {{- fail (printf "the driver refuses the mount option %s. Use a number from 10000 to 1048576" .) }}
     {{- end }}
   {{- else if not (has . $options) }}
     {{- fail (printf "the driver refuses the mount option %s. Use only %s, cached_files=N" . (join ", " $options)) }}

@@ -5,9 +5,12 @@
 pub mod api;
 pub mod backend;
 pub mod blocks;
+pub mod cache_attributes;
+pub mod cache_choice;
 pub mod chosen_root;
 pub mod cluster;
 pub mod detached_call;
+pub mod disk_cache;
 pub mod errno;
 pub mod extent_page;
 pub mod filesystem;

@@ -84,8 +84,8 @@ impl ReadAhead {
     ) -> Held {
         if size <= tunables().read_ahead_after_bytes {
             let mut prefetches = Vec::new();
-            if read.start == 0 && read.end < size {
-                self.blocks.prefetch(&known(0..size).0, true, &mut prefetches);
+            if read.contains(&tunables().header_bytes) && read.end < size {
+                self.blocks.prefetch(&known(read.start..size).0, true, &mut prefetches);
             }
             return Held { _window: None, _prefetches: prefetches };
         }

@@ -2,7 +2,7 @@
 //! batch sizes, the number of slots, cache capacities, and the maximum size of inline data. [`Tunables::check`] asserts
 //! the relations between these limits.
 //!
-//! The binaries always run with [`Tunables::PRODUCTION`], and no flag or configuration key changes that. An ordinary
+//! The binaries run with [`Tunables::PRODUCTION`], and only `--cached-files` changes any of these values. An ordinary
 //! test never reaches the production limits. The simulation and the in-process tests therefore derive small values from
 //! each seed ([`Tunables::small`]). These values are installed on the single thread that runs all clients and servers
 //! of the test. Some values are part of the wire protocol or of the replicated state machine, so all members of a
@@ -10,6 +10,7 @@
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 
 use crate::limits;
 
@@ -169,12 +170,20 @@ tunables! {
     /// The number of extents that a random read or seek fetches in addition to those that it needs.
     spare_extents: usize = 32, small 0..=3;
     /// The client reads ahead of a stream once it has passed this many bytes. A file of at most this size is fetched
-    /// whole when its beginning is read.
+    /// whole when a read passes its header.
     read_ahead_after_bytes: u64 = 1 << 20, small 16..=4096;
+    /// An application that reads no more than this from the beginning of a file is not expected to need the rest.
+    header_bytes: u64 = 32 << 10, small 1..=64;
     /// The most bytes that the client reads ahead of one stream.
     read_ahead_bytes: u64 = 16 << 20, small 64..=16_384;
     /// The most extents whose data one read adds to the read-ahead.
     read_ahead_extents: usize = 256, small 1..=4;
+    /// The most files that the client reads ahead of an application that reads one file after another.
+    read_ahead_files: usize = 64, small 1..=4;
+    /// The maximum number of files in one query for extents. That many inline files fit into a page of extents.
+    files_per_query: usize = 256, small 1..=4;
+    /// Such a query returns the extents of a file only if it has at most this many.
+    extents_per_small_file: usize = 8, small 1..=3;
     /// The maximum number of extents of one file in the lease cache.
     cached_extents: usize = 32, small 1..=8;
     /// The maximum number of extents that are cached for one open file. Inline data and the bounds of the cached ranges
@@ -262,8 +271,10 @@ tunables! {
 
 const _: () = Tunables::PRODUCTION.check();
 
+static OF_PROCESS: OnceLock<Tunables> = OnceLock::new();
+
 thread_local! {
-    static CURRENT: Cell<&'static Tunables> = const { Cell::new(&Tunables::PRODUCTION) };
+    static CURRENT: Cell<&'static Tunables> = Cell::new(OF_PROCESS.get().unwrap_or(&Tunables::PRODUCTION));
 }
 
 /// Returns the values in force on this thread.
@@ -285,6 +296,32 @@ impl Tunables {
         drawn.extent_page_inline_bytes = drawn.extent_page_inline_bytes.max(drawn.inline_bytes);
         drawn.local_locks_per_file = drawn.local_locks_per_file.min(drawn.locks_per_file);
         drawn
+    }
+
+    /// Returns the production values for a client that caches this many inodes. The lease cache's other capacities
+    /// grow or shrink in proportion. Extents are limited for each inode, so their total does the same.
+    pub fn with_cached_files(files: usize) -> Self {
+        let base = Self::PRODUCTION;
+        let scaled = |capacity: usize| (capacity as u64 * files as u64 / base.cached_inodes as u64) as usize;
+        Self {
+            cached_inodes: files,
+            cached_names: scaled(base.cached_names),
+            cached_inline_bytes: scaled(base.cached_inline_bytes),
+            // All files may be in one directory. A smaller cache needs no lower limits for a directory.
+            cached_listing_entries: scaled(base.cached_listing_entries).max(base.cached_listing_entries),
+            names_per_directory: scaled(base.names_per_directory).max(base.names_per_directory),
+            ..base
+        }
+    }
+
+    /// Installs these values on the current thread and on all threads that start later. A program calls this once,
+    /// before it starts any thread.
+    ///
+    /// # Panics
+    /// Panics if the values are inconsistent with each other.
+    pub fn install_for_process(self) {
+        self.check();
+        CURRENT.set(OF_PROCESS.get_or_init(|| self));
     }
 
     /// Installs these values on the current thread, for a test that runs all of its clients and servers on that thread.
@@ -348,6 +385,18 @@ mod tests {
         let small = drawn.iter().filter(|drawn| drawn.session_slots < limits::SESSION_SLOTS).count();
         assert!((1400..1600).contains(&small), "{small} of 2000");
         assert_eq!(Tunables::small(7), drawn[7]);
+    }
+
+    #[test]
+    fn the_lease_cache_scales_with_the_number_of_cached_files() {
+        assert_eq!(Tunables::with_cached_files(100_000), Tunables::PRODUCTION);
+        let capacities = |files| {
+            let scaled = Tunables::with_cached_files(files);
+            scaled.check();
+            [scaled.cached_inodes, scaled.cached_names, scaled.cached_inline_bytes, scaled.names_per_directory]
+        };
+        assert_eq!(capacities(25_000), [25_000, 50_000, 16 << 20, 1 << 17]);
+        assert_eq!(capacities(800_000), [800_000, 1_600_000, 512 << 20, 1 << 20]);
     }
 
     #[test]

@@ -151,6 +151,9 @@ fn read(
             .filter(|entry| held_by_others.contains(&entry.inode))
             .for_each(|entry| entry.attributes = None);
     }
+    if let Ok(QueryResult::Files(files)) = &mut answer {
+        files.retain(|(file, _)| !held_by_others.contains(&file.inode));
+    }
     if let Ok(QueryResult::Scanned { entries, .. }) = &mut answer {
         for entry in entries {
             if let Some((attributes, _)) = &entry.state
@@ -190,6 +193,7 @@ fn returned_inodes(query: &Query, answer: &Answer) -> BTreeSet<InodeId> {
         (Query::ReadDirectory { attributes: true, .. }, Ok(QueryResult::Entries { entries, .. })) => {
             returned.extend(entries.iter().map(|entry| entry.inode));
         }
+        (_, Ok(QueryResult::Files(files))) => returned.extend(files.iter().map(|(file, _)| file.inode)),
         _ => {}
     }
     returned

@@ -2,6 +2,7 @@
 //! for which the kernel may cache the replies. A result of `None` means that the request must go to the cluster.
 
 mod granted;
+pub(super) mod listed_files;
 mod pages;
 mod recent_recalls;
 mod unlinked_inodes;
@@ -17,7 +18,9 @@ use cairn_proto::name::Name;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::{Attributes, ChangeEffects, OpenMode};
 use futures::future::join_all;
+use parking_lot::Mutex;
 
+use self::listed_files::ListedFiles;
 use self::pages::PageCache;
 use self::recent_recalls::RecentRecalls;
 use self::unlinked_inodes::UnlinkedInodes;
@@ -53,6 +56,7 @@ component! {
         pages: Arc<PageCache> = PageCache::new(shared),
         unlinked: UnlinkedInodes = UnlinkedInodes::default(),
         recent_recalls: RecentRecalls = RecentRecalls::default(),
+        listed_files: Mutex<ListedFiles> = Mutex::default(),
     }
 }
 
@@ -70,6 +74,11 @@ impl MetadataCache {
     /// Returns the inodes that other clients have recently needed.
     pub(super) fn recent_recalls(&self) -> &RecentRecalls {
         &self.recent_recalls
+    }
+
+    /// Returns the files of recent listings. This lock may be held while the lease cache is locked, but is taken first.
+    pub(super) fn listed_files(&self) -> &Mutex<ListedFiles> {
+        &self.listed_files
     }
 
     /// Returns the cached result of a lookup, with TTLs.
@@ -337,14 +346,21 @@ impl MetadataCache {
 
     /// Invalidates what the kernel has cached of an inode whose lease is being recalled.
     pub(super) async fn invalidate_kernel(&self, inode: InodeId, cached: KernelCached, exclusive: bool) {
-        let kernel = self.shared.kernel();
         if cached.names {
-            kernel.invalidate_names(inode).await;
+            self.shared.kernel().invalidate_names(inode).await;
         }
         let has_pages = self.shared.files.get(inode).is_some_and(|file| file.is_open());
         if has_pages || exclusive {
             self.pages.recall_pages(inode, exclusive).await;
-        } else if cached.attributes {
+        } else {
+            self.invalidate_attributes(inode, cached).await;
+        }
+    }
+
+    /// Invalidates the attributes and access control lists that the kernel has cached of an inode.
+    pub(super) async fn invalidate_attributes(&self, inode: InodeId, cached: KernelCached) {
+        let kernel = self.shared.kernel();
+        if cached.attributes {
             kernel.invalidate_attributes(inode).await;
         } else if cached.acls {
             kernel.invalidate_acls(inode);

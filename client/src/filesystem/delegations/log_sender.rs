@@ -123,6 +123,10 @@ impl Delegations {
                 }
                 None
             }
+            Ok(QueryResult::Files(files)) => {
+                files.retain(|(file, _)| log.newest_of(file.inode).is_none());
+                None
+            }
             _ => None,
         }
     }

@@ -293,7 +293,25 @@ impl Directories {
         detail: D,
         mut take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
     ) -> Result<(), ClientError> {
-        let directory = self.handles.get(handle)?;
+        let (directory, mut files) = (self.handles.get(handle)?, Vec::new());
+        let noting = |entry: &ListedEntry<'_>| {
+            let is_taken = take(entry);
+            files.extend((is_taken && entry.kind == NodeKind::File).then_some(entry.inode));
+            is_taken
+        };
+        self.pass_entries(caller, &directory, after, detail, noting).await?;
+        self.cache.listed_files().lock().listed(directory.inode, after == 0, &files, self.shared.settings.cache.names);
+        Ok(())
+    }
+
+    async fn pass_entries<D: Detail>(
+        &self,
+        caller: Caller,
+        directory: &DirectoryHandle,
+        after: u64,
+        detail: D,
+        mut take: impl FnMut(&ListedEntry<'_>) -> bool + Send,
+    ) -> Result<(), ClientError> {
         let inode = directory.inode;
         let mut stream = directory.stream.lock().await;
         // `fresh` is true if the entries' attributes were fetched during this call, rather than during an earlier call.

@@ -2,6 +2,7 @@
 //! client's dirty bytes on the result.
 
 mod extents;
+mod next_files;
 
 use std::sync::Arc;
 
@@ -9,8 +10,10 @@ use bytes::Bytes;
 use cairn_proto::extent::ExtentContent;
 use cairn_proto::ids::{DataVersion, InodeId, RequestId};
 use cairn_proto::protocol::metadata::Attributes;
+use cairn_proto::tunables::tunables;
 
 use self::extents::LiveExtents;
+use self::next_files::NextFiles;
 use super::access_times::AccessTimes;
 use super::cache::MetadataCache;
 use super::lookups::Lookups;
@@ -49,6 +52,13 @@ component! {
         lookups: Arc<Lookups>,
         writeback: Arc<Writeback>,
         data: DataReader,
+    } with {
+        next_files: NextFiles = NextFiles {
+            shared: shared.clone(),
+            cache: cache.clone(),
+            router: router.clone(),
+            blocks: data.blocks.clone(),
+        },
     }
 }
 
@@ -83,6 +93,11 @@ impl Reader {
         let file = handle.file();
         let extents = self.extents(request, file);
         self.access_times.handle_accessed(handle);
+        let size = file.lock().remote_size();
+        self.next_files.advance(file.inode, offset..offset.saturating_add(length.into()), size);
+        if offset == 0 || size <= tunables().read_ahead_after_bytes {
+            self.expect_extents(file.inode).await;
+        }
         let (view, mut buffer) = loop {
             // Getting the attributes ensures that the known data version is the newest, either through a lease or by a
             // query to the leader.
@@ -111,6 +126,12 @@ impl Reader {
         view.overlay(offset, &mut buffer);
         self.cache.pages().finished_read(file, view.version);
         Ok(buffer)
+    }
+
+    /// Announces that a file's extents are needed. If an application is working through the file's directory, one query
+    /// fetches them together with those of the neighboring files.
+    pub(super) async fn expect_extents(&self, inode: InodeId) {
+        self.next_files.load_extents(inode).await;
     }
 
     /// Implements lseek(2) with SEEK_DATA or, if `data` is false, with SEEK_HOLE. Dirty bytes are committed first, so
@@ -165,6 +186,7 @@ impl Reader {
             self.data.read_ahead(&extents, &handle.streams, offset..remote_end);
         }
         view.overlay(offset, &mut buffer);
+        self.next_files.advance(file.inode, offset..view.end, view.remote_size);
         self.cache.pages().finished_read(file, view.version);
         self.access_times.handle_accessed(handle);
         Some(buffer)

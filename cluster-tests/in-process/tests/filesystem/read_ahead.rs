@@ -130,14 +130,14 @@ async fn unread_data_outlasts_random_reads_until_its_stream_is_idle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_read_fetches_a_small_file_whole() {
-    let library = Library::of(&[MIB, MIB + 8, MIB], 96 * MIB).await;
-    for (file, at, fetched) in [(0, 0, MIB), (1, 0, 16 * KIB), (2, 16 * KIB, 16 * KIB)] {
-        library.read(library.open(file).await, at..at + 4096, 4096).await;
-        assert_eq!(library.fetched(), fetched, "file {file}");
+async fn a_read_that_passes_the_header_fetches_a_small_file_whole() {
+    let library = Library::of(&[MIB, MIB + 8, MIB, MIB], 96 * MIB).await;
+    for (file, at, end, fetched) in [(0, 0, 33, 1024), (1, 0, 33, 48), (2, 0, 32, 32), (3, 48, 64, 16)] {
+        library.read(library.open(file).await, at * KIB..end * KIB, (end - at) * KIB).await;
+        assert_eq!(library.fetched(), fetched * KIB, "file {file}");
     }
     assert_eq!(library.read(library.open(0).await, 0..MIB, 128 * KIB).await, 0);
-    assert_eq!(library.cluster.gets.load(Ordering::SeqCst), 3);
+    assert_eq!(library.cluster.gets.load(Ordering::SeqCst), 4);
 }
 
 #[tokio::test(start_paused = true)]

@@ -215,7 +215,8 @@ impl Model {
                 let each = xattrs.iter().map(|name| self.query(&Query::Xattr { inode: *inode, name: name.clone() }));
                 each.fold(self.read(*inode), Verdict::max)
             }
-            Query::Statfs => Allowed,
+            // Forbidden files are omitted from the response.
+            Query::Statfs | Query::Files { .. } => Allowed,
             Query::LockInTheWay { session, lock } => {
                 only_if(*session == self.session).max(self.any_descriptor(lock.inode))
             }

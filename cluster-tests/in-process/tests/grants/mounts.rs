@@ -13,7 +13,7 @@ use cairn_in_process::memory_cluster::{
 use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::protocol::metadata::{AttributeChanges, Query, RenameMode, TimeChange};
+use cairn_proto::protocol::metadata::{AttributeChanges, Query, QueryResult, RenameMode, TimeChange};
 
 use super::client::{ALL_USERS, Client, Failure, NOT_ROOT, chmod};
 
@@ -169,4 +169,18 @@ async fn a_mount_of_a_folder_logs_changes_of_what_it_has_just_created() {
     assert!(guest.unsent_operations() > 0);
     guest.sync_directory(caller()).await.expect("fsync");
     assert_eq!((cluster.contents(made.inode), cluster.attributes(made.inode).links), (b"data".to_vec(), 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_for_several_files_omits_those_that_cannot_be_read() {
+    let (_cluster, owner, team, guest) = team(NOT_ROOT).await;
+    let mut inodes = vec![team, InodeId(1 << 40)];
+    for (parent, text, mode) in [(team, "secret", 0o600), (ROOT, "outside", 0o644), (team, "public", 0o644)] {
+        inodes.push(store_file(&owner, parent, text, mode, text.as_bytes()).await);
+    }
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let (public, query) = (inodes[4], Query::Files { inodes });
+    let answer = guest.filesystem.backend().query(RequestId::random(), query, true).await.expect("a response");
+    let Ok(QueryResult::Files(files)) = answer.result else { panic!("{:?}", answer.result) };
+    assert_eq!(Vec::from_iter(files.iter().map(|(file, extents)| (file.inode, extents.is_some()))), [(public, true)]);
 }

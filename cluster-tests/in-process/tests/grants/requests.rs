@@ -181,6 +181,7 @@ pub(super) fn queries(Site { directory, file: inode }: Site, session: SessionId)
         Query::Extents { inode, from: 0, to: 10 },
         Query::SomeExtents { inode, from: 0, to: 10, needed_to: 1, spare: 1 },
         Query::Xattrs { inode },
+        Query::Files { inodes: vec![inode, directory] },
         Query::Statfs,
         Query::UploadHolders { directory, from: 0 },
         Query::LiesWithin { inode, top: inode },

@@ -153,6 +153,13 @@ pub enum Query {
         /// 0, or the position that the previous page has returned.
         from: u64,
     },
+    /// Returns the attributes and extents of several files, with leases. The query recalls nothing. It omits inodes that
+    /// are not regular files with a name, that the grant does not allow to be read, or whose exclusive lease another
+    /// session holds.
+    Files {
+        /// The files. Those beyond the limit `files_per_query` are omitted.
+        inodes: Vec<InodeId>,
+    },
 }
 
 crate::requests! {
@@ -175,6 +182,7 @@ crate::requests! {
     }
     V4 LiesWithin -> bool: { LiesWithin(is_inside) => is_inside }
     V4 UploadHolders -> (Vec<(InodeId, u32)>, Option<u64>): { UploadHolders { found, next } => (found, next) }
+    V4 Files -> Vec<(Attributes, Option<Vec<Extent>>)>: { Files(files) => files }
 }
 
 impl Query {
@@ -194,7 +202,7 @@ impl Query {
             | Self::Xattrs { inode }
             | Self::Parent { inode } => Some(*inode),
             Self::LockInTheWay { lock, .. } => Some(lock.inode),
-            Self::Statfs | Self::KeptForReaders { .. } => None,
+            Self::Statfs | Self::KeptForReaders { .. } | Self::Files { .. } => None,
         }
     }
 }
@@ -270,4 +278,6 @@ pub enum QueryResult {
         /// The position of the next page, if there is one.
         next: Option<u64>,
     },
+    /// The attributes of each file, and all of its extents unless they are too many or do not fit into the response.
+    Files(Vec<(Attributes, Option<Vec<Extent>>)>),
 }

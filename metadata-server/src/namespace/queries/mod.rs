@@ -2,6 +2,7 @@
 
 mod contents;
 mod extents;
+mod files;
 mod names;
 mod opens;
 mod places;
@@ -36,6 +37,7 @@ pub(crate) fn answer(view: &dyn ReadView, query: &Query) -> Result<Result<QueryR
             extents::extents(view, *inode, (*from, *to), *needed_to, *spare)
         }
         Query::Contents { inode, xattrs } => contents::contents(view, *inode, xattrs),
+        Query::Files { inodes } => files::files(view, inodes),
         Query::Xattr { inode, name } => xattrs::value(view, *inode, name),
         Query::Xattrs { inode } => xattrs::names(view, *inode),
         Query::Statfs => statfs(view),

@@ -247,6 +247,7 @@ pub(super) fn query() -> impl Strategy<Value = Query> {
         (inode(), text()).prop_map(|(inode, name)| Query::Xattr { inode, name }),
         inode().prop_map(|inode| Query::Xattrs { inode }),
         (inode(), text(), 0..7_usize).prop_map(|(inode, name, n)| Query::Contents { inode, xattrs: vec![name; n] }),
+        (inode(), 0..300_usize).prop_map(|(inode, n)| Query::Files { inodes: vec![inode; n] }),
         Just(Query::Statfs),
         inode().prop_map(|inode| Query::Parent { inode }),
         (number(), lock()).prop_map(|(session, lock)| Query::LockInTheWay { session: SessionId(session), lock }),

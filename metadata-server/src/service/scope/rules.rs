@@ -14,6 +14,7 @@ use cairn_proto::protocol::locks::{LockKind, LockRequest};
 use cairn_proto::protocol::metadata::{MetadataRequest, Mutation, NewNode, NodeKind, OpenMode, Query, RenameMode};
 use cairn_proto::protocol::publication::{CONTENTS_XATTRS_MAX, Condition, Content, Publication};
 use cairn_proto::protocol::restores::RestoreRequest;
+use cairn_proto::tunables::tunables;
 
 use super::check::{Check, NO_INODE, Refusal};
 use crate::namespace::access;
@@ -139,6 +140,10 @@ impl Check<'_> {
                 (&mut lock.inode, Need::ReadOrWrite)
             }
             Query::KeptForReaders { session, .. } => return self.ensure_own_session(*session),
+            Query::Files { inodes } => {
+                inodes.truncate(tunables().files_per_query);
+                return self.retain(inodes, |inode| *inode, Need::Read);
+            }
             Query::Statfs => return Ok(()),
         };
         self.require(inode, need).map(drop)

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use cairn_admin::cluster_report::{bytes, counted};
@@ -52,14 +52,14 @@ impl Totals {
         self.bytes.saturating_sub(self.cached_bytes)
     }
 
-    /// Adds the result for a part. A pass that has fetched more than the cache holds has displaced its own data.
-    fn add(&mut self, part: Part, limit_bytes: u64) {
+    /// Adds the result for a part. Returns whether the pass has once more fetched as much as the cache holds.
+    fn add(&mut self, part: Part, limit_bytes: u64) -> bool {
+        let fillings = |fetched: u64| fetched.saturating_sub(1) / limit_bytes.max(1);
+        let before = fillings(self.fetched_bytes);
         self.bytes += part.bytes;
         self.cached_bytes += part.cached_bytes;
         self.fetched_bytes += part.fetched_bytes;
-        if self.fetched_bytes > limit_bytes {
-            self.stopped.get_or_insert_with(|| does_not_fit(limit_bytes));
-        }
+        fillings(self.fetched_bytes) > before
     }
 
     fn fail(&mut self, path: &Path, error: &io::Error) {
@@ -74,11 +74,14 @@ struct Pass<'a> {
     tree: &'a Tree,
     task: Task,
     totals: Mutex<Totals>,
+    /// The file of the first part that was fetched, and the offset of that part.
+    first_fetched: OnceLock<(PathBuf, u64)>,
 }
 
 /// Warms or examines all files of a tree.
 pub(super) fn run(tree: &Tree, task: Task, progress: &mut Progress) -> Totals {
-    let (pass, shown) = (&Pass { tree, task, totals: Mutex::default() }, ShellPath(&tree.root));
+    let (pass, shown) =
+        (&Pass { tree, task, totals: Mutex::default(), first_fetched: OnceLock::new() }, ShellPath(&tree.root));
     let all = (task == Task::Warm).then(|| measure(tree, progress));
     progress.step(format!("{} {shown}", if task == Task::Warm { "Warming" } else { "Examining" }));
     let (sender, files) = mpsc::sync_channel(WORKERS);
@@ -159,13 +162,30 @@ impl Pass<'_> {
         locked(&self.totals).stopped.get_or_insert(reason);
     }
 
+    /// Returns whether the first part that the pass has fetched has left the cache. The fetched bytes alone prove nothing,
+    /// because equal blocks take their space only once.
+    fn has_displaced_itself(&self) -> bool {
+        self.first_fetched.get().is_some_and(|(path, offset)| {
+            let part: Result<Part, _> = attribute(path, &format!("{SHARE}{offset}"), &mut [0; 8 * PART_BYTES]);
+            part.is_ok_and(|part| part.cached_bytes < part.bytes)
+        })
+    }
+
     fn handle_parts(&self, path: &Path, length: u64) -> Result<(), Errno> {
         let (word, mut offset) = (if self.task == Task::Warm { WARM } else { SHARE }, 0);
         while !self.is_stopped() {
             // The buffer leaves room for the fields of later releases.
             let part: Part = attribute(path, &format!("{word}{offset}"), &mut [0; 8 * PART_BYTES])?;
+            if part.fetched_bytes > 0 {
+                self.first_fetched.get_or_init(|| (path.to_owned(), offset));
+            }
+            let limit_bytes = self.tree.state.limit_bytes;
+            let has_filled = locked(&self.totals).add(part, limit_bytes);
+            let is_too_large = has_filled && self.has_displaced_itself();
             let mut totals = locked(&self.totals);
-            totals.add(part, self.tree.state.limit_bytes);
+            if is_too_large {
+                totals.stopped.get_or_insert_with(|| does_not_fit(limit_bytes));
+            }
             totals.passed_bytes =
                 totals.passed_bytes.saturating_add(part.next.unwrap_or(length).saturating_sub(offset));
             let Some(next) = part.next else {
@@ -201,13 +221,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pass_stops_once_it_has_fetched_more_than_the_cache_holds() {
+    fn a_pass_checks_itself_whenever_it_has_fetched_more_than_the_cache_holds() {
         let mut totals = Totals::default();
-        // Files with the same content take their space only once.
-        totals.add(Part { next: None, bytes: 500, cached_bytes: 500, fetched_bytes: 100 }, 100);
-        assert_eq!(totals.stopped, None);
-        totals.add(Part { next: None, bytes: 1, cached_bytes: 1, fetched_bytes: 1 }, 100);
-        assert!(totals.stopped.unwrap().contains("does not fit"));
+        let mut add = |fetched_bytes| totals.add(Part { fetched_bytes, ..Part::default() }, 100);
+        assert_eq!([100, 1, 99, 1].map(&mut add), [false, true, false, true]);
     }
 
     #[test]

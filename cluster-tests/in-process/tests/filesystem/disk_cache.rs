@@ -232,7 +232,7 @@ async fn warming_skips_a_hole_in_one_step() {
     write(&client, handle, FAR, &contents(2, 20_000)).await;
     truncate(&client, inode, 2 * FAR).await;
     // The second client has not cached the extents.
-    for client in [client, site.mount(LARGE, 1 << 20).await.filesystem] {
+    for client in &[client, site.mount(LARGE, 1 << 20).await.filesystem] {
         assert_eq!(client.warm(REQUEST, inode, 0).await.unwrap().next, Some(FAR));
         assert_eq!(client.cached_share(REQUEST, inode, FAR).await.unwrap().next, None);
     }

@@ -78,6 +78,15 @@ fn warming_fails_unless_all_paths_fit_together() {
 }
 
 #[test]
+fn copies_of_a_file_need_room_only_once() {
+    let cluster = cluster();
+    let bytes = store(&cluster, "data/0", 8 * MIB);
+    (1..8).for_each(|copy| write_synced(cluster.mount(1).join(format!("data/{copy}")), &bytes));
+    let mount = mount(&cluster, "small", "16M", &[]);
+    assert_eq!(json("warm", mount.point().join("data"))["cached_bytes"], 64 * MIB);
+}
+
+#[test]
 fn warming_does_not_evict_the_cached_rest_of_its_own_file() {
     let cluster = cluster();
     let mount = mount(&cluster, "small", "24M", &[]);

@@ -91,15 +91,16 @@ class Cluster:
         command = [
             str(self.programs / "cairn-mount"),
             f"--config={self.directory}/data/config/mount1.toml",
-            f"--recovery-dir={self.directory}/recovery",
             f"--metrics={address}",
             f"--local-files={str(local_files).lower()}",
             *flags,
             str(path),
         ]
+        # Older releases ignore the variable, but would refuse the flag.
+        environment = {**os.environ, "CAIRN_RECOVERY_DIR": f"{self.directory}/recovery"}
         start = time.monotonic()
         with log.open("w") as output:
-            process = subprocess.Popen(command, stdout=output, stderr=output, start_new_session=True)
+            process = subprocess.Popen(command, stdout=output, stderr=output, env=environment, start_new_session=True)
         try:
             while not path.is_mount():
                 if process.poll() is not None or time.monotonic() - start > TIMEOUT_SECONDS:

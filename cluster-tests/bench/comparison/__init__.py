@@ -1,0 +1,1 @@
+"""The code that the benchmarks `compare`, `fairness` and `data-path` share."""

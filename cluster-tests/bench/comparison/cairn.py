@@ -1,0 +1,73 @@
+"""Sets up Cairn as in the section "Manual setup" of docs/deploy.md, with default settings."""
+
+import json
+import os
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from .site import Site
+from .system import output_of
+
+METADATA_PORT = 7001
+CHUNK_PORT = 7101
+
+
+@dataclass
+class Cairn:
+    """The build of Cairn whose programs are in one directory."""
+
+    name: str
+    programs: Path
+
+    def describe(self) -> str:
+        for program in ("cairnctl", "cairn-meta", "cairn-chunk", "cairn-mount"):
+            if not os.access(self.programs / program, os.X_OK):
+                sys.exit(
+                    f"{self.programs} does not contain {program}. "
+                    "Run `cargo build --release`, and name the directory of the programs, such as target/release."
+                )
+        version = output_of(self.programs / "cairn-mount", "--version").removeprefix("cairn-mount ")
+        return f"{version}, a metadata server on each server host, encrypted and authenticated"
+
+    def start(self, site: Site) -> None:
+        pki, first, cairnctl = site.directory / "pki", site.servers[0], self.programs / "cairnctl"
+        members = [f"--metadata={host.name}-meta={host.address}:{METADATA_PORT}" for host in site.servers]
+        first.namespace.run(cairnctl, "cluster", "init", "--dir", pki, *members)
+        for host in site.servers:
+            name, program = f"{host.name}-meta", self.programs / "cairn-meta"
+            config = configure(site, name, data=site.directory / name, listen=f"{host.address}:{METADATA_PORT}")
+            host.namespace.run(program, "format", config, "--members", pki / "members.toml")
+            site.start(host, name, program, config)
+        for host in site.servers:
+            name = f"{host.name}-chunk"
+            first.namespace.run(cairnctl, "cluster", "issue", "--dir", pki, "--role=chunk", "--name", name)
+            config = configure(site, name, data=site.directory / name, listen=f"{host.address}:{CHUNK_PORT}")
+            site.start(host, name, self.programs / "cairn-chunk", config)
+
+        def is_ready() -> bool:
+            status = site.output(first, cairnctl, "status", "--json", "--config", pki / "admin.toml")
+            return all(f"{host.address}:{CHUNK_PORT}" in status for host in site.servers)
+
+        site.wait_until("Cairn's servers", is_ready)
+        # Older releases ignore the variable, but would refuse the setting.
+        environment = ("env", f"CAIRN_RECOVERY_DIR={site.directory}/recovery")
+        for host in site.clients:
+            first.namespace.run(cairnctl, "cluster", "issue", "--dir", pki, "--role=mount", "--name", host.name)
+            client = (*environment, self.programs / "cairn-mount", configure(site, host.name))
+            site.mounts.append(site.mount(host, host.name, *client))
+
+
+def configure(site: Site, name: str, **settings: str | Path) -> str:
+    """Writes the configuration file of a server or client, and returns the option that selects it."""
+    pki = site.directory / "pki"
+    values = {
+        "name": name,
+        "metadata": [f"{host.address}:{METADATA_PORT}" for host in site.servers],
+        **settings,
+        "identity.ca": pki / "ca.pem",
+        "identity.certificate": pki / f"{name}.pem",
+        "identity.key": pki / f"{name}.key",
+    }
+    lines = [f"{key} = {json.dumps(value, default=str, ensure_ascii=False)}" for key, value in values.items()]
+    return f"--config={site.write(f'{name}.toml', *lines)}"

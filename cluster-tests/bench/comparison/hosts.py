@@ -1,0 +1,70 @@
+"""Hosts on one switch. Each host is a network namespace, and none of them has a route to anything else.
+
+The namespaces have no names. The kernel removes them and their links when the last descriptor and process are gone.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from readbench.cluster import run
+from readbench.network import CLONE_NEWNET, call_libc, enter_new_namespace
+
+MTU = 1500
+DEVICE = "port"
+
+
+class Namespace:
+    """A new network namespace, which lasts until the stack is closed."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        with open("/proc/self/ns/net", "rb") as previous:
+            descriptor = enter_new_namespace()
+            call_libc("setns", previous.fileno(), CLONE_NEWNET)
+        stack.callback(os.close, descriptor)
+        self.path = f"/proc/{os.getpid()}/fd/{descriptor}"
+
+    def command(self, *arguments: str | Path) -> list[str]:
+        return ["nsenter", f"--net={self.path}", *map(str, arguments)]
+
+    def run(self, *arguments: str | Path) -> None:
+        run(*self.command(*arguments))
+
+
+@dataclass
+class Host:
+    """`name` is also the name of the switch's end of the host's link."""
+
+    name: str
+    address: str
+    namespace: Namespace
+    switch: Namespace
+
+    @contextmanager
+    def limited(self, mbit: int) -> Iterator[None]:
+        """Limits the host's port in both directions."""
+        self.change_both_ends("replace", "tbf", "rate", f"{mbit}mbit", "burst", "256k", "latency", "20ms")
+        try:
+            yield
+        finally:
+            self.change_both_ends("delete")
+
+    def change_both_ends(self, action: str, *discipline: str) -> None:
+        for namespace, device in ((self.namespace, DEVICE), (self.switch, self.name)):
+            namespace.run("tc", "qdisc", action, "dev", device, "root", *discipline)
+
+
+def connected_hosts(stack: ExitStack, names: list[str]) -> list[Host]:
+    switch, hosts = Namespace(stack), []
+    switch.run("ip", "link", "add", "name", "switch", "up", "type", "bridge")
+    for number, name in enumerate(names, start=1):
+        host = Host(name, f"10.78.0.{number}", Namespace(stack), switch)
+        far_end = ("peer", "name", DEVICE, "mtu", str(MTU), "netns", host.namespace.path)
+        switch.run("ip", "link", "add", "name", name, "mtu", str(MTU), "type", "veth", *far_end)
+        switch.run("ip", "link", "set", "dev", name, "master", "switch", "up")
+        host.namespace.run("ip", "address", "add", f"{host.address}/24", "dev", DEVICE)
+        host.namespace.run("ip", "link", "set", "dev", DEVICE, "up")
+        hosts.append(host)
+    return hosts

@@ -127,6 +127,7 @@ fn harmless_calls_elsewhere_leave_the_pages_of_an_open_file() {
     let model = File::open(&path).expect("open");
     let load = |file: &File| (0..64).flat_map(|page| with_mapping(file, page * PAGE as u64)).collect::<Vec<u8>>();
     assert!(load(&model) == bytes);
+    let _mapped = Mapped::new(&model, 64);
     fs::set_permissions(&there, fs::Permissions::from_mode(0o600)).expect("chmod");
     fs::hard_link(&there, cluster.mount(1).join("link")).expect("link");
     let writer = File::options().read(true).write(true).open(&there).expect("open");
@@ -135,6 +136,25 @@ fn harmless_calls_elsewhere_leave_the_pages_of_an_open_file() {
     assert_eq!(cached_pages(&model, 64), 64);
     writer.write_all_at(&[7; PAGE], 0).expect("write");
     assert!(with_mapping(&model, 0) == [7; PAGE]);
+}
+
+/// A mapping of a file's first pages. Another test that drops the kernel's caches spares mapped pages, whereas an
+/// invalidation by the client does not.
+struct Mapped(*mut std::ffi::c_void, usize);
+
+impl Mapped {
+    fn new(file: &File, pages: usize) -> Self {
+        let (length, flags) = (pages * PAGE, MapFlags::SHARED | MapFlags::POPULATE);
+        // SAFETY: The mapping is new and never accessed.
+        Self(unsafe { mmap(std::ptr::null_mut(), length, ProtFlags::READ, flags, file, 0) }.expect("mmap"), length)
+    }
+}
+
+impl Drop for Mapped {
+    fn drop(&mut self) {
+        // SAFETY: Nothing refers to the mapping.
+        let _ = unsafe { munmap(self.0, self.1) };
+    }
 }
 
 /// Returns how many of a file's first pages the kernel has.

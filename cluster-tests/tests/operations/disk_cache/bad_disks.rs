@@ -11,7 +11,7 @@ use cairn_cluster_tests::harness::{
 use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
 use super::support::{
-    BOUND, MIB, OPTIONS, assert_fails, assert_reads, cluster, command, data_files, directory, json, mount,
+    BLOCK, BOUND, MIB, OPTIONS, assert_fails, assert_reads, cluster, command, data_files, directory, json, mount,
     served_during, state, store,
 };
 use crate::mount_command::Machine;
@@ -36,21 +36,26 @@ fn damaged_and_removed_cache_files_are_fetched_again() {
     let bytes = store(&cluster, "file", 16 * MIB);
     json("warm", mount(&cluster, "first", "64M", &[]).point());
     let files = Vec::from_iter(data_files(&directory(&cluster)).into_iter().map(|(path, _)| path));
-    let [flipped, truncated, swapped, intact] = &files[..] else { panic!("{files:?}") };
+    assert_eq!(files.len(), 16 * MIB / BLOCK);
+    let [flipped, truncated, swapped, intact] = files.first_chunk().expect("four files");
     let open = |path| File::options().write(true).open(path).expect("open");
     open(flipped).write_all_at(&[0; 64], 70_000).expect("write");
-    open(truncated).set_len(MIB as u64).expect("truncate");
+    open(truncated).set_len(BLOCK as u64 / 4).expect("truncate");
     fs::copy(intact, swapped).expect("copy");
 
     let second = mount(&cluster, "second", "64M", &[]);
     let file = second.point().join("file");
-    assert!(served_during(&cluster, || assert_reads(&file, &bytes)) > 8 * MIB);
-    assert!(state(second.point())["corrupt_files"].as_u64() >= Some(2));
+    assert!(served_during(&cluster, || assert_reads(&file, &bytes)) > 2 * BLOCK);
     assert_eq!(json("warm", &file)["cached_bytes"], 16 * MIB);
+    // A late read is served by the network and leaves its file unchecked, whereas warming checks every file.
+    assert!(state(second.point())["corrupt_files"].as_u64() >= Some(2));
     assert_eq!(cluster.counter("chunk1", "cairn_chunk_verification_failures_total", ""), 0.0);
 
+    // A running client could create a file in the directory while `rm` empties it.
+    let stopped = Stopped::new(second.pid());
     fs::rename(directory(&cluster), cluster.outside().join("removed")).expect("rename");
     run(Command::new("rm").arg("-rf").arg(cluster.outside().join("removed")));
+    drop(stopped);
     assert_reads(&file, &bytes);
     wait_until("a new cache directory", BOUND, || {
         assert_reads(&file, &bytes);
@@ -155,7 +160,7 @@ fn nothing_is_written_beneath_a_volume_of_fstab_that_is_not_mounted() {
     rustix::mount::mount("cairn-small-disk", &volume, "tmpfs", MountFlags::empty(), c"size=64m").expect("mount");
     wait_for_suspension(&client.point, false);
     json("warm", client.point.join("before"));
-    assert_eq!(data_files(&volume).len(), 3);
+    assert_eq!(data_files(&volume).len(), 12 * MIB / BLOCK);
 
     unmount(&volume, UnmountFlags::DETACH).expect("unmount");
     wait_until("the client to notice the unmount", BOUND, || {
@@ -172,7 +177,7 @@ fn a_cache_from_before_the_encryption_stays_unused_while_its_volume_is_not_mount
     let machine = machine();
     let volume = machine.files.mount_point("volume");
     let old = machine.client("old", &options(&volume.join("cache")));
-    store(&machine.cluster, "old/file", MIB);
+    store(&machine.cluster, "old/file", BLOCK);
     json("warm", &old.point);
     finishes(Command::new("umount").arg(&old.point));
     fs::write("/etc/fstab", format!("/dev/mapper/cache {} ext4 nofail 0 2\n", volume.display())).expect("fstab");

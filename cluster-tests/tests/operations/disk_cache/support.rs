@@ -1,19 +1,22 @@
 //! A cluster with files to cache, and the commands of the cache.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    DevCluster, OwnMount, Seed, Shape, cairnctl, drop_cached_pages, random_bytes, run, said, sync, write_synced,
+    DevCluster, OwnMount, Seed, Shape, cairnctl, drop_cached_pages, random_bytes, run, said, sync,
 };
 use serde_json::Value;
 
 /// The timeout of every wait, which only detects a hang.
 pub(super) const BOUND: Duration = Duration::from_secs(60);
 pub(super) const MIB: usize = 1 << 20;
+/// The size of the blocks that [`store`] produces. It is the most that the kernel sends in one request.
+pub(super) const BLOCK: usize = MIB;
 /// The mount options that a cache needs in a test. Only data from the network is cached, and the machine's disk may be
 /// almost full.
 pub(super) const OPTIONS: &str = "local_files=false,read_memory_mib=8,cache_size=64M,cache_free=0%";
@@ -37,14 +40,31 @@ pub(super) fn mount(cluster: &DevCluster, name: &str, size: &str, more: &[&str])
     OwnMount::with_flags(cluster, name, &[&flags, more].concat())
 }
 
-/// Writes a file of random bytes through the cluster's own mount, which has no cache, and returns the bytes.
+/// Stores a file of random bytes with [`store_bytes`], and returns the bytes.
 pub(super) fn store(cluster: &DevCluster, name: &str, length: usize) -> Vec<u8> {
     let usage = name.bytes().fold(length as u64, |sum, byte| sum.wrapping_mul(131).wrapping_add(byte.into()));
-    let (path, bytes) = (cluster.mount(1).join(name), random_bytes(&mut Seed::new("disk cache").rng(usage), length));
-    fs::create_dir_all(path.parent().expect("a directory")).expect("mkdir");
-    write_synced(&path, &bytes);
-    sync(cluster.mount(1));
+    let bytes = random_bytes(&mut Seed::new("disk cache").rng(usage), length);
+    store_bytes(cluster, name, &bytes);
     bytes
+}
+
+/// Writes a file through the cluster's own mount, which has no cache. Each [`BLOCK`] of the file becomes one block, and
+/// so does a rest of more than 16 KiB. A background flush cannot cut a block, because each one is a single request that
+/// is synced before the next one.
+pub(super) fn store_bytes(cluster: &DevCluster, name: &str, bytes: &[u8]) {
+    const PAGE: usize = 4096;
+    let path = cluster.mount(1).join(name);
+    fs::create_dir_all(path.parent().expect("a directory")).expect("mkdir");
+    let (mut file, mut memory) = (File::create(path).expect("create"), vec![0_u8; BLOCK + PAGE]);
+    // The kernel splits a direct write if its buffer touches more pages than a request has.
+    let aligned = memory.as_ptr().align_offset(PAGE);
+    for block in bytes.chunks(BLOCK) {
+        let buffer = &mut memory[aligned..][..block.len()];
+        buffer.copy_from_slice(block);
+        file.write_all(buffer).and_then(|()| file.sync_all()).expect("write");
+    }
+    drop(file);
+    sync(cluster.mount(1));
 }
 
 /// Reads a file past the kernel's pages, and compares it.
@@ -54,7 +74,14 @@ pub(super) fn assert_reads(path: impl AsRef<Path>, expected: &[u8]) {
     assert!(fs::read(&path).expect("read") == expected, "{} has wrong bytes", path.as_ref().display());
 }
 
-/// Returns the bytes that the chunk server has sent during an action.
+/// Runs reads that only the cache can serve, because the chunk server is suspended. Counting the server's bytes would
+/// not do: a read also asks the network if a busy machine delays the cache.
+pub(super) fn without_chunk_server(cluster: &DevCluster, reads: impl FnOnce()) {
+    let _stopped = cluster.freeze("chunk1");
+    reads();
+}
+
+/// Returns the bytes that the chunk server has sent during an action. They may include bytes that the cache has too.
 pub(super) fn served_during(cluster: &DevCluster, action: impl FnOnce()) -> usize {
     let served = || cluster.counter("chunk1", "cairn_chunk_read_bytes_total", "") as usize;
     let before = served();

@@ -11,7 +11,8 @@ use rustix::io::Errno;
 use serde_json::Value;
 
 use super::support::{
-    MIB, assert_fails, assert_reads, cluster, command, data_files, directory, json, mount, served_during, store,
+    MIB, assert_fails, assert_reads, cluster, command, data_files, directory, json, mount, store, store_bytes,
+    without_chunk_server,
 };
 
 fn numbers<const N: usize>(result: &Value, fields: [&str; N]) -> [usize; N] {
@@ -20,8 +21,10 @@ fn numbers<const N: usize>(result: &Value, fields: [&str; N]) -> [usize; N] {
 
 #[test]
 fn after_warming_a_new_mount_fetches_nothing_but_what_has_changed() {
+    const LARGE: usize = 9 * MIB + 20_001;
+    const CHANGED: usize = MIB / 2;
     let cluster = cluster();
-    let sizes = [("data/large", 9 * MIB + 1), ("data/inner/small", 100_000), ("data/inline", 10), ("data/empty", 0)];
+    let sizes = [("data/large", LARGE), ("data/inner/small", 100_000), ("data/inline", 10), ("data/empty", 0)];
     let files = sizes.map(|(name, length)| (name, store(&cluster, name, length)));
     // The second part of this file lies beyond what one request handles.
     let sparse = File::create(cluster.mount(1).join("data/sparse")).expect("create");
@@ -29,7 +32,7 @@ fn after_warming_a_new_mount_fetches_nothing_but_what_has_changed() {
     store(&cluster, "other", MIB);
     symlink("../other", cluster.mount(1).join("data/link")).expect("symlink");
     store(&cluster, "data/covered/file", MIB);
-    let in_blocks = 9 * MIB + 1 + 100_000 + 99_999;
+    let in_blocks = LARGE + 100_000 + 99_999;
 
     let first = mount(&cluster, "first", "64M", &[]);
     let data = first.point().join("data");
@@ -43,7 +46,7 @@ fn after_warming_a_new_mount_fetches_nothing_but_what_has_changed() {
 
     let second = mount(&cluster, "second", "64M", &[]);
     let read_all = || files.iter().for_each(|(name, bytes)| assert_reads(second.point().join(name), bytes));
-    assert_eq!(served_during(&cluster, read_all), 0);
+    without_chunk_server(&cluster, read_all);
     let large = second.point().join("data/large");
     let text = run(&mut command("status", &large));
     assert!(text.contains("9.0 MiB of 9.0 MiB (100 %) in 1 file\n") && text.contains("disk     working"), "{text}");
@@ -51,12 +54,16 @@ fn after_warming_a_new_mount_fetches_nothing_but_what_has_changed() {
     assert!(hits >= 9 * MIB && misses == 0, "{hits} and {misses}");
 
     let mut changed = files[0].1.clone();
-    changed[..MIB].reverse();
+    changed[..CHANGED].reverse();
     let writer = File::options().write(true).open(cluster.mount(1).join("data/large")).expect("open");
-    writer.write_all_at(&changed[..MIB], 0).and_then(|()| writer.sync_all()).expect("write");
-    assert_eq!(numbers(&json("status", &large), ["bytes", "cached_bytes"]), [9 * MIB + 1, 8 * MIB + 1]);
+    writer.write_all_at(&changed[..CHANGED], 0).and_then(|()| writer.sync_all()).expect("write");
+    assert_eq!(numbers(&json("status", &large), ["bytes", "cached_bytes"]), [LARGE, LARGE - CHANGED]);
     assert_reads(&large, &changed);
 
+    // The second client may still have queued writes, which could arrive after the cache is cleared.
+    drop(second);
+    let third = mount(&cluster, "third", "64M", &[]);
+    let large = third.point().join("data/large");
     json("warm", &large);
     let cleared: Value = serde_json::from_str(&run(command("clear", directory(&cluster)).arg("--json"))).expect("JSON");
     assert!(numbers(&cleared, ["bytes"])[0] >= in_blocks && data_files(&directory(&cluster)).is_empty(), "{cleared}");
@@ -81,7 +88,7 @@ fn warming_fails_unless_all_paths_fit_together() {
 fn copies_of_a_file_need_room_only_once() {
     let cluster = cluster();
     let bytes = store(&cluster, "data/0", 8 * MIB);
-    (1..8).for_each(|copy| write_synced(cluster.mount(1).join(format!("data/{copy}")), &bytes));
+    (1..8).for_each(|copy| store_bytes(&cluster, &format!("data/{copy}"), &bytes));
     let mount = mount(&cluster, "small", "16M", &[]);
     assert_eq!(json("warm", mount.point().join("data"))["cached_bytes"], 64 * MIB);
 }
@@ -135,7 +142,7 @@ fn a_snapshot_is_warmed_only_if_it_is_named() {
     assert_eq!(json("status", first.point().join("data/.snapshots/one/file"))["cached_bytes"], 0);
     assert_eq!(json("warm", first.point().join("data/.snapshots"))["fetched_bytes"], 2 * MIB);
     let second = mount(&cluster, "second", "64M", &[]);
-    assert_eq!(served_during(&cluster, || assert_reads(second.point().join("data/.snapshots/one/file"), &old)), 0);
+    without_chunk_server(&cluster, || assert_reads(second.point().join("data/.snapshots/one/file"), &old));
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl Machine {
     }
 }
 
-/// A client that `mount` has started. It is detached when this is dropped.
+/// A client that `mount` has started. Dropping this detaches the mount and waits until the client has exited.
 pub(crate) struct Client {
     pub(crate) point: PathBuf,
     pub(crate) pid: i32,
@@ -65,6 +65,13 @@ impl Client {
     pub(crate) fn wait_for_exit(&self) {
         wait_until("the client to exit", 2 * BOUND, || !is_alive(self.pid));
     }
+
+    /// Returns whether a process has the mount point as its last argument. After a handover, that may be a successor.
+    fn is_running(&self) -> bool {
+        let ending = format!("\0{}\0", self.point.display());
+        let mut processes = fs::read_dir("/proc").expect("the processes").flatten();
+        processes.any(|it| fs::read(it.path().join("cmdline")).is_ok_and(|line| line.ends_with(ending.as_bytes())))
+    }
 }
 
 impl Drop for Client {
@@ -74,6 +81,10 @@ impl Drop for Client {
         }
         // The test may have unmounted it.
         let _ = rustix::mount::unmount(&self.point, rustix::mount::UnmountFlags::DETACH);
+        // An unmount returns before the client has closed its session, for which the servers must still run.
+        if !std::thread::panicking() {
+            wait_until("the unmounted client to exit", 2 * BOUND, || !self.is_running());
+        }
     }
 }
 

@@ -144,7 +144,7 @@ impl Handover {
             return None;
         }
         let asked = others(&self.raft).map(|other| async move {
-            let link = Link { network: self.network.clone(), target: other.clone() };
+            let link = Link::new(self.network.clone(), other.clone());
             // A server that runs an older version does not report how suitable it is as a leader, and is skipped.
             let fitness = link.send(typed!(RaftRequest::Fitness), Vec::new(), ANSWER_TIMEOUT).await.ok()?;
             Some((fitness, other))

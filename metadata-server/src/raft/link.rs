@@ -17,9 +17,10 @@ use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::Notify;
 
 use super::acquaintances::Acquaintances;
+use super::commit_notices::SentCommit;
 use super::records::Recorded;
 use super::retention::Retention;
-use super::types::TypeConfig;
+use super::types::{LogId, TypeConfig};
 use super::wire::{Envelope, MemberIncarnation, RaftReply, RaftRequest};
 
 /// The state that all links of this server share.
@@ -57,9 +58,14 @@ impl Network {
 pub(super) struct Link {
     pub(super) network: Arc<Network>,
     pub(super) target: MetadataMember,
+    pub(super) sent_commit: SentCommit<Option<LogId>>,
 }
 
 impl Link {
+    pub(super) fn new(network: Arc<Network>, target: MetadataMember) -> Self {
+        Self { network, target, sent_commit: SentCommit::default() }
+    }
+
     /// Sends one request.
     pub(super) async fn send<T>(
         &self,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use openraft::EntryPayload;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
@@ -36,7 +37,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     type Network = Link;
 
     async fn new_client(&mut self, _target: u64, node: &Member) -> Link {
-        Link { network: self.0.clone(), target: node.0.clone() }
+        Link::new(self.0.clone(), node.0.clone())
     }
 }
 
@@ -59,10 +60,14 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let committed = rpc.leader_commit.map_or(0, |committed| committed.index);
         let reaches = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id).map_or(0, |last| last.index);
+        // A member must know that one change of the membership is committed when it receives the next one.
+        let changes_members = rpc.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
+        let last = rpc.entries.last().filter(|_| !changes_members).map(|entry| entry.log_id);
+        let announced = self.sent_commit.next(rpc.leader_commit, last);
         let message = typed!(RaftRequest::Append {
             vote: rpc.vote.record(),
             previous: rpc.prev_log_id.record(),
-            committed: rpc.leader_commit.record(),
+            committed: announced.record(),
             entries: rpc.entries.len() as u32,
         });
         let answer = self.ask(message, payload, timeout).await?;

@@ -53,7 +53,7 @@ pub(super) async fn announce(raft: RaftHandle, network: Arc<Network>, configured
         }
         // The request is also sent to this server itself, because this server may be the leader.
         let members = raft.members().into_iter().filter(|member| member.node != node).chain([network.own.clone()]);
-        let links: Vec<Link> = members.map(|target| Link { network: network.clone(), target }).collect();
+        let links: Vec<Link> = members.map(|target| Link::new(network.clone(), target)).collect();
         let asked = links.iter().map(|link| link.send(typed!(RaftRequest::Moved(address)), Vec::new(), TIMEOUT));
         for answer in join_all(asked).await {
             if let Err(TransportError::Refused { error: ServiceError::Invalid { reason }, .. }) = answer
@@ -95,6 +95,6 @@ pub(super) async fn accept(
 }
 
 async fn answers(network: &Arc<Network>, member: &MetadataMember) -> bool {
-    let link = Link { network: network.clone(), target: member.clone() };
+    let link = Link::new(network.clone(), member.clone());
     link.send(typed!(RaftRequest::Introduce), Vec::new(), ANSWERS_WITHIN).await.is_ok()
 }

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The beginning of the names of all these attributes.
 pub const PREFIX: &str = "user.cairn.cache.";
-/// The rest of the name whose value is a [`State`]. Every file and directory has this attribute.
+/// The rest of the name whose value is a [`CacheStatus`](crate::disk_cache::CacheStatus). Every file and directory has
+/// this attribute.
 pub const STATE: &str = "state";
 /// With an offset behind it, the rest of the name that stores a part of a file in the cache. The value is a [`Part`].
 pub const WARM: &str = "warm.";
@@ -15,14 +16,14 @@ pub const SHARE: &str = "share.";
 
 /// The size of a buffer that suffices for a [`Part`].
 pub const PART_BYTES: usize = 128;
-/// The size of a buffer that suffices for a [`State`].
+/// The size of a buffer that suffices for the value of [`STATE`].
 pub const STATE_BYTES: usize = 65_536;
 
 /// The error if the client has no disk cache.
 pub const NO_CACHE: Errno = Errno::NODEV;
 /// The error if a part does not fit into the cache.
 pub const DOES_NOT_FIT: Errno = Errno::NOSPC;
-/// The error if the cache's disk fails. The [`State`] has the reason.
+/// The error if the cache's disk fails. The value of [`STATE`] has the reason.
 pub const DISK_FAILING: Errno = Errno::NOMEDIUM;
 
 /// The result for the part of a file that begins at the requested offset. Holes and inline data are not counted.
@@ -37,35 +38,4 @@ pub struct Part {
     pub cached_bytes: u64,
     /// How many of those bytes this request has fetched.
     pub fetched_bytes: u64,
-}
-
-/// The state of a client's cache. The counters start at 0 with each process of the client.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
-    /// The cache's directory, as the client sees it.
-    pub directory: String,
-    /// The configured size.
-    pub limit_bytes: u64,
-    /// The bytes that all clients have stored in the directory.
-    pub used_bytes: u64,
-    /// The ranges that the cache has served.
-    pub hits: u64,
-    /// The bytes in those ranges.
-    pub hit_bytes: u64,
-    /// The ranges that reads had to fetch from the network.
-    pub misses: u64,
-    /// The bytes in those ranges.
-    pub miss_bytes: u64,
-    /// The fetched ranges that were not stored, because the disk was too slow, full or failing.
-    pub dropped_writes: u64,
-    /// The files that failed verification and were removed.
-    pub corrupt_files: u64,
-    /// Whether the disk has reached its floor of free bytes or inodes, so that the cache cannot grow.
-    pub disk_full: bool,
-    /// Whether the cache is out of use until its disk works again.
-    pub suspended: bool,
-    /// The most recent failure of the disk, even if the disk has recovered since.
-    pub last_error: Option<String>,
-    /// The number of files whose metadata the client keeps in memory.
-    pub cached_files: u64,
 }

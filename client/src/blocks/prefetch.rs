@@ -19,7 +19,7 @@ use crate::cluster::VerifiedRange;
 
 /// How long prefetched data waits for room in the queue of the disk cache. No reader waits for that, and a burst of
 /// prefetches can be larger than the queue.
-const OFFER_PATIENCE: Duration = Duration::from_millis(100);
+const OFFER_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The ends of the ranges and their prefetches, by block and start.
 type Ranges = BTreeMap<(BlockId, u32), (u32, Weak<Prefetch>)>;
@@ -111,7 +111,7 @@ impl Prefetch {
             Ok(fetched) => {
                 let _ = self.data.set(fetched.0.clone());
                 drop(ending);
-                source.offer((block, block_length), &fetched, OFFER_PATIENCE).await;
+                source.offer((block, block_length), &fetched, OFFER_TIMEOUT).await;
             }
             Err(error) => {
                 tracing::debug!(%request, %block, %error, "cannot read ahead");

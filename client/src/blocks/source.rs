@@ -41,16 +41,16 @@ impl Source {
         }
     }
 
-    /// Offers data from the network to the disk cache, and waits at most `patience` for room in its queue.
+    /// Offers data from the network to the disk cache, and waits at most `max_wait` for room in its queue.
     pub(crate) async fn offer(
         &self,
         (block, block_length): (BlockId, u32),
         (data, origin): &(VerifiedRange, Origin),
-        patience: Duration,
+        max_wait: Duration,
     ) {
         if let Some(disk) = self.disk.as_ref().filter(|_| *origin == Origin::Network) {
             let range = data.offset..data.offset + data.bytes.len() as u32;
-            disk.offer(&BlockRange { hash: block.hash, block_length, range }, data, patience).await;
+            disk.offer(&BlockRange { hash: block.hash, block_length, range }, data, max_wait).await;
         }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::block::BlockHash;
+use cairn_proto::tunables::tunables;
 use cairn_runtime::telemetry::metric_names::MOUNT_DISK_CACHE_USED_BYTES;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -23,8 +24,8 @@ use super::types::{CacheError, CacheStatus, DiskCacheSettings, Scope};
 use crate::cluster::{ClientError, VerifiedRange};
 
 /// A read also asks the network after this time, plus the time that a slow disk needs for the reads before it.
-pub(super) const PATIENCE: Duration = Duration::from_millis(100);
-pub(super) const PATIENCE_MAX: Duration = Duration::from_secs(1);
+pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(100);
+pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The speed of that slow disk, which is 50 MB/s.
 const NANOS_PER_BYTE: u64 = 20;
 /// The most bytes of reads that may wait for the disk. Further reads use the network.
@@ -32,7 +33,7 @@ pub(super) const READ_QUEUE_BYTES: usize = 256 << 20;
 /// The most bytes of writes that may wait for the disk. Further writes are dropped.
 pub(super) const WRITE_QUEUE_BYTES: usize = 64 << 20;
 /// The most bytes that all calls of `warm` have in memory.
-const WARM_QUEUE_BYTES: usize = 32 << 20;
+pub(super) const WARM_QUEUE_BYTES: usize = 32 << 20;
 /// A job takes at least this much of its queue, so that the number of jobs is limited too.
 pub(super) const JOB_BYTES_MIN: usize = 16 << 10;
 /// How long `warm` and `cached_share` wait for one job.
@@ -109,8 +110,9 @@ impl DiskCache {
     pub fn status(&self) -> CacheStatus {
         let (settings, used_bytes) = (self.settings(), self.shared.store.used_bytes());
         let status = self.shared.health.lock().status.clone();
-        let (directory, is_disk_full) = (settings.directory.clone(), self.shared.store.is_disk_full());
-        CacheStatus { directory, limit_bytes: settings.size_bytes, used_bytes, is_disk_full, ..status }
+        let (directory, is_disk_full) = (settings.directory.to_string_lossy().into(), self.shared.store.is_disk_full());
+        let (limit_bytes, cached_files) = (settings.size_bytes, tunables().cached_inodes as u64);
+        CacheStatus { directory, limit_bytes, used_bytes, is_disk_full, cached_files, ..status }
     }
 
     /// Maintains the cache for as long as `is_needed` returns true.
@@ -163,8 +165,8 @@ impl DiskCache {
             }
         });
         let queued = READ_QUEUE_BYTES - self.shared.reads.available_permits() + wanted.range.len();
-        let patience = (PATIENCE + Duration::from_nanos(queued as u64 * NANOS_PER_BYTE)).min(PATIENCE_MAX);
-        let (data, origin) = match timeout(patience, &mut from_disk).await {
+        let delay = (HEDGE_DELAY + Duration::from_nanos(queued as u64 * NANOS_PER_BYTE)).min(HEDGE_DELAY_MAX);
+        let (data, origin) = match timeout(delay, &mut from_disk).await {
             Ok(Some(data)) => (data, Origin::Disk),
             Ok(None) => (network.await?, Origin::Network),
             Err(_) => {
@@ -183,9 +185,9 @@ impl DiskCache {
         Ok((data, origin))
     }
 
-    /// Offers a range that has come from the network. The call waits at most `patience` for room in the queue, and
+    /// Offers a range that has come from the network. The call waits at most `max_wait` for room in the queue, and
     /// never for the write.
-    pub(crate) async fn offer(&self, block: &BlockRange, data: &VerifiedRange, patience: Duration) {
+    pub(crate) async fn offer(&self, block: &BlockRange, data: &VerifiedRange, max_wait: Duration) {
         if !self.shared.store.admits() {
             return;
         }
@@ -193,8 +195,8 @@ impl DiskCache {
         let permit = match writes.clone().try_acquire_many_owned(weight) {
             _ if self.is_suspended() => None,
             Ok(permit) => Some(permit),
-            Err(_) if patience.is_zero() => None,
-            Err(_) => timeout(patience, writes.clone().acquire_many_owned(weight)).await.ok().and_then(Result::ok),
+            Err(_) if max_wait.is_zero() => None,
+            Err(_) => timeout(max_wait, writes.clone().acquire_many_owned(weight)).await.ok().and_then(Result::ok),
         };
         match permit {
             Some(permit) => drop(self.submit_write(block, data.clone(), permit)),

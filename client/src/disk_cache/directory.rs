@@ -1,4 +1,4 @@
-//! Checks, measures and clears the directory of a cache. These calls block, and need no running client.
+//! Checks and clears the directory of a cache. These calls block, and need no running client.
 
 use std::io;
 use std::path::Path;
@@ -35,7 +35,8 @@ pub fn prepare(directory: &Path) -> Result<(), DirectoryError> {
 }
 
 /// Counts the cached data in a directory, by listing all its files.
-pub fn usage(directory: &Path) -> Result<Usage, DirectoryError> {
+#[cfg(test)]
+pub(super) fn usage(directory: &Path) -> Result<Usage, DirectoryError> {
     let disk = LocalDisk::existing(directory)?;
     let mut usage = Usage::default();
     for subdirectory in 0..SUBDIRECTORIES {

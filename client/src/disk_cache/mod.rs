@@ -32,7 +32,7 @@ mod types;
 
 pub use cache::DiskCache;
 pub(crate) use cache::{BlockRange, Origin};
-pub use directory::{DirectoryError, Usage, clear, prepare, usage};
+pub use directory::{DirectoryError, Usage, clear, prepare};
 #[cfg(any(test, feature = "in-memory"))]
 pub use memory_disk::{DiskState, MemoryDisk};
 pub(crate) use threads::spawn_apart;

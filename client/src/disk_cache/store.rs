@@ -90,6 +90,10 @@ impl Store {
         interval: Duration,
     ) -> io::Result<Found> {
         let Some(file) = disk.open(entry.name)? else { return Ok(Found::Absent) };
+        if interval.is_zero() {
+            // Warming reads the oldest files, which its own writes would otherwise evict during the verification.
+            let _ = file.touch();
+        }
         let mut found = entry.read(&*file, range);
         if matches!(found, Ok(Found::Corrupt)) {
             // A concurrent write may have added the data and its presence bytes while the read was between them.
@@ -98,7 +102,7 @@ impl Store {
         match found {
             Ok(Found::Data(_)) => {
                 // The data is good, even if its use cannot be recorded.
-                if file.used().is_ok_and(|used| disk.now().abs_diff(used) >= interval) {
+                if !interval.is_zero() && file.used().is_ok_and(|used| disk.now().abs_diff(used) >= interval) {
                     let _ = file.touch();
                 }
                 if !self.settings.keeps_pages {
@@ -139,7 +143,8 @@ impl Store {
         written.or_else(|error| if is_full(&error) { Ok(false) } else { Err(error) })
     }
 
-    fn note_write(&self, now: Duration, entry: &Entry) {
+    /// Remembers that the pages of a file are to be dropped.
+    pub(super) fn note_write(&self, now: Duration, entry: &Entry) {
         let mut written = self.written.lock();
         if !self.settings.keeps_pages {
             if written.len() == WRITTEN_MAX {

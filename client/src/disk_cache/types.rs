@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use cairn_proto::block::BlockHash;
 use cairn_proto::ids::{ClusterId, InodeId};
 use cairn_proto::protocol::access::{Grant, KnownGrant};
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClientError;
 
@@ -49,11 +50,12 @@ pub struct CachedShare {
     pub cached_bytes: u64,
 }
 
-/// The state of a cache. The counters are those of this process.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The state of a cache. The counters are those of this process. Programs of different releases exchange this as JSON,
+/// so fields can be added but not renamed or removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheStatus {
-    /// The cache's directory.
-    pub directory: PathBuf,
+    /// The cache's directory, as the client sees it.
+    pub directory: String,
     /// The configured size.
     pub limit_bytes: u64,
     /// The bytes that all clients have stored in the directory, as of at most a second ago.
@@ -71,11 +73,15 @@ pub struct CacheStatus {
     /// The files that failed verification and were removed.
     pub corrupt_files: u64,
     /// Whether the disk has reached its floor of free bytes or inodes, so that the cache cannot grow.
+    #[serde(rename = "disk_full")]
     pub is_disk_full: bool,
     /// Whether the cache is out of use until its disk works again.
+    #[serde(rename = "suspended")]
     pub is_suspended: bool,
     /// The most recent failure of the disk, even if the disk has recovered since.
     pub last_error: Option<String>,
+    /// The number of files whose metadata the client keeps in memory.
+    pub cached_files: u64,
 }
 
 /// The reason why a file cannot be warmed or examined.

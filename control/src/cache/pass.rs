@@ -7,7 +7,8 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use cairn_admin::cluster_report::{bytes, counted};
-use cairn_client::cache_attributes::{DISK_FAILING, DOES_NOT_FIT, NO_CACHE, PART_BYTES, Part, SHARE, State, WARM};
+use cairn_client::cache_attributes::{DISK_FAILING, DOES_NOT_FIT, NO_CACHE, PART_BYTES, Part, SHARE, WARM};
+use cairn_client::disk_cache::CacheStatus;
 use cairn_proto::printable::ShellPath;
 use rustix::io::Errno;
 
@@ -203,8 +204,8 @@ fn does_not_fit(limit_bytes: u64) -> String {
 }
 
 /// Says how to make room in a cache.
-pub(super) fn remedy(cache: &State) -> String {
-    match cache.disk_full {
+pub(super) fn remedy(cache: &CacheStatus) -> String {
+    match cache.is_disk_full {
         true => {
             "Its disk has no more free bytes or inodes than cache_free requires. Free some, or lower cache_free".into()
         }
@@ -229,8 +230,8 @@ mod tests {
 
     #[test]
     fn the_remedy_names_the_limit_that_was_reached() {
-        assert!(remedy(&State::default()).ends_with("Raise cache_size"));
-        assert!(remedy(&State { disk_full: true, ..State::default() }).ends_with("lower cache_free"));
+        assert!(remedy(&CacheStatus::default()).ends_with("Raise cache_size"));
+        assert!(remedy(&CacheStatus { is_disk_full: true, ..CacheStatus::default() }).ends_with("lower cache_free"));
     }
 
     #[test]

@@ -7,7 +7,8 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use cairn_client::cache_attributes::{NO_CACHE, PREFIX, STATE, STATE_BYTES, State};
+use cairn_client::cache_attributes::{NO_CACHE, PREFIX, STATE, STATE_BYTES};
+use cairn_client::disk_cache::CacheStatus;
 use cairn_runtime::mount_table;
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
@@ -23,7 +24,7 @@ pub(super) struct Tree {
     /// The canonical path.
     pub(super) root: PathBuf,
     /// The state of the cache when the command began.
-    pub(super) state: State,
+    pub(super) state: CacheStatus,
     mount_points: HashSet<PathBuf>,
 }
 
@@ -54,7 +55,7 @@ impl Tree {
     }
 
     /// Returns the current state of the cache, or the first one if the path has vanished.
-    pub(super) fn current_state(&self) -> State {
+    pub(super) fn current_state(&self) -> CacheStatus {
         attribute(&self.root, STATE, &mut vec![0; STATE_BYTES]).unwrap_or_else(|_| self.state.clone())
     }
 
@@ -124,7 +125,7 @@ mod tests {
         }
         fs::hard_link(at("a"), at("inner/again")).unwrap();
         std::os::unix::fs::symlink("mounted", at("link")).unwrap();
-        let tree = Tree { root: at(""), state: State::default(), mount_points: [at("mounted")].into() };
+        let tree = Tree { root: at(""), state: CacheStatus::default(), mount_points: [at("mounted")].into() };
         let mut lengths = Vec::new();
         let _ = tree.walk(|(_, length)| {
             lengths.push(length.unwrap());

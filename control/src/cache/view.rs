@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use cairn_admin::cluster_report::{bytes, counted};
-use cairn_client::cache_attributes::State;
+use cairn_client::disk_cache::CacheStatus;
 use cairn_proto::printable::Printable;
 use serde::Serialize;
 
@@ -23,7 +23,7 @@ pub(super) struct PathView {
     fetched_bytes: u64,
     failed_files: u64,
     failures: Vec<FailureView>,
-    cache: State,
+    cache: CacheStatus,
 }
 
 #[derive(Serialize)]
@@ -72,7 +72,7 @@ impl Display for PathView {
         }
         writeln!(f, "  cache    {} in {}", share(cache.used_bytes, cache.limit_bytes), Printable(&cache.directory))?;
         writeln!(f, "  hits     {}", share(cache.hit_bytes, cache.hit_bytes + cache.miss_bytes))?;
-        let health = match (cache.suspended, cache.disk_full) {
+        let health = match (cache.is_suspended, cache.is_disk_full) {
             (true, _) => "SUSPENDED",
             (false, true) => "FULL, at the floor of cache_free",
             (false, false) => "working",
@@ -84,7 +84,7 @@ impl Display for PathView {
             }
         }
         if let Some(error) = &cache.last_error {
-            write!(f, "; {}: {}", if cache.suspended { "cause" } else { "earlier error" }, Printable(error))?;
+            write!(f, "; {}: {}", if cache.is_suspended { "cause" } else { "earlier error" }, Printable(error))?;
         }
         if self.files > cache.cached_files {
             let most = counted(cache.cached_files, "file");
@@ -119,13 +119,14 @@ mod tests {
 
     #[test]
     fn the_text_shows_problems_only_if_there_are_any_and_escapes_names() {
-        let cache = State { directory: "/c".into(), limit_bytes: 2048, cached_files: 2, ..State::default() };
+        let cache =
+            CacheStatus { directory: "/c".into(), limit_bytes: 2048, cached_files: 2, ..CacheStatus::default() };
         let mut view =
             PathView { path: "/a\nb".into(), files: 2, bytes: 1000, cached_bytes: 999, cache, ..PathView::default() };
         let healthy = "/a\\nb\n  cached   999 B of 1000 B (99 %) in 2 files\n  cache    0 B of 2.0 KiB (0 %) in /c\n  \
                        hits     0 B of 0 B\n  disk     working";
         assert_eq!(view.to_string(), healthy);
-        (view.files, view.failed_files, view.cache.suspended, view.cache.corrupt_files) = (3, 3, true, 1);
+        (view.files, view.failed_files, view.cache.is_suspended, view.cache.corrupt_files) = (3, 3, true, 1);
         view.failures.push(FailureView { path: "/\x1b[2J".into(), error: "denied".into() });
         let problems = "SUSPENDED, 1 corrupt file\n  note     the client keeps the metadata of only 2 files; raise \
                         cached_files\n  failed   /\\u{1b}[2J: denied\n  failed   2 more";

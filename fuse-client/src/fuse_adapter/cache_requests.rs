@@ -10,16 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_client::cache_attributes::{self, PART_BYTES, Part, STATE_BYTES, State};
+use cairn_client::cache_attributes::{self, PART_BYTES, Part, STATE_BYTES};
 use cairn_client::cluster::ClientError;
 use cairn_client::detached_call::{keep, run_detached};
-use cairn_client::disk_cache::{CacheError, CacheStatus, CachedShare, Warmed};
+use cairn_client::disk_cache::{CacheError, CachedShare, Warmed};
 use cairn_client::errno::errno;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::snapshots::{SnapshotTree, is_tagged, owner_of_snapshots};
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
-use cairn_proto::tunables::tunables;
 use fuser::{Errno, ReplyXattr};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
@@ -31,7 +30,7 @@ use super::replies::reply_xattr;
 use super::{FuseAdapter, fuse_errno};
 
 /// How long a request waits for its job. It is shorter than the shortest call timeout.
-const PATIENCE: Duration = Duration::from_millis(750);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(750);
 /// The most jobs that run at once. Further requests are repeated until a job has ended.
 const MAX_JOBS: usize = 64;
 
@@ -60,7 +59,9 @@ impl CacheJobs {
                 None => std::future::pending().await,
             }
         };
-        tokio::time::timeout(PATIENCE, end).await.unwrap_or(Ok(Part { next: Some(job.offset), ..Part::default() }))
+        tokio::time::timeout(REQUEST_TIMEOUT, end)
+            .await
+            .unwrap_or(Ok(Part { next: Some(job.offset), ..Part::default() }))
     }
 
     fn join(
@@ -96,7 +97,7 @@ impl FuseAdapter {
         if name == cache_attributes::STATE.as_bytes() {
             return match size {
                 0 => reply.size(STATE_BYTES as u32),
-                _ => reply_xattr(reply, size, Ok(json(&state(status)))),
+                _ => reply_xattr(reply, size, Ok(json(&status))),
             };
         }
         let job = match Job::parse(inode, name) {
@@ -160,24 +161,6 @@ fn examined(CachedShare { next, total_bytes, cached_bytes }: CachedShare) -> Par
     Part { next, bytes: total_bytes, cached_bytes, fetched_bytes: 0 }
 }
 
-fn state(status: CacheStatus) -> State {
-    State {
-        directory: status.directory.to_string_lossy().into_owned(),
-        limit_bytes: status.limit_bytes,
-        used_bytes: status.used_bytes,
-        hits: status.hits,
-        hit_bytes: status.hit_bytes,
-        misses: status.misses,
-        miss_bytes: status.miss_bytes,
-        dropped_writes: status.dropped_writes,
-        corrupt_files: status.corrupt_files,
-        disk_full: status.is_disk_full,
-        suspended: status.is_suspended,
-        last_error: status.last_error,
-        cached_files: tunables().cached_inodes as u64,
-    }
-}
-
 fn json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("numbers and text can be encoded").into()
 }
@@ -190,9 +173,9 @@ mod tests {
         Job { inode: InodeId(7), offset, warms: true }
     }
 
-    /// Returns work that takes this many times the patience of a request.
-    async fn work(patiences: f64, bytes: u64) -> Outcome {
-        tokio::time::sleep(PATIENCE.mul_f64(patiences)).await;
+    /// Returns work that takes this many times the timeout of a request.
+    async fn work(timeouts: f64, bytes: u64) -> Outcome {
+        tokio::time::sleep(REQUEST_TIMEOUT.mul_f64(timeouts)).await;
         Ok(Part { bytes, ..Part::default() })
     }
 

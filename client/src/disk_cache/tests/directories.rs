@@ -7,10 +7,11 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use super::super::directory::usage;
 use super::super::disk::Disk;
 use super::super::local_disk::LocalDisk;
 use super::super::threads::spawn_apart;
-use super::super::{DirectoryError, DiskCache, DiskCacheSettings, Origin, Usage, clear, prepare, usage};
+use super::super::{DirectoryError, DiskCache, DiskCacheSettings, Origin, Usage, clear, prepare};
 use super::{Block, GROUP, UNLIMITED};
 
 fn client(directory: &Path, size_bytes: u64) -> DiskCache {

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::block_tree::group_count;
+use futures::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
-use super::super::cache::{JOB_BYTES_MIN, JOB_TIMEOUT, PATIENCE, PATIENCE_MAX, READ_QUEUE_BYTES, WRITE_QUEUE_BYTES};
+use super::super::cache::{
+    HEDGE_DELAY, HEDGE_DELAY_MAX, JOB_BYTES_MIN, JOB_TIMEOUT, READ_QUEUE_BYTES, WARM_QUEUE_BYTES, WRITE_QUEUE_BYTES,
+};
 use super::super::health::FAILURES_MAX;
 use super::super::{CacheError, DiskState, Origin};
 use super::{Block, GROUP, UNLIMITED, cache_of, count_hits, maintain};
@@ -116,10 +119,10 @@ async fn a_full_disk_drops_writes_and_still_serves_hits() {
 async fn a_read_waits_for_a_slow_disk_for_a_time_that_grows_with_the_data() {
     let millis = Duration::from_millis;
     for (length, delay, hits) in [
-        (100, PATIENCE - millis(5), true),
-        (100, PATIENCE + millis(5), false),
-        (1 << 20, PATIENCE + millis(15), true),
-        (1 << 20, PATIENCE + millis(25), false),
+        (100, HEDGE_DELAY - millis(5), true),
+        (100, HEDGE_DELAY + millis(5), false),
+        (1 << 20, HEDGE_DELAY + millis(15), true),
+        (1 << 20, HEDGE_DELAY + millis(25), false),
     ] {
         let ((disk, cache), block) = (cache_of(UNLIMITED), Block::new(0, length));
         block.warm(&cache).await.unwrap();
@@ -162,7 +165,7 @@ async fn the_jobs_that_wait_for_a_hanging_disk_are_limited() {
     let (reads, writes) = (READ_QUEUE_BYTES / JOB_BYTES_MIN, WRITE_QUEUE_BYTES / JOB_BYTES_MIN);
     for _ in 0..reads + 10 {
         let begun = Instant::now();
-        assert!(!block.hits(&cache).await && begun.elapsed() <= PATIENCE_MAX + Duration::from_millis(1));
+        assert!(!block.hits(&cache).await && begun.elapsed() <= HEDGE_DELAY_MAX + Duration::from_millis(1));
     }
     assert_eq!(disk.waiting_jobs(), reads + writes);
     assert_eq!(cache.status().dropped_writes as usize, reads + 10 - writes);
@@ -171,14 +174,14 @@ async fn the_jobs_that_wait_for_a_hanging_disk_are_limited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_patient_write_waits_for_room_in_the_queue() {
+async fn a_write_waits_a_limited_time_for_room_in_the_queue() {
     let ((disk, cache), (block, data)) = (cache_of(UNLIMITED), Block::new(0, 1 << 20).part(0..u32::MAX));
-    for (delay, dropped) in [(PATIENCE / 2, 0), (PATIENCE * 2, 1)] {
+    for (delay, dropped) in [(HEDGE_DELAY / 2, 0), (HEDGE_DELAY * 2, 1)] {
         disk.set_state(DiskState::Hanging);
         for _ in 0..WRITE_QUEUE_BYTES >> 20 {
             cache.offer(&block, &data, Duration::ZERO).await;
         }
-        tokio::join!(cache.offer(&block, &data, PATIENCE), async {
+        tokio::join!(cache.offer(&block, &data, HEDGE_DELAY), async {
             sleep(delay).await;
             disk.set_state(DiskState::Working);
         });
@@ -195,5 +198,20 @@ async fn warming_waits_for_a_slow_disk_but_not_for_a_hanging_one() {
         let result = tokio::join!(block.warm(&cache), recovery).0;
         assert_eq!(matches!(result, Err(CacheError::DiskFailing { .. })), !succeeds);
         assert_eq!(disk.files(), usize::from(succeeds));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn warming_beyond_its_queue_waits_for_room() {
+    let (block, room) = (Block::new(0, 1 << 20), WARM_QUEUE_BYTES >> 20);
+    for calls in [room, room + 1] {
+        let (disk, cache) = cache_of(UNLIMITED);
+        disk.set_state(DiskState::Hanging);
+        let (origins, ()) = tokio::join!(try_join_all((0..calls).map(|_| block.warm(&cache))), async {
+            sleep(JOB_TIMEOUT / 2).await;
+            assert_eq!(disk.waiting_jobs(), room);
+            disk.set_state(DiskState::Working);
+        });
+        assert_eq!(origins.unwrap().len(), calls);
     }
 }

@@ -9,7 +9,8 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
 use super::super::disk::PAGE_BYTES;
-use super::super::store::{RECENT_USE, TOUCH_INTERVAL, WRITEBACK_DELAY};
+use super::super::entry::Entry;
+use super::super::store::{RECENT_USE, Store, TOUCH_INTERVAL, WRITEBACK_DELAY, WRITTEN_MAX};
 use super::super::{CacheError, Scope};
 use super::{Block, GROUP, UNLIMITED, cache_of, count_hits, maintain};
 
@@ -194,4 +195,19 @@ async fn a_hit_takes_few_reads_and_its_pages_are_dropped_like_those_of_a_write()
     assert_eq!(disk.take_reads_and_dropped_bytes(), (1, u64::from(7 * GROUP) + PAGE_BYTES));
     assert!(block.hits_groups(&cache, 2..3).await);
     assert_eq!(disk.take_reads_and_dropped_bytes(), (2, GROUP.into()));
+}
+
+#[test]
+fn the_pages_of_a_write_are_left_to_the_kernel_after_too_many_later_writes() {
+    let (block, data) = Block::new(0, GROUP).part(0..1);
+    let [first, evicted] = [GROUP, 1].map(|length| Entry::new(&Scope::default(), block.hash, length));
+    for (later, is_dropped) in [(WRITTEN_MAX - 1, true), (WRITTEN_MAX, false)] {
+        let (disk, cache) = cache_of(UNLIMITED);
+        let store = Store::new(cache.settings().clone());
+        assert!(store.write(&*disk, &first, &data).unwrap());
+        (0..later).for_each(|_| store.note_write(Duration::ZERO, &evicted));
+        disk.age(WRITEBACK_DELAY + SECOND);
+        store.maintain(&*disk).unwrap();
+        assert_eq!(disk.take_reads_and_dropped_bytes().1 > 0, is_dropped);
+    }
 }

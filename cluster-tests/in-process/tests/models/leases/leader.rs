@@ -213,11 +213,10 @@ pub(super) fn pin(model: &Leases, cluster: &mut Cluster, mount: usize, lane: Lan
         return set_stage(cluster, mount, lane, Stage::Fenced);
     }
     let change = cluster.table.begin(session(mount));
-    if model.turns && lane == Lane::Own {
-        cluster.table.wait_for_turn(change);
-    }
     if work.command == Command::Chmod || (model.pages && work.command == Command::Acquire) {
         cluster.table.keep_data(change);
+    } else if lane == Lane::Own {
+        cluster.table.wait_for_turn(change);
     }
     let pinned = enter(cluster, change, work.command, &[]);
     set_stage(cluster, mount, lane, Stage::Waiting { change, pinned });

@@ -7,6 +7,9 @@
 //! Time passes in ticks. A shared lease lasts two ticks and an exclusive lease three, and the leader counts one more
 //! for each. Clocks do not drift, because the leader's extra margin covers drift.
 //!
+//! Changes of the data and requests for the exclusive lease wait for their turn. The leader's queue and the holder's
+//! turn need no steps of their own, because any message may be late.
+//!
 //! These properties must always hold:
 //! - *memory is true*: any value that a client may serve from its cache is the result of the last applied change. This
 //!   is stronger than linearizability, because it also holds before the change is answered.
@@ -15,8 +18,11 @@
 //!   may then serve the file from its cache.
 //! - *no late flush*: data that was written under an exclusive lease is applied under that lease or not at all.
 //! - *no circle*: a waiting change has a deadline, or waits for an eviction that is in progress.
+//!
+//! File locks have a model of their own in `locks/`.
 
 mod leader;
+mod locks;
 mod mount;
 mod state;
 mod steps;
@@ -77,9 +83,6 @@ struct Leases {
     held: bool,
     /// The number of evictions by an administrator.
     evictions: u8,
-    /// Changes and requests for the exclusive lease wait for their turn. The leader's queue and the holder's turn need
-    /// no steps of their own, because any message may be late.
-    turns: bool,
     /// The clients have the first file open. A request for the exclusive lease is an open, and the second mount's first
     /// change leaves the data as it is.
     pages: bool,
@@ -147,7 +150,6 @@ const SHARED: Leases = Leases {
     renames: false,
     held: false,
     evictions: 0,
-    turns: false,
     pages: false,
 };
 
@@ -169,8 +171,8 @@ const EVICTED: Leases = Leases { budgets: &[Budget { acquires: 1, ..IDLE }, WRIT
 /// A mount writes under an exclusive lease, another reads.
 const EXCLUSIVE: Leases = Leases { budgets: &[HOLDER, READER], ticks: 5, ..SHARED };
 
-/// Two streaming writers ask for the exclusive lease at the same time.
-const TURNS: Leases = Leases { budgets: &[HOLDER, Budget { acquires: 1, ..READER }], ticks: 0, turns: true, ..SHARED };
+/// Two writers ask for the exclusive lease at the same time.
+const TURNS: Leases = Leases { budgets: &[HOLDER, Budget { acquires: 1, ..READER }], ticks: 0, ..SHARED };
 
 #[test]
 fn leases_are_coherent_when_writers_take_turns() {

@@ -43,6 +43,9 @@ const BLANK_BYTES: usize = 256 << 10;
 /// The maximum size of a small batch, in bytes. Appending zeros does not pay off for a larger batch, because writing
 /// the batch takes longer than the file system's metadata commit.
 const SMALL_BATCH_BYTES: u64 = 64 << 10;
+/// The minimum size of a block that bypasses the page cache, in bytes. Smaller blocks would save little CPU time, and
+/// applications often read small files soon after they were written.
+const LARGE_BLOCK_BYTES: usize = 256 << 10;
 
 static BLANK: [u8; BLANK_BYTES] = [0; BLANK_BYTES];
 
@@ -303,9 +306,12 @@ impl Committer {
         let blank = if self.is_plentiful { active.blank_behind(bytes, self.shared.options.segment_bytes) } else { 0 };
         let mut pieces = pieces(run, &encoded);
         pieces.push(IoSlice::new(&BLANK[..blank]));
-        if let Err(error) = active.file.write_at(active.end, &pieces) {
-            return Err(Self::written_badly(active, &error));
-        }
+        let written = if bypasses_page_cache(run) {
+            active.file.write_direct_at(active.end, &pieces)
+        } else {
+            active.file.write_at(active.end, &pieces).map(|()| 0)
+        };
+        let direct_bytes = written.map_err(|error| Self::written_badly(active, &error))?;
         let began = Instant::now();
         active.file.sync_data().map_err(|error| disk("fdatasync of a segment", &error))?;
         let (now, took) = (Instant::now(), began.elapsed());
@@ -339,6 +345,7 @@ impl Committer {
         metrics::counter!(metric_names::CHUNK_PUTS, "outcome" => "stored").increment(puts as u64);
         metrics::histogram!(metric_names::CHUNK_BLOCKS_PER_FSYNC).record(run.len() as f64);
         metrics::counter!(metric_names::CHUNK_WRITTEN_BYTES).increment(bytes);
+        metrics::counter!(metric_names::CHUNK_DIRECT_WRITTEN_BYTES).increment(direct_bytes);
         Ok(())
     }
 
@@ -409,6 +416,14 @@ fn disk(action: &str, error: &io::Error) -> Failure {
 
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge)
+}
+
+/// Returns whether a batch is written with direct I/O. That needs a large block, or as many bytes of records that a
+/// rewrite moves, because nobody is about to read those.
+fn bypasses_page_cache(run: &[Write<'_>]) -> bool {
+    let blocks = run.iter().map(|write| write.block);
+    let uncached = blocks.filter(|block| block.data().len() >= LARGE_BLOCK_BYTES || block.origin().is_some());
+    uncached.map(|block| block.data().len()).sum::<usize>() >= LARGE_BLOCK_BYTES
 }
 
 fn headers(run: &[Write<'_>], disk: DiskUuid, active: &Active, batch: u64) -> Vec<RecordHeader> {

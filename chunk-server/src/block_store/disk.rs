@@ -89,6 +89,11 @@ pub trait SegmentFile: Send + Sync + 'static {
     }
     /// Writes all of `pieces` at `offset`. After an error, any part of the data may have been written.
     fn write_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<()>;
+    /// Works like [`Self::write_at`], but bypasses the page cache where that is possible. Returns the number of bytes
+    /// that bypassed it. These bytes need [`Self::sync_data`] like all others.
+    fn write_direct_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<u64> {
+        self.write_at(offset, pieces).map(|()| 0)
+    }
     /// Reads `length` bytes at `offset`. Returns fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
     /// Reads exactly `length` bytes at `offset` without waiting for the disk. Fails with `WouldBlock` if any of them

@@ -1,4 +1,4 @@
-//! Implements [`Disk`] on a directory of a local file system. It does not cache data, retry operations or interpret the
+//! Implements [`Disk`] on a directory of a local file system. It does not cache data, retry syncs or interpret the
 //! record format.
 
 use std::fs::{File, OpenOptions};
@@ -14,6 +14,7 @@ use cairn_runtime::page_cache;
 use rustix::fs::{Advice, FallocateFlags, FsWord};
 use rustix::io::ReadWriteFlags;
 
+use super::direct_io::{DirectWriter, TMPFS, part};
 use super::disk::{Disk, PAGE_BYTES, SegmentFile, SegmentId, Space};
 
 /// The maximum number of buffers in one pwritev call (IOV_MAX on Linux).
@@ -32,13 +33,14 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// the blocks that the hole covers. Other file systems may free less, and no system call reveals how a file system
 /// behaves. For example, btrfs keeps an extent while any part of the extent is in use, even though `st_blocks`
 /// decreases.
-const EXACT_HOLES: [FsWord; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
+const EXACT_HOLES: [FsWord; 3] = [0xEF53, 0x5846_5342, TMPFS];
 
 /// A directory of segment files. Each file is named after its segment number, in 16 hexadecimal digits.
 #[derive(Debug)]
 pub struct FileDisk {
     directory: PathBuf,
     backing: OnceLock<Backing>,
+    direct: Arc<DirectWriter>,
 }
 
 /// Properties of the storage that contains the directory.
@@ -54,7 +56,11 @@ struct Backing {
 impl FileDisk {
     /// Creates a disk for an existing directory.
     pub fn new(directory: &Path) -> Self {
-        Self { directory: directory.to_path_buf(), backing: OnceLock::new() }
+        Self {
+            directory: directory.to_path_buf(),
+            backing: OnceLock::new(),
+            direct: Arc::new(DirectWriter::new(directory)),
+        }
     }
 
     fn backing(&self) -> io::Result<&Backing> {
@@ -90,12 +96,12 @@ impl Disk for FileDisk {
 
     fn create(&self, segment: SegmentId) -> io::Result<Arc<dyn SegmentFile>> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(self.path(segment))?;
-        Ok(Arc::new(FileSegment { file }))
+        Ok(Arc::new(FileSegment { file, direct: self.direct.clone() }))
     }
 
     fn open(&self, segment: SegmentId) -> io::Result<Arc<dyn SegmentFile>> {
         let file = OpenOptions::new().read(true).write(true).open(self.path(segment))?;
-        Ok(Arc::new(FileSegment { file }))
+        Ok(Arc::new(FileSegment { file, direct: self.direct.clone() }))
     }
 
     fn share(&self, segment: SegmentId) -> io::Result<OwnedFd> {
@@ -157,6 +163,7 @@ fn file_system(device: u64) -> u64 {
 #[derive(Debug)]
 struct FileSegment {
     file: File,
+    direct: Arc<DirectWriter>,
 }
 
 impl SegmentFile for FileSegment {
@@ -186,6 +193,13 @@ impl SegmentFile for FileSegment {
             }
         }
         Ok(())
+    }
+
+    fn write_direct_at(&self, offset: u64, pieces: &[IoSlice<'_>]) -> io::Result<u64> {
+        let direct = self.direct.write_middle(&self.file, offset, pieces);
+        self.write_at(offset, &part(pieces, 0..direct.start))?;
+        self.write_at(offset + direct.end as u64, &part(pieces, direct.end..usize::MAX))?;
+        Ok(direct.len() as u64)
     }
 
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {

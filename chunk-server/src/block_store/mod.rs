@@ -3,7 +3,8 @@
 //!
 //! There is one [`DiskStore`] per disk. Its parts are, from the bottom up:
 //!
-//! - [`disk`] is the interface to a disk, and [`file_disk`] is the real implementation.
+//! - [`disk`] is the interface to a disk, and [`file_disk`] is the real implementation, with `direct_io` for large
+//!   writes.
 //! - [`record`] defines the on-disk format, and [`scan`] iterates over records.
 //! - [`index`] maps blocks to records, and `index_directory` keeps a damaged index until it has been rebuilt.
 //! - [`recovery`] brings the index up to date with the segments after a crash.
@@ -18,6 +19,7 @@ mod client_read_state;
 mod client_reads;
 mod committer;
 mod dead_records;
+mod direct_io;
 pub mod disk;
 pub mod file_disk;
 mod free_space;

@@ -7,6 +7,8 @@ mod compose;
 mod crash_points;
 mod damage;
 mod deleted_blocks;
+mod forward;
+mod direct_writes;
 mod group_commit;
 mod index_kept;
 mod rebuild;

@@ -55,6 +55,11 @@ fn data_survives_a_restart_and_deleted_data_frees_space() {
     };
     (0..count).for_each(|number| fs::write(path(number), random(&seed, number, MIB)).expect("write"));
     sync(cluster.mount(1));
+    for (server, file_system) in cluster.chunk_servers().iter().zip(FileSystem::ALL) {
+        wait_until(&format!("direct writes on {file_system:?}"), BOUND, || {
+            cluster.direct_bytes(server) >= count as u64 * MIB / 2
+        });
+    }
     restart();
     (0..count).for_each(check);
 

@@ -5,6 +5,7 @@ mod build_rules;
 mod command_lines;
 mod decoder_fuzz;
 mod delegated;
+mod direct_io;
 mod documents;
 mod encryption;
 mod extreme_requests;

@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::fs::{AtFlags, StatxFlags, statx};
 use rustix::mount::{UnmountFlags, unmount};
 
 use super::programs::{require_program, run};
@@ -77,6 +78,13 @@ impl EncryptedDisk {
         };
         ioctl(&path, SET_POLICY, &mut argument);
         path
+    }
+
+    /// Returns whether the kernel offers direct I/O in one of the disk's encrypted directories. That depends on the
+    /// kernel's version.
+    pub fn offers_direct_io(&self, name: &str) -> bool {
+        let file = tempfile::tempfile_in(self.root().join(name)).expect("the directory is unlocked");
+        statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).expect("statx").stx_dio_offset_align > 0
     }
 
     /// Adds the key of this number to the file system, and returns its identifier.

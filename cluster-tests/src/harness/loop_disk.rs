@@ -50,7 +50,7 @@ impl LoopDisk {
         run(Command::new(program).arg("-q").arg(image.path()));
         fs::create_dir_all(point).expect("mount point");
         let disk = Self { image, point: point.to_owned() };
-        disk.attach();
+        disk.attach("defaults");
         if file_system == FileSystem::Ext4 {
             fs::remove_dir(point.join("lost+found")).expect("ext4 has it");
         }
@@ -60,8 +60,13 @@ impl LoopDisk {
 
     /// Unmounts and mounts it, so that later reads come from the device.
     pub fn remount(&self) {
+        self.remount_with("defaults");
+    }
+
+    /// Unmounts it, and mounts it with these options.
+    pub fn remount_with(&self, options: &str) {
         unmount(&self.point, UnmountFlags::empty()).expect("nothing uses it");
-        self.attach();
+        self.attach(options);
     }
 
     /// Returns the bytes in use according to `statvfs`, after all pending changes are written.
@@ -72,9 +77,9 @@ impl LoopDisk {
         (space.f_blocks - space.f_bfree) * space.f_frsize
     }
 
-    fn attach(&self) {
+    fn attach(&self, options: &str) {
         // mount(8) creates a loop device that is removed with the mount.
-        run(Command::new("mount").args(["-o", "loop"]).arg(self.image.path()).arg(&self.point));
+        run(Command::new("mount").args(["-o", "loop", "-o", options]).arg(self.image.path()).arg(&self.point));
     }
 }
 

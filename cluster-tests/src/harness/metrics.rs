@@ -36,6 +36,11 @@ impl DevCluster {
         sum(self.metrics_address(program), metric, label)
     }
 
+    /// Returns the number of bytes that a chunk server has written with direct I/O since it started.
+    pub fn direct_bytes(&self, server: &str) -> u64 {
+        self.counter(server, "cairn_chunk_direct_written_bytes_total", "") as u64
+    }
+
     /// Returns the address of a program's endpoint.
     pub fn metrics_address(&self, program: &str) -> SocketAddr {
         self.settings(program).metrics.expect("the program has an endpoint")

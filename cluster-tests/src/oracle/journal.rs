@@ -66,6 +66,8 @@ struct Replaced {
 const FILES: u64 = 6;
 /// A file that has reached this many slots is only overwritten.
 const MAX_SLOTS: usize = 400;
+/// Every third replaced file has this many additional slots, so that chunk servers write its block with direct I/O.
+const LARGE_SLOTS: u64 = 1024;
 
 impl Journal {
     /// Creates the writer's directory and makes it durable.
@@ -180,7 +182,7 @@ impl Journal {
 
     fn replace(&mut self, file: u64, rng: &mut StdRng) -> io::Result<()> {
         let version = self.next_version();
-        let count = rng.random_range(1..40_u64);
+        let count = rng.random_range(1..40_u64) + if version.is_multiple_of(3) { LARGE_SLOTS } else { 0 };
         let sync = rng.random_bool(0.7);
         let path = replaced_path(&self.folder, file);
         let temporary = self.folder.join(format!("temporary{file}"));

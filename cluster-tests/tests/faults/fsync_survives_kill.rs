@@ -40,6 +40,11 @@ fn rounds(what: &str, rounds: usize, power_loss: bool) {
             // The writers end only with the kill, so it must happen even if the wait fails.
             let waited = catch_unwind(AssertUnwindSafe(|| {
                 wait_until("the first fsyncs", Duration::from_secs(60), || successful_fsyncs(&cluster) >= enough);
+                if power_loss {
+                    wait_until("a direct write", Duration::from_secs(60), || {
+                        cluster.chunk_servers().iter().any(|server| cluster.direct_bytes(server) > 0)
+                    });
+                }
             }));
             std::thread::sleep(delay);
             cluster.kill9_all(&order);

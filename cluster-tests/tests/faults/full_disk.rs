@@ -8,12 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Seed, Shape, random_bytes, wait_until, write_synced};
+use cairn_cluster_tests::harness::{
+    DevCluster, FileSystem, LoopDisk, Seed, Shape, random_bytes, wait_until, write_synced,
+};
 use rand::Rng;
 use rand::rngs::StdRng;
 
 /// Size of each chunk server's file system: a reserve of 40 MiB, so 20 MiB of grants.
 const DISK_MIB: u32 = 160;
+/// The size of an ext4 image of which about as much is available, after the journal and the blocks reserved for root.
+const EXT4_MIB: u64 = 190;
 /// Refused writes of each writer before it ends.
 const REFUSALS: usize = 25;
 /// Longest wait for a condition.
@@ -131,7 +135,13 @@ fn space_is_told(mount: &Path, mut rng: StdRng) {
 #[test]
 fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     let seed = Seed::new("full_disk");
-    let cluster = DevCluster::with_shape(Shape { meta: 1, disk_mib: Some(DISK_MIB), ..Shape::STANDARD });
+    let mut disks = Vec::new();
+    let cluster = DevCluster::on_data(Shape { meta: 1, ..Shape::STANDARD }, |data, _| {
+        let mount = |number| LoopDisk::mount(FileSystem::Ext4, EXT4_MIB, &data.join(format!("chunk{number}")));
+        disks.extend((1..=3).map(mount));
+    });
+    // Declared after the cluster, so they are unmounted before it looks for leftovers.
+    let _disks = disks;
     // Defragmentation would free the space of overwritten data after the disks have become full.
     cluster.switch_defragmentation_off();
     let mounts = [cluster.mount(1), cluster.add_mount()];
@@ -150,6 +160,9 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     let bytes: usize = written.iter().flat_map(|(_, w)| &w.files).map(|model| model.bytes.len()).sum();
     eprintln!("{} MiB in files, refused writes: {refused:?}", bytes >> 20);
     assert!(refused.iter().all(|refused| *refused >= REFUSALS), "the disks were never full: {refused:?}");
+    for server in cluster.chunk_servers() {
+        assert!(cluster.direct_bytes(&server) > 20 << 20, "{server} has hardly used direct I/O");
+    }
     wait_until("the leader to say that the disks are full", BOUND, || {
         cluster.status().write_reserve.is_some_and(|reserve| reserve.full)
     });
@@ -169,6 +182,7 @@ fn no_acknowledged_write_is_lost_when_the_disks_fill_up() {
     }
     assert!(["mount1", "mount2"].iter().all(|name| !cluster.log(name).contains("is lost")), "nothing is lost");
     drop(written);
+    cluster.down();
 }
 
 /// Another program fills one of three disks, and each block has one replica. A block's hash selects its disk, so the

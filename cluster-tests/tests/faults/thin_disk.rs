@@ -64,6 +64,7 @@ fn a_file_that_fsync_acknowledged_is_there_after_its_disk_ran_out_and_was_extend
             file.sync_all()
         });
         wait_until("the disk to run out", Duration::from_secs(60), || cluster.log("chunk1").contains("disk failed"));
+        assert!(cluster.direct_bytes("chunk1") > 0, "the disk ran out during direct writes");
         disk.extend(EXTENDED_MIB);
         cluster.kill9("chunk1");
         cluster.up();

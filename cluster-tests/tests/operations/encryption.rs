@@ -45,6 +45,7 @@ fn fill(disk: &EncryptedDisk, is_encrypted: bool) -> DevCluster {
         let mut file = File::create(cluster.mount(1).join(name)).unwrap();
         file.write_all(content.as_bytes()).and_then(|()| file.sync_all()).unwrap();
     }
+    assert_eq!(cluster.direct_bytes("chunk1") > 0, !is_encrypted || disk.offers_direct_io("disk"));
     cluster.down();
     rustix::fs::syncfs(File::open(disk.root()).unwrap()).unwrap();
     disk.unmount();

@@ -101,6 +101,7 @@ metrics! {
     CHUNK_PUTS = "cairn_chunk_puts_total", Counter, Count, "Block writes, by outcome (stored, present, refused).";
     CHUNK_GETS = "cairn_chunk_gets_total", Counter, Count, "Block reads, by outcome (whole, part, missing, damaged, failed).";
     CHUNK_WRITTEN_BYTES = "cairn_chunk_written_bytes_total", Counter, Bytes, "Block bytes written.";
+    CHUNK_DIRECT_WRITTEN_BYTES = "cairn_chunk_direct_written_bytes_total", Counter, Bytes, "Block bytes written with direct I/O, which bypasses the page cache.";
     CHUNK_READ_BYTES = "cairn_chunk_read_bytes_total", Counter, Bytes, "Block bytes sent to readers.";
     CHUNK_FDATASYNC_SECONDS = "cairn_chunk_fdatasync_seconds", Histogram, Seconds, "Duration of one fdatasync of a segment.";
     CHUNK_BLOCKS_PER_FSYNC = "cairn_chunk_blocks_per_fsync", Histogram, Count, "Blocks written with one fdatasync.";
@@ -122,7 +123,8 @@ metrics! {
     MOUNT_OPERATION_SECONDS = "cairn_mount_operation_seconds", Histogram, Seconds, "Duration of a FUSE request, by operation.";
     MOUNT_DIRTY_BYTES = "cairn_mount_dirty_bytes", Gauge, Bytes, "Data that applications have written and that is not stored in the cluster yet.";
     MOUNT_WRITE_GRANT_BYTES = "cairn_mount_write_grant_bytes", Gauge, Bytes, "The client's space reservation: the data that it may acknowledge before it is committed.";
-    MOUNT_PUT_BYTES = "cairn_mount_put_bytes_total", Counter, Bytes, "Block bytes sent to chunk servers, counting every replica.";
+    MOUNT_PUT_BYTES = "cairn_mount_put_bytes_total", Counter, Bytes, "Block bytes sent to chunk servers. A block that the servers forward counts once.";
+    MOUNT_FORWARD_FAILURES = "cairn_mount_forward_failures_total", Counter, Count, "Times that a chunk server did not accept a block for forwarding, or did not pass it on.";
     MOUNT_GET_BYTES = "cairn_mount_get_bytes_total", Counter, Bytes, "Block bytes received from chunk servers.";
     MOUNT_LOCAL_READ_BYTES = "cairn_mount_local_read_bytes_total", Counter, Bytes, "Block bytes read directly from the files of chunk servers on the same machine. They also count as received.";
     MOUNT_SAME_MACHINE_READ_BYTES = "cairn_mount_same_machine_read_bytes_total", Counter, Bytes, "Block bytes received from chunk servers on the same machine, from their files or in responses.";

@@ -10,8 +10,9 @@ use cairn_client::detached_call::run_detached;
 use cairn_client::open_files::OpenOptions;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, caller, create, create_synced, create_written, impatient, mount, mount_as, mount_with, name, read,
-    read_only, read_write, sync, two_mounts, until, write,
+    MemoryCluster, caller, create, create_in, create_synced, create_written, impatient, list_all, look_up, mount,
+    mount_as, mount_with, name, own_directory, read, read_only, read_write, store_file, sync, truncate, two_mounts,
+    until, write,
 };
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
@@ -19,6 +20,8 @@ use cairn_proto::protocol::metadata::{NewNode, RenameMode, XattrMode};
 use futures::FutureExt;
 
 const ROOT: InodeId = InodeId::ROOT;
+/// After this time, a client no longer avoids an inode that another client has used.
+const QUIET: Duration = Duration::from_secs(5);
 
 #[tokio::test(start_paused = true)]
 async fn what_another_mount_removes_goes_with_the_close_of_its_writer() {
@@ -168,6 +171,71 @@ async fn a_removed_file_that_is_opened_again_goes_with_its_last_close() {
         assert_eq!(read(&a, second).await, b"bytes");
         a.release(second);
         until("the file goes with its close", || cluster.find(inode).is_none()).await;
+    }
+}
+
+/// The creator commits its log during the recall of the directory, and therefore gets no lease on the directory.
+#[tokio::test(start_paused = true)]
+async fn a_directory_that_was_listed_at_once_is_emptied_in_batches_and_its_open_file_stays() {
+    const FILES: u64 = 200;
+    let cluster = MemoryCluster::start().await;
+    let (a, b) = (mount_with(&cluster, true).await.filesystem, mount_with(&cluster, true).await.filesystem);
+    let directory = own_directory(&a, "own", 0o755).await;
+    let mut files = Vec::new();
+    for number in 0..FILES {
+        let (inode, writer) = create_in(&a, directory, &number.to_string(), 0o644).await;
+        write(&a, writer, 0, b"bytes").await;
+        a.release(writer);
+        files.push(inode);
+    }
+    let open = files.remove(100);
+    let reader = a.open(caller(), open, read_only()).await.unwrap();
+    assert!(a.unsent_operations() > 0);
+    assert_eq!(look_up(&b, ROOT, "own").await, Some(directory));
+    assert_eq!(list_all(&b, directory, false).await.len() as u64, FILES);
+    tokio::time::sleep(QUIET).await;
+
+    let (entries, before) = (list_all(&b, directory, true).await, cluster.requests());
+    for (inode, text) in entries {
+        assert_eq!(look_up(&b, directory, &text).await, Some(inode));
+        b.unlink(caller(), directory, name(&text)).await.unwrap();
+    }
+    let requests = cluster.requests() - before;
+    assert!(requests < FILES / 2, "{requests} requests");
+    until("the closed files go", || files.iter().all(|inode| cluster.find(*inode).is_none())).await;
+    assert_eq!((cluster.attributes(open).links, read(&a, reader).await), (0, b"bytes".to_vec()));
+    a.release(reader);
+    until("the file goes with its close", || cluster.find(open).is_none()).await;
+}
+
+/// The recall for the truncation leaves the record that the file is open, and no lease.
+#[tokio::test(start_paused = true)]
+async fn a_file_that_was_reported_open_is_removed_locally_only_if_it_has_been_closed_since() {
+    for is_open in [false, true] {
+        let cluster = MemoryCluster::start().await;
+        let a = mount_with(&cluster, false).await.filesystem;
+        let b = mount_as(&cluster, MountSettings { holds_eagerly: true, ..impatient(true) }).await.filesystem;
+        let directory = own_directory(&b, "own", 0o755).await;
+        let inode = store_file(&b, directory, "file", 0o644, b"bytes and more").await;
+        assert_eq!(look_up(&a, ROOT, "own").await, Some(directory));
+        tokio::time::sleep(QUIET).await;
+        assert_eq!(look_up(&a, directory, "file").await, Some(inode));
+        let reader = a.open(caller(), inode, read_only()).await.unwrap();
+        truncate(&b, inode, 5).await;
+        if !is_open {
+            a.release(reader);
+        }
+        tokio::time::sleep(QUIET).await;
+
+        assert_eq!(look_up(&b, directory, "file").await, Some(inode));
+        b.unlink(caller(), directory, name("file")).await.unwrap();
+        assert_eq!(cluster.attributes(inode).links == 0, is_open, "only the leader removes an open file");
+        if is_open {
+            tokio::time::sleep(QUIET).await;
+            assert_eq!(read(&a, reader).await, b"bytes");
+            a.release(reader);
+        }
+        until("the file goes", || cluster.find(inode).is_none()).await;
     }
 }
 

@@ -8,15 +8,16 @@ use std::time::Duration;
 use cairn_client::filesystem::Filesystem;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
-    MemoryCluster, create_in, impatient, mount_as, own_directory, sync, until, write,
+    MemoryCluster, caller, create_in, impatient, mount_as, name, own_directory, sync, until, write,
 };
 use cairn_proto::ids::InodeId;
-use cairn_proto::tunables::Tunables;
+use cairn_proto::protocol::metadata::NewNode;
+use cairn_proto::tunables::{Tunables, tunables};
 
 /// The time after which the background flush has found every dirty file.
 const ALL_DUE: Duration = Duration::from_millis(400);
 
-/// A client with one upload slot, and a directory that is delegated to the client.
+/// A client, and a directory that is delegated to the client.
 struct Client {
     cluster: Arc<MemoryCluster>,
     filesystem: Arc<Filesystem>,
@@ -24,11 +25,20 @@ struct Client {
 }
 
 impl Client {
-    /// Starts a client whose batches hold eight operations or four files of 4 KiB.
+    /// Starts a client with one upload slot, whose batches hold eight operations or four files of 4 KiB.
     async fn start() -> Self {
         Tunables { batch_bytes: 18 << 10, operations_per_batch: 8, ..Tunables::PRODUCTION }.install();
+        Self::with(MountSettings { uploads_at_once: 1, ..impatient(true) }).await
+    }
+
+    /// Starts a client with the usual limits, whose operations do not become old during a test.
+    async fn with_young_log() -> Self {
+        Self::with(MountSettings { flush_interval: Duration::from_secs(60), ..impatient(true) }).await
+    }
+
+    async fn with(settings: MountSettings) -> Self {
         let cluster = MemoryCluster::start().await;
-        let filesystem = mount_as(&cluster, MountSettings { uploads_at_once: 1, ..impatient(true) }).await.filesystem;
+        let filesystem = mount_as(&cluster, settings).await.filesystem;
         let directory = own_directory(&filesystem, "own", 0o755).await;
         Self { cluster, filesystem, directory }
     }
@@ -43,6 +53,13 @@ impl Client {
             files.push((inode, handle));
         }
         files
+    }
+
+    /// Creates empty files without opening them, which takes one operation each.
+    async fn make(&self, numbers: std::ops::Range<usize>) {
+        for text in numbers.map(|number| name(&number.to_string())) {
+            self.filesystem.make_node(caller(), self.directory, text, NewNode::File, 0o644).await.expect("mknod");
+        }
     }
 
     /// Returns how many of these files have data in the cluster.
@@ -114,4 +131,26 @@ async fn background_uploads_and_background_commits_do_not_wait_for_each_other() 
     tokio::time::sleep(ALL_DUE).await;
     let inline = client.create("inline", 20, b"small").await;
     until("inline files are flushed without an upload", || client.stored(&inline) == inline.len()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn young_names_are_sent_once_there_are_enough_of_them() {
+    let (client, due) = (Client::with_young_log().await, tunables().log_operations_due);
+    for (numbers, unsent) in [(0..due - 1, due - 1), (due - 1..due, 0)] {
+        client.make(numbers).await;
+        tokio::time::sleep(ALL_DUE).await;
+        assert_eq!(client.filesystem.unsent_operations(), unsent as u64);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_fsync_at_any_time_of_a_burst_finds_few_unsent_names() {
+    let client = Client::with_young_log().await;
+    for first in (0..2000).step_by(4) {
+        client.make(first..first + 4).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        // The client checks its log every 20 ms, during which 80 more names arrive.
+        let unsent = client.filesystem.unsent_operations();
+        assert!(unsent <= 400, "{unsent} of {first} names are unsent");
+    }
 }

@@ -100,6 +100,11 @@ impl Replicator {
         })
     }
 
+    /// Returns the transport to the other chunk servers.
+    pub(crate) fn transport(&self) -> &dyn Transport {
+        &*self.transport
+    }
+
     /// Starts the tasks that are not already in progress, up to the limit on accepted tasks.
     pub fn submit(self: &Arc<Self>, tasks: Vec<RepairTask>) {
         for task in tasks {

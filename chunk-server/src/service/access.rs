@@ -33,7 +33,11 @@ impl Need {
             ChunkRequest::Get { .. } => (Some(Self::Grant), Some(Self::Registration), None),
             // `local_attachment` applies the specific rules for the two local sockets.
             ChunkRequest::AttachLocal(_) => (Some(Self::Grant), None, None),
-            ChunkRequest::Put { .. } | ChunkRequest::PutNewer { .. } => (Some(Self::SpaceReservation), None, None),
+            ChunkRequest::Put { .. }
+            | ChunkRequest::PutNewer { .. }
+            | ChunkRequest::Stage { .. }
+            | ChunkRequest::StoreStaged { .. } => (Some(Self::SpaceReservation), None, None),
+            ChunkRequest::GetStaged { .. } => (None, Some(Self::Registration), None),
             ChunkRequest::Fetch { .. } => (Some(Self::SpaceReservation), None, Some(Self::Nothing)),
             ChunkRequest::Has { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), None),
             ChunkRequest::Held { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), Some(Self::Nothing)),

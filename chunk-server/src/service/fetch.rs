@@ -1,7 +1,7 @@
 //! Handles fetch requests, which store a block by copying it from another disk that owns the block's partition (an
-//! owner). A client with low bandwidth sends the data to only one owner, and asks the other owners to fetch the data
-//! from that owner. The metadata leader uses the same mechanism to copy blocks from another pool. A successful fetch
-//! gives the same guarantees as a put.
+//! owner). The metadata leader uses them to distribute defragmented blocks and to copy blocks from another pool.
+//! Clients of releases before 0.4.0 use them on low-bandwidth links. A successful fetch gives the same guarantees as a
+//! put.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::PutOutcome;
 
 use super::ChunkService;
-use super::put::owns;
 use crate::re_replication::Replicator;
 
 /// The source of a block's data.
@@ -47,10 +46,10 @@ impl ChunkService {
         let replicator = self.replicator()?;
         let newest = self.generations.newest();
         let table = self.confirm_table(epoch).await?;
-        let Some(store) = self.disks.store(disk) else { return Ok((PutOutcome::NoDisk, Generation(0))) };
-        if !owns(&table, disk, &block) {
-            return Ok((PutOutcome::NotOwner, Generation(0)));
-        }
+        let store = match self.owning_store(&table, disk, &block) {
+            Ok(store) => store,
+            Err(refusal) => return Ok((refusal, Generation(0))),
+        };
         let (pool, mut sources, reserve) = match from {
             Source::Owner { disk, reserve } => (block.pool, vec![disk], reserve),
             Source::Pool(pool) => {

@@ -6,9 +6,11 @@ mod block_gc;
 mod claims;
 mod compose;
 mod fetch;
+mod forward;
 mod get;
 mod inventory;
 mod put;
+mod staging;
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use cairn_net::identity::Gate;
 use cairn_net::transport::local::PendingConnections;
 use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler};
 use cairn_proto::ids::Incarnation;
-use cairn_proto::limits::{MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
+use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::programs::Program;
 use cairn_proto::protocol::{Role, Service, ServiceError};
@@ -25,6 +27,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 
 use self::block_gc::Collection;
+use self::staging::Staging;
 use crate::collector::Generations;
 use crate::compat;
 use crate::disk_set::DiskSet;
@@ -33,6 +36,8 @@ use crate::report::TableKeeper;
 
 /// The maximum number of requests that read from disks concurrently. Further requests wait.
 const PARALLEL_READS: usize = 128;
+/// The maximum total size of the staged blocks that are being fetched and stored. Further requests wait.
+const STORING_BYTES: usize = 128 << 20;
 
 /// The handler of the chunk server.
 pub struct ChunkService {
@@ -41,6 +46,9 @@ pub struct ChunkService {
     traffic: Arc<Traffic>,
     generations: Arc<Generations>,
     reads: Semaphore,
+    staging: Staging,
+    /// One permit for each byte of `STORING_BYTES`.
+    storing: Semaphore,
     replicator: Option<Arc<Replicator>>,
     /// The incarnation of the data directory. If it is `None`, the server rejects `Identify` requests.
     incarnation: Option<Incarnation>,
@@ -64,6 +72,8 @@ impl ChunkService {
             traffic,
             generations,
             reads,
+            staging: Staging::default(),
+            storing: Semaphore::new(STORING_BYTES),
             replicator: None,
             incarnation: None,
             gate,
@@ -101,6 +111,16 @@ impl ChunkService {
                 self.confirm_generations(peer.role, at_least.clone()).await?;
                 Answer::message(&ChunkReply::PutNewer(self.put(table, blocks, at_least, incoming.payload).await?))
             }
+            ChunkRequest::Stage { table, block, takers } => {
+                check_count(takers.len())?;
+                Answer::message(&ChunkReply::Staged(self.stage(table, block, &takers, incoming.payload).await?))
+            }
+            ChunkRequest::StoreStaged { table, block, at_least, from } => {
+                self.confirm_generations(peer.role, [at_least]).await?;
+                let stored = self.store_staged(incoming.request, table, block, at_least, from).await?;
+                Answer::message(&ChunkReply::StoredStaged(stored))
+            }
+            ChunkRequest::GetStaged { block, taker } => self.get_staged(block, taker),
             ChunkRequest::Fetch { table, block, at_least, from } => {
                 self.confirm_generations(peer.role, [at_least]).await?;
                 let from = fetch::Source::Owner { disk: from, reserve: block.reserve };
@@ -178,8 +198,11 @@ impl RequestHandler for ChunkService {
         // Only the response to a get request has a payload. A request that itself carries a payload must be a put, so
         // it need not be decoded here.
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
-        let Some(ChunkRequest::Get { ranges }) = message else { return 0 };
-        get::most_bytes(&ranges).min(MAX_PAYLOAD_BYTES)
+        match message {
+            Some(ChunkRequest::Get { ranges }) => get::most_bytes(&ranges).min(MAX_PAYLOAD_BYTES),
+            Some(ChunkRequest::GetStaged { .. }) => MAX_BLOCK_BYTES,
+            _ => 0,
+        }
     }
 }
 

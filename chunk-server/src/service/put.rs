@@ -3,6 +3,7 @@
 //! `Durable`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_proto::block::BlockId;
@@ -15,7 +16,7 @@ use cairn_runtime::telemetry::metric_names;
 use futures::future::join_all;
 
 use super::{ChunkService, ending};
-use crate::block_store::PreparedBlock;
+use crate::block_store::{DiskStore, PreparedBlock};
 
 /// A payload of up to this many bytes is hashed on the current thread, because switching threads would cost more.
 const HASH_INLINE_BYTES: usize = 64 << 10;
@@ -40,13 +41,9 @@ impl ChunkService {
         let mut outcomes = vec![(PutOutcome::NoDisk, Generation(0)); blocks.len()];
         let mut accepted = Vec::new();
         for (index, (block, data)) in blocks.into_iter().zip(pieces).enumerate() {
-            if self.disks.store(block.disk).is_none() {
-                continue;
-            }
-            if !owns(&table, block.disk, &block.block) {
-                outcomes[index].0 = PutOutcome::NotOwner;
-            } else {
-                accepted.push((index, block, data));
+            match self.owning_store(&table, block.disk, &block.block) {
+                Ok(_) => accepted.push((index, block, data)),
+                Err(refusal) => outcomes[index].0 = refusal,
             }
         }
         let prepared = if payload.len() <= HASH_INLINE_BYTES {
@@ -74,26 +71,46 @@ impl ChunkService {
                 outcomes[index] = outcome;
             }
         }
-        let refused = outcomes.iter().filter(|(outcome, _)| *outcome != PutOutcome::Durable).count();
-        if refused > 0 {
-            metrics::counter!(metric_names::CHUNK_PUTS, "outcome" => "refused").increment(refused as u64);
-        }
+        count_refused(outcomes.iter().filter(|(outcome, _)| *outcome != PutOutcome::Durable).count());
         Ok(outcomes)
+    }
+
+    /// Returns the store of a disk that may store the block, or the reason why it may not.
+    pub(super) fn owning_store(
+        &self,
+        table: &PartitionTable,
+        disk: DiskId,
+        block: &BlockId,
+    ) -> Result<Arc<DiskStore>, PutOutcome> {
+        let store = self.disks.store(disk).ok_or(PutOutcome::NoDisk)?;
+        if owns(table, disk, block) { Ok(store) } else { Err(PutOutcome::NotOwner) }
     }
 }
 
+/// Adds to the metric of refused blocks.
+pub(super) fn count_refused(blocks: usize) {
+    if blocks > 0 {
+        metrics::counter!(metric_names::CHUNK_PUTS, "outcome" => "refused").increment(blocks as u64);
+    }
+}
+
+/// Returns the length of a block. Fails if it is not valid for a block, or if it exceeds `available`.
+pub(super) fn check_length(block: &PutBlock, available: usize) -> Result<usize, ServiceError> {
+    let length = block.stored_bytes as usize;
+    if length == 0 || length > MAX_BLOCK_BYTES.min(available) {
+        return Err(ServiceError::Invalid {
+            reason: format!("block {} has an invalid length of {length} bytes", block.block),
+        });
+    }
+    Ok(length)
+}
+
 /// Splits the payload into the data of the blocks. The blocks' lengths must add up to exactly the payload's length.
-fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError> {
+pub(super) fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, ServiceError> {
     let mut pieces = Vec::with_capacity(blocks.len());
     let mut at = 0;
     for block in blocks {
-        let length = block.stored_bytes as usize;
-        let end = at + length;
-        if length == 0 || length > MAX_BLOCK_BYTES || end > payload.len() {
-            return Err(ServiceError::Invalid {
-                reason: format!("block {} has an invalid length of {length} bytes", block.block),
-            });
-        }
+        let end = at + check_length(block, payload.len() - at)?;
         pieces.push(payload.slice(at..end));
         at = end;
     }

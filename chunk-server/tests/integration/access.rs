@@ -57,11 +57,14 @@ fn requests(server: &Running, data: &Bytes) -> Vec<(&'static str, ChunkRequest)>
         ("held", ChunkRequest::Held { table, disk, blocks: vec![(block, at_least)] }),
         ("collect", ChunkRequest::Collect { run: 0, newest: at_least, floor: at_least, deletes: Vec::new() }),
         ("inventory", ChunkRequest::Inventory { disk, after: None, limit: 1 }),
-        ("fetch", ChunkRequest::Fetch { table, block: put, at_least, from: disk }),
+        ("fetch", ChunkRequest::Fetch { table, block: put.clone(), at_least, from: disk }),
         ("describe", ChunkRequest::Describe),
         ("convert", ChunkRequest::Convert { table, block, disk, at_least, from: PoolId::DEFAULT }),
         ("attach", ChunkRequest::AttachLocal(LocalConnection { challenge: 0, origin: 0, for_files: false })),
         ("compose", ChunkRequest::Compose { table, pool: PoolId::DEFAULT, pieces: Vec::new(), at_least }),
+        ("put-in-memory", ChunkRequest::Stage { table, block: put.clone(), takers: vec![disk] }),
+        ("store-staged", ChunkRequest::StoreStaged { table, block: put, at_least, from: disk }),
+        ("get-staged", ChunkRequest::GetStaged { block, taker: disk }),
     ];
     // The first byte is the number of the variant. All zeros decode as any variant's fields.
     let numbers: Vec<u8> = all.iter().map(|(_, request)| codec::encode(request).unwrap()[0]).collect();
@@ -77,7 +80,7 @@ fn is_forbidden<T>(answer: &Result<T, TransportError>) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_role_and_grant_may_send_only_its_own_requests() {
-    const WRITER: &str = "get put put-newer fetch has held attach";
+    const WRITER: &str = "get put put-newer put-in-memory store-staged fetch has held attach";
     let (cluster, server) = Cluster::with_server().await;
     install(&server.gate, [grants(), vec![AccessEntry::ChunkServer("registered".into())]].concat());
     let peers = [
@@ -86,7 +89,7 @@ async fn each_role_and_grant_may_send_only_its_own_requests() {
         (Role::Mount, "users", WRITER),
         (Role::Mount, "read-only", "get attach"),
         (Role::Mount, "removed", ""),
-        (Role::Chunk, "registered", "get has held list"),
+        (Role::Chunk, "registered", "get get-staged has held list"),
         (Role::Chunk, "unregistered", ""),
         (Role::Metadata, "meta2", "identify describe held collect inventory convert fetch compose"),
         (Role::Admin, "admin", ""),

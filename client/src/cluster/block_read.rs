@@ -215,18 +215,12 @@ fn candidates(shared: &Shared, table: &PartitionTable, block: &BlockId) -> Vec<(
         .map(|(disk, location)| {
             let (trouble, reads) = shared.health.rank(location.address);
             let is_backfilling = !row.current.contains(&disk);
-            let (is_remote, is_far) = (!is_here(shared, location.address), is_far(&location));
+            let (is_remote, is_far) = (!shared.is_here(location.address), is_far(&location));
             ((trouble, is_backfilling, is_remote, is_far, reads, rand::random::<u16>()), disk, location)
         })
         .collect();
     ranked.sort_by_key(|(rank, ..)| *rank);
     ranked.into_iter().map(|(_, disk, location)| (disk, location)).collect()
-}
-
-/// Returns whether a server runs on this machine. Such a server is preferred even if it does not let this client read
-/// its files. A client that is set not to bypass the network treats all servers as remote.
-fn is_here(shared: &Shared, server: SocketAddr) -> bool {
-    shared.settings.reads_local_files && shared.health.is_here(server)
 }
 
 /// Makes one attempt to read from one replica, and verifies the result.
@@ -253,7 +247,7 @@ async fn read_replica(
     };
     shared.health.answered(address);
     metrics::counter!(MOUNT_GET_BYTES).increment(payload.len() as u64);
-    if is_here(shared, address) {
+    if shared.is_here(address) {
         metrics::counter!(MOUNT_SAME_MACHINE_READ_BYTES).increment(payload.len() as u64);
     }
     shared.hedges.answered(payload.len() as u64, begun.elapsed());

@@ -36,9 +36,6 @@ const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a put that can fall back to another pool.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Blocks smaller than this are always sent directly to every owner. For such a block, the extra round trip of
-/// forwarding between owners would cost more time than forwarding saves.
-const PASSED_ON_BYTES: usize = 64 << 10;
 
 /// The pending response of an owner.
 type Answer = oneshot::Receiver<Result<(PutOutcome, Generation), TransportError>>;
@@ -260,8 +257,8 @@ impl<'a> Put<'a> {
         }
     }
 
-    /// Sends the block to an owner. If `from` is set, the owner fetches the block from that disk instead.
-    fn send(&self, table: TableEpoch, disk: DiskId, location: &DiskLocation, from: Option<DiskId>) -> Answer {
+    /// Returns the job that stores the block on a disk, and the owner's pending response.
+    fn job(&self, table: TableEpoch, disk: DiskId) -> (PutJob, Answer) {
         let (outcome, answer) = oneshot::channel();
         let job = PutJob {
             request: self.request,
@@ -273,23 +270,7 @@ impl<'a> Put<'a> {
             at_least: self.at_least,
             outcome,
         };
-        match from {
-            Some(from) => self.shared.puts.pass_on(location.address, from, job),
-            None => self.shared.puts.push(location.address, job),
-        }
-        answer
-    }
-
-    /// Ensures that a block crosses a low-bandwidth link only once. If an owner already has the block, this function
-    /// empties `unsent`. Otherwise it leaves one owner in `unsent` to receive the bytes. Returns the owners that were
-    /// removed from `unsent`, which should fetch the block from another owner.
-    fn split_behind<'t>(&self, unsent: &mut Vec<(DiskId, &'t DiskLocation)>) -> Vec<(DiskId, &'t DiskLocation)> {
-        let is_thin = unsent.iter().all(|(_, location)| self.shared.puts.is_thin(location.address));
-        if self.bytes.len() < PASSED_ON_BYTES || !is_thin {
-            return Vec::new();
-        }
-        unsent.sort_by_key(|(_, location)| self.shared.health.rank(location.address));
-        unsent.split_off(unsent.len().min(usize::from(self.confirmed.is_empty())))
+        (job, answer)
     }
 
     /// Sends the block to every owner that has not confirmed it yet. Waits for a quorum, and then for a short grace
@@ -308,32 +289,29 @@ impl<'a> Put<'a> {
         self.forbidden.clear();
         let owners = row.write_set();
         let mut refresh = None;
-        let mut unsent = Vec::new();
+        let (mut waiting, mut remote) = (FuturesUnordered::new(), Vec::new());
         for disk in owners.iter().copied().filter(|disk| !self.confirmed.contains_key(disk)) {
             match table.disks.get(&disk) {
-                Some(location) => unsent.push((disk, location)),
+                Some(location) => {
+                    let (job, answer) = self.job(table.epoch, disk);
+                    waiting.push(answered(disk, location, answer));
+                    // An owner on this machine gets the block over a Unix socket. If that owner forwarded the block,
+                    // the machine's link would carry it once for each other owner.
+                    if self.shared.is_here(location.address) {
+                        self.shared.puts.push(location.address, job);
+                    } else {
+                        remote.push((location.address, job));
+                    }
+                }
                 None => {
                     self.tried.push(format!("disk {disk} is not in the partition table"));
                     refresh = Some(table.epoch);
                 }
             }
         }
-        // The owners in `behind` fetch the block from another owner. If that fails, the client sends the block to them
-        // directly.
-        let mut behind = self.split_behind(&mut unsent);
-        let (mut waiting, mut fetching) = (FuturesUnordered::new(), BTreeSet::new());
-        for (disk, location) in unsent {
-            waiting.push(answered(disk, location, self.send(table.epoch, disk, location, None)));
-        }
-        let mut source = self.confirmed.keys().next().copied();
+        self.shared.forwarding.deliver(remote);
         let mut grace_ends = None;
         loop {
-            if let Some(from) = source.take() {
-                for (disk, location) in behind.drain(..) {
-                    fetching.insert(disk);
-                    waiting.push(answered(disk, location, self.send(table.epoch, disk, location, Some(from))));
-                }
-            }
             let quorum = row.is_quorum(|disk| self.confirmed.contains_key(&disk));
             let unsure: Vec<DiskId> =
                 owners.iter().copied().filter(|disk| !self.confirmed.contains_key(disk)).collect();
@@ -355,7 +333,6 @@ impl<'a> Put<'a> {
                     let said = match outcome {
                         Ok(Ok((PutOutcome::Durable, generation))) => {
                             self.confirmed.insert(disk, generation);
-                            source = Some(disk);
                             continue;
                         }
                         Ok(Ok((PutOutcome::NoSpace, _))) => {
@@ -371,10 +348,6 @@ impl<'a> Put<'a> {
                             "it has no such disk".into()
                         }
                         Ok(Ok((PutOutcome::HashMismatch, _))) => "the data was corrupted in transit".into(),
-                        Ok(Err(_)) if fetching.remove(&disk) => {
-                            waiting.push(answered(disk, location, self.send(table.epoch, disk, location, None)));
-                            continue;
-                        }
                         Ok(Err(error)) => {
                             match &error {
                                 TransportError::Refused { error: ServiceError::StaleTable { .. }, .. } => {
@@ -395,9 +368,6 @@ impl<'a> Put<'a> {
                         Err(_) => "the request was abandoned".to_string(),
                     };
                     self.tried.push(format!("{} (disk {disk}): {said}", location.name));
-                    if let Some((next, location)) = behind.pop() {
-                        waiting.push(answered(next, location, self.send(table.epoch, next, location, None)));
-                    }
                 }
                 Some(None) => return Round::Failed { refresh },
                 None if quorum => {

@@ -3,6 +3,7 @@
 //! ([`super::block_read`]). The chunk client caches no data.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use super::duplicates::Duplicates;
 use super::error::ClientError;
+use super::forwarding::Forwarding;
 use super::get_queue::GetQueues;
 use super::hedges::Hedges;
 use super::put_queue::PutQueues;
@@ -94,6 +96,7 @@ pub(super) struct Shared {
     pub(super) settings: ChunkClientSettings,
     pub(super) health: Arc<ServerHealth>,
     pub(super) puts: Arc<PutQueues>,
+    pub(super) forwarding: Arc<Forwarding>,
     pub(super) gets: Arc<GetQueues>,
     pub(super) duplicates: Duplicates,
     pub(super) hedges: Hedges,
@@ -110,7 +113,9 @@ impl ChunkClient {
         let (duplicates, hedges, reported) = (Duplicates::default(), Hedges::default(), Mutex::default());
         let local = settings.reads_local_files.then(|| LocalBlocks::start(transport.clone()));
         let gets = GetQueues::new(transport.clone(), settings.get_timeout);
-        let shared = Shared { transport, tables, settings, health, puts, gets, duplicates, hedges, local, reported };
+        let forwarding = Forwarding::new(transport.clone(), health.clone(), puts.clone());
+        let shared =
+            Shared { transport, tables, settings, health, puts, forwarding, gets, duplicates, hedges, local, reported };
         Self { shared: Arc::new(shared) }
     }
 
@@ -121,6 +126,12 @@ impl ChunkClient {
 }
 
 impl Shared {
+    /// Returns whether a server runs on this machine. Such a server is preferred even if it does not let this client
+    /// read its files. A client that is set not to bypass the network treats all servers as remote.
+    pub(super) fn is_here(&self, server: SocketAddr) -> bool {
+        self.settings.reads_local_files && self.health.is_here(server)
+    }
+
     /// Reports a bad replica in the background, unless it was reported recently.
     pub(super) fn report_damage(self: &Arc<Self>, block: BlockId, disk: DiskId) {
         {

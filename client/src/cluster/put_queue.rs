@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 
 use super::compat;
 use super::error::one_per_block;
-use super::link_rate::LinkRate;
 use super::server_health::ServerHealth;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_net::transport::{Transport, TransportError, request};
@@ -60,7 +59,7 @@ pub struct PutJob {
 }
 
 impl PutJob {
-    fn description(&self) -> PutBlock {
+    pub(super) fn description(&self) -> PutBlock {
         PutBlock {
             block: self.block,
             disk: self.disk,
@@ -80,7 +79,6 @@ pub struct PutQueues {
     queues: Mutex<HashMap<QueueKey, Queue>>,
     /// The newest garbage collection generation that any response has reported.
     newest: AtomicU64,
-    link: LinkRate,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -104,7 +102,6 @@ impl PutQueues {
             attempt_timeout,
             queues: Mutex::new(HashMap::new()),
             newest: AtomicU64::new(FIRST_GENERATION.0),
-            link: LinkRate::default(),
         })
     }
 
@@ -122,24 +119,6 @@ impl PutQueues {
             // When the task finds the queue empty, it decrements `under_way` and exits.
             tokio::spawn(persistent::run("block uploads", move || queues.clone().drain(key)));
         }
-    }
-
-    /// Returns whether the bandwidth to a server is so low that a block should be sent only once.
-    pub fn is_thin(&self, address: SocketAddr) -> bool {
-        self.link.is_thin(self.transport.round_trip(address))
-    }
-
-    /// Asks a server to fetch a block from the disk `from`, which has the block on stable storage. The client does not
-    /// send the job's bytes.
-    pub fn pass_on(self: &Arc<Self>, address: SocketAddr, from: DiskId, job: PutJob) {
-        let queues = self.clone();
-        tokio::spawn(async move {
-            let (table, at_least) = (job.table, job.at_least);
-            let fetch = typed!(ChunkRequest::Fetch { table, block: job.description(), at_least, from });
-            let reply = queues.ask(address, job.request, &fetch.message, Vec::new()).await;
-            let outcomes = reply.and_then(|reply| one_per_block(address, fetch.expected.of(reply), 1));
-            let _ = job.outcome.send(outcomes.map(|outcomes| outcomes[0]));
-        });
     }
 
     /// Sends batches until the queue is empty.
@@ -165,12 +144,9 @@ impl PutQueues {
         // A request has only one request ID and one table epoch, so both values are taken from the first block.
         let (id, table) = (batch[0].request, batch[0].table);
         let blocks: Vec<PutBlock> = batch.iter().map(PutJob::description).collect();
-        let bytes: usize = batch.iter().map(|job| job.bytes.len()).sum();
-        metrics::counter!(MOUNT_PUT_BYTES).increment(bytes as u64);
         let payload: Vec<Bytes> = batch.iter().map(|job| job.bytes.clone()).collect();
         let at_least: Vec<Generation> = batch.iter().map(|job| job.at_least).collect();
         let put = typed!(ChunkRequest::PutNewer { table, blocks, at_least });
-        let sending = self.link.begin();
         let reply = match (self.ask(address, id, &put.message, payload.clone()).await, put.message) {
             (Err(error), ChunkRequest::PutNewer { table, blocks, at_least }) if error.is_unsupported() => {
                 let newest = Generation(self.newest.load(Ordering::Relaxed));
@@ -181,35 +157,55 @@ impl PutQueues {
         };
         match reply.and_then(|reply| one_per_block(address, put.expected.of(reply), batch.len())) {
             Ok(outcomes) => {
-                sending.arrived(bytes);
-                self.health.answered(address);
-                for (job, (outcome, generation)) in batch.into_iter().zip(outcomes) {
-                    self.newest.fetch_max(generation.0, Ordering::Relaxed);
-                    let _ = job.outcome.send(Ok((outcome, generation)));
-                }
+                batch.into_iter().zip(outcomes).for_each(|(job, stored)| self.finish(address, job, Ok(stored)));
             }
             Err(error) => {
-                if !matches!(error, TransportError::Refused { .. }) {
-                    self.health.failed(address);
-                }
                 tracing::debug!(request = %id, %error, blocks = batch.len(), "cannot store a batch of blocks");
-                for job in batch {
-                    let _ = job.outcome.send(Err(error.clone()));
-                }
+                batch.into_iter().for_each(|job| self.finish(address, job, Err(error.clone())));
             }
         }
     }
 
-    async fn ask(
+    /// Passes a server's response to the job's caller, and records what it says about the server.
+    pub(super) fn finish(
+        &self,
+        address: SocketAddr,
+        job: PutJob,
+        result: Result<(PutOutcome, Generation), TransportError>,
+    ) {
+        match &result {
+            Ok((_, generation)) => {
+                self.health.answered(address);
+                self.newest.fetch_max(generation.0, Ordering::Relaxed);
+            }
+            Err(error) => self.note_failure(address, error),
+        }
+        let _ = job.outcome.send(result);
+    }
+
+    /// Records that a server has failed, unless it has responded with a refusal or is merely too old for the request.
+    pub(super) fn note_failure(&self, address: SocketAddr, error: &TransportError) {
+        if !matches!(error, TransportError::Refused { .. }) && !error.is_unsupported() {
+            self.health.failed(address);
+        }
+    }
+
+    /// Sends one request with the timeout of a put, and counts its payload unless the server is too old for it.
+    pub(super) async fn ask(
         &self,
         address: SocketAddr,
         id: RequestId,
         message: &ChunkRequest,
         payload: Vec<Bytes>,
     ) -> Result<ChunkReply, TransportError> {
+        let bytes: usize = payload.iter().map(Bytes::len).sum();
         let timeout = self.attempt_timeout;
         let sent = request(&*self.transport, address, Service::Chunk, id, timeout, message, payload);
-        match TransferTimeout::new(&*self.transport, Some(address), timeout).wait(sent).await {
+        let answer = TransferTimeout::new(&*self.transport, Some(address), timeout).wait(sent).await;
+        if !matches!(&answer, Some(Err(error)) if error.is_unsupported()) {
+            metrics::counter!(MOUNT_PUT_BYTES).increment(bytes as u64);
+        }
+        match answer {
             Some(answer) => answer.map(|(reply, _)| reply),
             None => Err(TransportError::NoAnswer {
                 address,

@@ -30,28 +30,40 @@ struct Record {
     is_here: Option<bool>,
 }
 
-/// The period for which a server is avoided because it was much slower than the others.
+/// The period for which a server is avoided.
 #[derive(Clone, Copy, Debug)]
-struct Lag {
+pub(super) struct Lag {
     until: Instant,
     memory: Duration,
+}
+
+impl Lag {
+    /// Returns the period that begins with a failure. It lasts `least`, or twice as long as the period `before` if that
+    /// has only just ended, up to `most`.
+    pub(super) fn after(before: Option<Self>, now: Instant, (least, most): (Duration, Duration)) -> Self {
+        let memory = match before {
+            // Several concurrent requests noticed the same failure.
+            Some(lag) if lag.lasts(now) => return lag,
+            Some(lag) if now < lag.until + lag.memory => most.min(lag.memory * 2),
+            _ => least,
+        };
+        Self { until: now + memory, memory }
+    }
+
+    pub(super) fn lasts(self, now: Instant) -> bool {
+        now < self.until
+    }
 }
 
 impl Record {
     /// Returns 0 if the server is healthy, 1 if it is lagging, and 2 if it failed recently.
     fn trouble(&self, now: Instant) -> u8 {
         let has_failed = self.failed_at.is_some_and(|at| now < at + FAILURE_MEMORY);
-        if has_failed { 2 } else { u8::from(self.lag.is_some_and(|lag| now < lag.until)) }
+        if has_failed { 2 } else { u8::from(self.lag.is_some_and(|lag| lag.lasts(now))) }
     }
 
     fn lags(&mut self, now: Instant) {
-        let memory = match self.lag {
-            // Several concurrent requests noticed the same lag.
-            Some(lag) if now < lag.until => return,
-            Some(lag) if now < lag.until + lag.memory => LAG_MEMORY.1.min(lag.memory * 2),
-            _ => LAG_MEMORY.0,
-        };
-        self.lag = Some(Lag { until: now + memory, memory });
+        self.lag = Some(Lag::after(self.lag, now, LAG_MEMORY));
     }
 }
 

@@ -1,6 +1,8 @@
 //! The chunk client against servers that are dead, slow, full, wrong or moved: a put is durable on a
 //! quorum or fails, a read gives right bytes or fails, and one bad server costs little.
 
+mod forwarding;
+
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -12,7 +14,7 @@ use cairn_client::cluster::{
     ChunkClient, ChunkClientSettings, ClientError, Placed, PutTerms, SpaceAllowance, TableSource,
 };
 use cairn_net::transport::fake::{self, FakeTransport, Outcome};
-use cairn_net::transport::{Answer, Call, Transport, TransportError};
+use cairn_net::transport::{Answer, Call, TransportError};
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::block_tree::{BlockTree, covering_groups, proof};
 use cairn_proto::ids::{ChunkNodeId, DiskId, Generation, PoolId, RequestId, TableEpoch};
@@ -37,20 +39,30 @@ enum Mood {
     Old,
     /// Its access list refuses the client.
     Forbidding,
+    /// It never responds to a request to stage a block.
+    StagesNothing,
+    /// Other owners need 1.2 s to get a staged block from it.
+    ForwardsSlowly,
+    /// It drops the blocks that are staged on it, and confirms staged blocks without storing them.
+    Forgetful,
+    /// It cannot reach the server with this port.
+    CutOffFrom(u16),
 }
 
 /// What the servers give to new blocks.
 const NEWEST: Generation = Generation(5);
-
-/// The round-trip time of servers that are far away. The link to them carries 10 MB a second.
-const FAR: Duration = Duration::from_millis(20);
 
 /// Chunk servers 1..=4, each with the disk of its number, and the metadata group.
 struct Servers {
     moods: Mutex<HashMap<u16, Mood>>,
     blocks: Mutex<HashMap<(u16, BlockId), Bytes>>,
     generations: Mutex<HashMap<(u16, BlockId), Generation>>,
-    /// Bytes of puts.
+    staged: Mutex<HashMap<(u16, BlockId), Bytes>>,
+    /// The bandwidth of the client's link in bytes per second, if it is limited. A sender locks it while it transmits.
+    link: tokio::sync::Mutex<Option<f64>>,
+    /// How long a server needs to store a staged block.
+    storing_time: Mutex<Duration>,
+    /// The bytes of blocks that have arrived from the client.
     received: Mutex<usize>,
     damaged: Mutex<Vec<(BlockId, DiskId)>>,
     table: Mutex<Arc<PartitionTable>>,
@@ -76,10 +88,13 @@ fn table(epoch: u64, owners: [u32; 3]) -> PartitionTable {
 
 impl Servers {
     fn new() -> Arc<Self> {
-        let servers = Arc::new_cyclic(|servers: &Weak<Self>| Self {
+        Arc::new_cyclic(|servers: &Weak<Self>| Self {
             moods: Mutex::default(),
             blocks: Mutex::default(),
             generations: Mutex::default(),
+            staged: Mutex::default(),
+            link: tokio::sync::Mutex::default(),
+            storing_time: Mutex::default(),
             received: Mutex::default(),
             damaged: Mutex::default(),
             table: Mutex::new(Arc::new(table(1, [1, 2, 3]))),
@@ -88,18 +103,12 @@ impl Servers {
                 let servers = servers.clone();
                 move |to, call| servers.upgrade().expect("the client holds them").call(to, call)
             }),
-        });
-        servers.set_round_trip(Duration::ZERO);
-        servers
+        })
     }
 
     fn with_client() -> (Arc<Self>, ChunkClient) {
         let servers = Self::new();
         (servers.clone(), servers.client())
-    }
-
-    fn set_round_trip(&self, time: Duration) {
-        *self.transport.round_trip.lock() = Some(time);
     }
 
     fn mood(&self, port: u16, mood: Mood) {
@@ -130,7 +139,6 @@ impl Servers {
         at_least: &[Generation],
         payload: &Bytes,
     ) -> Vec<(PutOutcome, Generation)> {
-        *self.received.lock() += payload.len();
         let mut at = 0;
         let outcome = |(put, at_least): (&PutBlock, &Generation)| {
             let bytes = payload.slice(at..at + put.stored_bytes as usize);
@@ -191,11 +199,20 @@ impl Servers {
             ChunkRequest::PutNewer { blocks, at_least, .. } => {
                 (ChunkReply::PutNewer(self.put(port, mood, &blocks, &at_least, &payload)), Bytes::new())
             }
-            ChunkRequest::Fetch { block, at_least, from, .. } => {
-                let bytes = self.blocks.lock()[&(from.0 as u16, block.block)].clone();
-                let outcomes = self.put(port, mood, &[block], &[at_least], &bytes);
-                *self.received.lock() -= bytes.len();
-                (ChunkReply::PutNewer(outcomes), Bytes::new())
+            ChunkRequest::Stage { block, .. } => {
+                if mood != Mood::Forgetful {
+                    self.staged.lock().insert((port, block.block), payload);
+                }
+                (ChunkReply::Staged(Ok(())), Bytes::new())
+            }
+            ChunkRequest::StoreStaged { .. } if mood == Mood::Forgetful => {
+                (ChunkReply::StoredStaged(Some((PutOutcome::Durable, NEWEST))), Bytes::new())
+            }
+            ChunkRequest::StoreStaged { block, at_least, from, .. } => {
+                let bytes = self.staged.lock().get(&(from.0 as u16, block.block)).cloned();
+                let bytes = bytes.filter(|_| mood != Mood::CutOffFrom(from.0 as u16));
+                let stored = bytes.map(|bytes| self.put(port, mood, &[block], &[at_least], &bytes)[0]);
+                (ChunkReply::StoredStaged(stored), Bytes::new())
             }
             ChunkRequest::Held { blocks, .. } => {
                 let held = |(block, at_least): &(BlockId, Generation)| {
@@ -214,12 +231,27 @@ impl Servers {
         }
     }
 
+    /// Waits while a payload crosses the client's link. Concurrent payloads share the link evenly.
+    async fn transmit(&self, to: SocketAddr, payload: &[u8]) {
+        // At 50 MB/s a slice takes 5 ms, so the timer's resolution of 1 ms does not distort the rate.
+        for slice in payload.chunks(250_000) {
+            let link = self.link.lock().await;
+            let Some(rate) = *link else { return };
+            let time = Duration::from_micros((slice.len() as f64 * 1e6 / rate) as u64);
+            tokio::time::sleep(time).await;
+            self.transport.moving.note(to, time);
+        }
+    }
+
     async fn call(self: Arc<Self>, to: SocketAddr, call: Call) -> Outcome {
         let port = to.port();
         tokio::time::sleep(Duration::from_millis(2)).await;
-        if self.transport.round_trip(to) == Some(FAR) {
-            let bytes: usize = call.payload.iter().map(Bytes::len).sum();
-            tokio::time::sleep(Duration::from_nanos(100 * bytes as u64)).await;
+        let (message, payload): (ChunkRequest, Bytes) = (fake::message(&call), call.payload.concat().into());
+        self.transmit(to, &payload).await;
+        if let ChunkRequest::StoreStaged { from, .. } = &message {
+            let (first, storing) = (from.0 as u16, *self.storing_time.lock());
+            let is_slow = first != port && self.moods.lock().get(&first) == Some(&Mood::ForwardsSlowly);
+            tokio::time::sleep(if is_slow { Duration::from_millis(1200) } else { storing }).await;
         }
         let mood = self.moods.lock().get(&port).copied().unwrap_or_default();
         match mood {
@@ -228,6 +260,7 @@ impl Servers {
                 tokio::time::sleep(call.timeout).await;
                 return Err(fake::no_answer(to));
             }
+            Mood::StagesNothing if matches!(message, ChunkRequest::Stage { .. }) => std::future::pending().await,
             Mood::Forbidding => {
                 let error = ServiceError::Forbidden { reason: "no grant".into() };
                 return Err(TransportError::Refused { address: to, error });
@@ -238,7 +271,8 @@ impl Servers {
             }
             _ => {}
         }
-        let (reply, payload) = self.answer(port, mood, fake::message(&call), call.payload.concat().into());
+        *self.received.lock() += payload.len();
+        let (reply, payload) = self.answer(port, mood, message, payload);
         Ok(Answer::with_payload(&reply, vec![payload]).unwrap())
     }
 }
@@ -404,30 +438,6 @@ async fn equal_data_is_not_sent_again() {
     servers.generations.lock().remove(&(3, id));
     assert_eq!(put(servers.client()).await.missed, []);
     assert!(servers.blocks.lock().contains_key(&(3, id)), "whoever lacks it gets it");
-}
-
-#[tokio::test(start_paused = true)]
-async fn behind_a_thin_link_a_block_is_sent_once() {
-    let (servers, client) = Servers::with_client();
-    let put = async |seed| {
-        let (id, bytes) = block(1 << 20, seed);
-        let before = *servers.received.lock();
-        let placed = store(&client, id, bytes).await;
-        assert_eq!(placed.map(|placed| placed.missed), Ok(vec![]));
-        assert!((1..=3).all(|port| servers.blocks.lock().contains_key(&(port, id))));
-        (*servers.received.lock() - before) >> 20
-    };
-    assert_eq!(put(1).await, 3);
-    servers.set_round_trip(FAR);
-    for seed in 10..20 {
-        put(seed).await;
-    }
-    assert_eq!(put(2).await, 1);
-    servers.moods(&[1, 2, 3], Mood::Old);
-    assert_eq!(put(3).await, 3, "they pass nothing on");
-    servers.moods(&[1, 2, 3], Mood::Well);
-    servers.set_round_trip(Duration::ZERO);
-    assert_eq!(put(4).await, 3, "they are near");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,7 @@
 mod bit_rot;
 mod databases;
 mod deadlocks;
+mod forwarding;
 mod fsync_survives_kill;
 mod full_disk;
 mod kill_during_copy;
@@ -17,3 +18,4 @@ mod slow_links;
 mod slow_servers;
 mod stopped_mount;
 mod thin_disk;
+mod turns;

@@ -153,13 +153,17 @@ tunables! {
     /// A transaction of the state machine accepts no further log entries once it has changed this many keys.
     transaction_keys: usize = 16_384, small 1..=32;
 
+    // Chunk servers.
+
+    /// The maximum number of bytes of staged blocks in a server's memory. Beyond it, the oldest blocks are dropped.
+    staged_bytes: usize = 256 << 20, small 1024..=65_536;
+
     // File data on the client.
 
+    /// A block that is larger than this is sent to one owner, which forwards it. Other blocks are sent to each owner.
+    forwarded_above_bytes: usize = 128 << 10, small 0..=2048;
     /// Files are split into blocks at offsets that are multiples of this size.
     block_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 1024..=8192;
-    /// Two clients that stream writes to the same file take turns. After its lease is recalled, a client may write this
-    /// many more blocks before it hands the file over.
-    turn_blocks: u64 = 8, small 1..=64;
     /// Contiguous ranges of dirty data that are shorter than this size are packed into a shared block.
     pack_below_bytes: u64 = 256 << 10, small 16..=2048;
     /// If an fsync has at most this many dirty bytes to write, the data is stored in the metadata instead of in a
@@ -241,7 +245,7 @@ tunables! {
     /// and inherited ACLs. The leader decides about an operation that would add more.
     log_added_bytes: u64 = 16 << 20, small 512..=16_384;
     /// The operation log is sent immediately once this many operations are pending.
-    log_operations_due: usize = 2048, small 1..=8;
+    log_operations_due: usize = 256, small 1..=8;
     /// The maximum size of a batch of operations, in bytes. An operation that would exceed this size goes into the next
     /// batch.
     batch_bytes: usize = 512 << 10, small 1024..=8192;

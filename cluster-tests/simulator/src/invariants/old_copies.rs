@@ -76,7 +76,9 @@ impl RequestHandler for OldCopies {
             Ok(ChunkRequest::Put { blocks, .. } | ChunkRequest::PutNewer { blocks, .. }) => {
                 blocks.iter().for_each(|put| self.allow(put.block, ANY));
             }
-            Ok(ChunkRequest::Fetch { block: put, .. }) => self.allow(put.block, ANY),
+            Ok(ChunkRequest::Fetch { block: put, .. } | ChunkRequest::StoreStaged { block: put, .. }) => {
+                self.allow(put.block, ANY);
+            }
             Ok(ChunkRequest::Convert { block, .. }) => self.allow(block, ANY),
             Ok(ChunkRequest::Held { blocks, .. }) => {
                 blocks.into_iter().for_each(|(block, at_least)| self.allow(block, at_least))

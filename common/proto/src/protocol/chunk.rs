@@ -106,7 +106,8 @@ pub enum ChunkRequest {
         limit: u32,
     },
     /// Asks the server to fetch a block from another disk that owns the block's partition, and to store the block. The
-    /// request has no payload. Clients on low-bandwidth links and the leader use this request. Response: `PutNewer`, with one outcome.
+    /// request has no payload. The leader and clients of releases before 0.4.0 use this request. Response: `PutNewer`,
+    /// with one outcome.
     Fetch {
         /// As in `Put`.
         table: TableEpoch,
@@ -149,6 +150,36 @@ pub enum ChunkRequest {
         /// The minimum generation of the replica.
         at_least: Generation,
     },
+    // The following variants were added in cairn/4.
+    /// Places a block in the memory of one of its owners, the first owner. The payload is the block's data. The server
+    /// responds as soon as it has verified the data. It stores nothing, and may drop the block at any time.
+    Stage {
+        /// As in `Put`.
+        table: TableEpoch,
+        /// The block, and the disk of this server that owns it.
+        block: PutBlock,
+        /// The disks that will be asked to store the block. The server frees the memory once all have taken it.
+        takers: Vec<DiskId>,
+    },
+    /// Stores a staged block, with the same checks and guarantees as `PutNewer`. The request has no payload. The client
+    /// sends it to every owner, including the first owner.
+    StoreStaged {
+        /// As in `Put`.
+        table: TableEpoch,
+        /// As in `Put`.
+        block: PutBlock,
+        /// As in `PutNewer`.
+        at_least: Generation,
+        /// The first owner. The server looks up its address in the partition table.
+        from: DiskId,
+    },
+    /// Takes a staged block from the first owner's memory. Only chunk servers send this.
+    GetStaged {
+        /// The block.
+        block: BlockId,
+        /// The disk that will store the block.
+        taker: DiskId,
+    },
 }
 
 crate::requests! {
@@ -165,6 +196,9 @@ crate::requests! {
     V2 Describe -> Program: { Described(program) => program }
     V3 AttachLocal -> bool: { Attached(is_attached) => is_attached }
     V3 Compose -> (BlockId, Option<(DiskId, PutOutcome, Generation)>): { Composed { block, stored } => (block, stored) }
+    V4 Stage -> Result<(), PutOutcome>: { Staged(result) => result }
+    V4 StoreStaged -> Option<(PutOutcome, Generation)>: { StoredStaged(stored) => stored }
+    V4 GetStaged -> bool: { GotStaged(is_found) => is_found }
 }
 
 /// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
@@ -306,4 +340,11 @@ pub enum ChunkReply {
         /// The disk, the outcome and the generation of the replica, or `None` if no disk of the server owns the block.
         stored: Option<(DiskId, PutOutcome, Generation)>,
     },
+    // The following variants were added in cairn/4.
+    /// The block is in the server's memory, or the server refuses it for the given reason.
+    Staged(Result<(), PutOutcome>),
+    /// The outcome and the generation of the replica, or `None` if the first owner did not supply the block.
+    StoredStaged(Option<(PutOutcome, Generation)>),
+    /// Whether the block was staged. If so, the payload is its data.
+    GotStaged(bool),
 }

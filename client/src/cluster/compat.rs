@@ -52,18 +52,13 @@ pub(super) async fn call<F: Future<Output = Result<MetadataReply, ClientError>>>
 }
 
 /// If `error` shows that the leader does not support a mutation, removes one newer feature from it. The first call
-/// gives up the turn in the queue for the lease, the next removes the user ID for the audit log, and the last removes
-/// the replica generations from a commit. Returns whether a feature was removed.
-pub(super) fn downgrade(
-    error: &ClientError,
-    mutation: &mut Mutation,
-    user: &mut Option<u32>,
-    in_turn: &mut bool,
-) -> bool {
+/// removes the user ID for the audit log, and the next removes the replica generations from a commit. Returns whether a
+/// feature was removed.
+pub(super) fn downgrade(error: &ClientError, mutation: &mut Mutation, user: &mut Option<u32>) -> bool {
     if !error.is_unsupported() {
         return false;
     }
-    if std::mem::take(in_turn) || user.take().is_some() {
+    if user.take().is_some() {
         return true;
     }
     let has_generations = matches!(mutation, Mutation::CommitStored { .. });

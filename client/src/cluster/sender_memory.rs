@@ -32,12 +32,6 @@ pub trait SenderMemory: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether the sender is a streaming writer that is willing to wait in a queue for the file's exclusive
-    /// lease, while the current holder finishes its turn at writing.
-    fn waits_for_turn(&self) -> bool {
-        false
-    }
-
     /// Tells the sender the stamp of the mutation, before the mutation is first sent with it.
     fn is_stamped(&self, _stamp: Stamp) {}
 }

@@ -273,29 +273,20 @@ impl Session {
     ) -> Result<Option<Changed>, ClientError> {
         let mut mutation = mutation.clone();
         let mut user = memory.user().filter(|_| mutation.is_audited());
-        let mut in_turn = memory.waits_for_turn();
         self.asked.fetch_add(1, Ordering::Relaxed);
         loop {
             let (covered, taken_for) = (memory.suspended(), memory.expected_dentries());
             let change = mutation.clone();
             let message = match user {
-                None if in_turn => typed!(MetadataRequest::MutateInTurn { stamp, mutation: change, covered }),
                 Some(user) => typed!(MetadataRequest::MutateFor { user, stamp, mutation: change, covered, taken_for }),
                 None => typed!(MetadataRequest::Mutate { stamp, mutation: change, covered, taken_for }),
             };
-            let deadline = match in_turn {
-                true => Instant::now() + self.channel.settings.attempt_timeout,
-                false => self.channel.deadline(),
-            };
-            match self.ask_until("change", request, &message, deadline).await {
+            match self.ask_until("change", request, &message, self.channel.deadline()).await {
                 Ok(MutationAttempt::Settled(result, effects)) => return Ok(Some(Changed { result, effects })),
                 Ok(MutationAttempt::Busy) => return Ok(None),
                 // The retry uses the same `stamp` (session, epoch, slot and sequence number), so that the leader can
                 // detect a duplicate. A previous attempt may have been applied although its response was lost.
                 Ok(MutationAttempt::NotCovered(inodes)) => memory.suspend(inodes).await,
-                // A writer queues for the file's exclusive lease only during its first attempt, so that a long queue
-                // cannot make the write time out. After that attempt, the writer sends an ordinary mutation.
-                Err(ClientError::TimedOut { .. }) if in_turn => in_turn = false,
                 Err(ClientError::TimedOut { tried, .. }) if !self.closed.load(Ordering::Acquire) => {
                     tracing::warn!(
                         %request, slot = %stamp.slot, tried,
@@ -303,7 +294,7 @@ impl Session {
                     );
                 }
                 // This retry also keeps the identifying stamp, because the request still describes the same mutation.
-                Err(error) if compat::downgrade(&error, &mut mutation, &mut user, &mut in_turn) => {}
+                Err(error) if compat::downgrade(&error, &mut mutation, &mut user) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -30,6 +30,7 @@ mod router;
 pub mod session_recovery;
 mod shared;
 pub mod shutdown;
+mod turns;
 pub mod updates;
 pub mod usage;
 pub mod warming;
@@ -148,7 +149,7 @@ impl Filesystem {
         let writeback = Writeback::new(&shared, &delegations, &router, &access_times, &blocks);
         let updates = Updates::new(&shared, &cache, &delegations, &router, &access_times, &lookups, &writeback);
         let locations = Locations::new(&shared, &router, &writeback);
-        let locks = Locks::new(&shared, &delegations, &router);
+        let locks = Locks::new(&shared, &delegations, &router, &registrations);
         let handles = Handles::new(&shared, &cache, &access_times, &policy, &registrations, &updates, &locks);
         let names = Names::new(&shared, &cache, &router, &lookups, &policy, &writeback);
         let objects = Objects::new(&shared, &cache, &router, &lookups, &writeback);

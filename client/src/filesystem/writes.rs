@@ -23,6 +23,7 @@ use super::lookups::Lookups;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
+use super::turns::Call;
 use super::updates::Updates;
 use super::writeback::Writeback;
 use super::writeback::background_flush::Scope;
@@ -65,23 +66,6 @@ impl<'f> DirectWrite<'f> {
 impl Drop for DirectWrite<'_> {
     fn drop(&mut self) {
         self.0.lock().is_writing_directly = false;
-    }
-}
-
-/// A guard that marks a write as waiting for the cluster. Without the guard, the waiting time would count as a pause
-/// between the application's writes.
-struct PacedWait<'w>(&'w Shared, &'w FileState);
-
-impl<'w> PacedWait<'w> {
-    fn begin(shared: &'w Shared, file: &'w FileState) -> Self {
-        file.lock().pace.begin_wait(shared.leases.time().now);
-        Self(shared, file)
-    }
-}
-
-impl Drop for PacedWait<'_> {
-    fn drop(&mut self) {
-        self.1.lock().pace.end_wait(self.0.leases.time().now);
     }
 }
 
@@ -151,8 +135,8 @@ impl Writer {
             // session, so the write returns that error instead of buffering the data.
             self.lookups.attributes(request, file.inode).await?;
         }
-        let _waiting = PacedWait::begin(&self.shared, file);
-        let wants_next_turn = || file.lock().pace.wants_next_turn(self.shared.leases.time().now);
+        let _call = Call::begin(&self.shared, file);
+        let wants_next_turn = || file.lock().turn.wants_next();
         // This client's turn with the lease may end while the write is waiting for buffer space. The write then makes a
         // second attempt.
         for _ in 0..2 {
@@ -176,7 +160,6 @@ impl Writer {
                 break;
             }
         }
-        let begun = Instant::now();
         let written = loop {
             match self.write_direct(caller, file, place, data.clone(), failures).await {
                 Err(ClientError::Fs(FsError::Conflict)) if !stores_mapping => {
@@ -186,9 +169,7 @@ impl Writer {
                 result => break result?,
             }
         };
-        if let Place::At(_) = place {
-            file.lock().pace.wrote_unbuffered(written as usize, begun.elapsed(), self.shared.leases.time().now);
-        }
+        file.lock().turn.wrote(self.shared.leases.time().now);
         Ok(written)
     }
 
@@ -263,12 +244,7 @@ impl Writer {
             }
             inner.dirty.write(offset, data, charge);
             inner.dirty_since.get_or_insert_with(Instant::now);
-            // Appends do not count toward taking turns with other writers, because appends could not be buffered during
-            // a turn. Buffering an append requires current attributes. While another writer waits for the lease,
-            // however, each commit leaves this client's attributes stale.
-            if let Place::At(_) = place {
-                inner.pace.wrote(data.len(), time.now);
-            }
+            inner.turn.wrote(time.now);
             let now = self.shared.leases.clock().time_of_day();
             inner.local_mtime = Some(now);
             if let Some(pending) = &mut inner.pending {

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use crate::cluster::LeaseTime;
 
-/// The delay before a refused lease is requested again. A refusal means that several clients are taking turns on the
-/// file.
+/// The delay before a refused lease is requested again. A refusal usually means that the file is contended.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A file's exclusive lease.

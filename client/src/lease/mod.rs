@@ -21,8 +21,8 @@ mod logged_mutation;
 mod name_ranges;
 #[cfg(test)]
 mod tests;
+mod turn;
 mod unsent_accesses;
-mod write_pace;
 
 pub use cached_inode::KnownName;
 pub use delegations::DelegatedInodes;
@@ -35,4 +35,4 @@ pub use lease_cache::{CacheLimits, LeaseCache};
 pub use listing::{ListingEntries, ListingEntry, NAME_HASHES, WholeListing, by_name_hash};
 pub use local_mutation::{LocalMutation, MutationScope, NameEffect};
 pub use logged_mutation::{Circumstances, InUse, LoggedMutation, moved_bytes};
-pub use write_pace::{Turn, WritePace};
+pub use turn::{FileLocking, Turn};

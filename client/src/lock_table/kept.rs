@@ -18,8 +18,9 @@ use super::{FileLocks, LockTable, Using};
 pub(super) enum Keeper {
     #[default]
     Cluster,
-    /// The cluster manages the locks while this client checks whether other clients hold locks on the file.
-    Asked,
+    /// This client checks whether the cluster has locks on the file, and other lock requests wait for the result. The
+    /// number distinguishes this check from one that began under an earlier lease.
+    Asked(u64),
     Mount,
     /// This client has managed the locks and is reporting them to the cluster. Locks cannot be acquired or released
     /// during the report.
@@ -28,11 +29,11 @@ pub(super) enum Keeper {
 
 impl Keeper {
     /// Returns `None` if this client manages the locks. Otherwise returns whether the caller must send its request to
-    /// the cluster or wait for a report to end.
+    /// the cluster or wait.
     fn defers(self) -> Option<Decision> {
         match self {
-            Self::Cluster | Self::Asked => Some(Decision::ByCluster),
-            Self::Reporting => Some(Decision::Wait),
+            Self::Cluster => Some(Decision::ByCluster),
+            Self::Asked(_) | Self::Reporting => Some(Decision::Wait),
             Self::Mount => None,
         }
     }
@@ -49,7 +50,7 @@ pub enum Decision {
     ByCluster,
     /// The file's existing locks must be reported to the cluster first.
     ReportFirst,
-    /// The file's locks are being reported to the cluster. The caller must retry when the report is complete.
+    /// The management of the file's locks is moving to or from the cluster. The caller must retry afterwards.
     Wait,
 }
 
@@ -75,10 +76,10 @@ pub struct LockReport {
 }
 
 impl LockTable {
-    /// Returns a future that completes when a report of locks ends. The caller must create the future before checking
-    /// which locks need to be reported.
-    pub fn report_ended(&self) -> Notified<'_> {
-        self.report_ended.notified()
+    /// Returns a future that completes when a report or a [`Question`] ends. The caller must create the future before it
+    /// checks whether it has to wait.
+    pub fn keeper_changed(&self) -> Notified<'_> {
+        self.keeper_changed.notified()
     }
 
     /// Starts to report a file's locks to the cluster. Once the report is complete, the cluster manages the locks.
@@ -87,7 +88,7 @@ impl LockTable {
         let Some(file) = files.get_mut(&inode) else { return ToReport::Nothing };
         match file.keeper {
             Keeper::Reporting => return ToReport::Wait,
-            Keeper::Cluster | Keeper::Asked => file.keeper = Keeper::Cluster,
+            Keeper::Cluster | Keeper::Asked(_) => file.keeper = Keeper::Cluster,
             Keeper::Mount => {
                 let locks = file.all(inode);
                 if !locks.is_empty() {
@@ -120,16 +121,39 @@ impl LockTable {
         }
     }
 
-    fn end_report(&self, inode: InodeId, keeper: Keeper) {
+    /// Ends a report or a question, unless a recall has ended it already.
+    fn change_keeper(&self, inode: InodeId, from: Keeper, to: Keeper) {
         let mut files = self.files.lock();
-        if let Some(file) = files.get_mut(&inode).filter(|file| file.keeper == Keeper::Reporting) {
-            file.keeper = keeper;
+        if let Some(file) = files.get_mut(&inode).filter(|file| file.keeper == from) {
+            file.keeper = to;
             if file.is_over() {
                 files.remove(&inode);
             }
         }
         drop(files);
-        self.report_ended.notify_waiters();
+        self.keeper_changed.notify_waiters();
+    }
+}
+
+/// A check whether the cluster has locks on a file. The cluster continues to manage the locks unless
+/// [`Self::found_none`] is called.
+pub struct Question<'q> {
+    using: &'q Using,
+    asked: Keeper,
+    keeper: Keeper,
+}
+
+impl Question<'_> {
+    /// Records that the file has no locks, so that this client manages its locks from now on. The result is ignored if
+    /// the lease was recalled during the check.
+    pub fn found_none(mut self) {
+        self.keeper = Keeper::Mount;
+    }
+}
+
+impl Drop for Question<'_> {
+    fn drop(&mut self) {
+        self.using.table.change_keeper(self.using.inode, self.asked, self.keeper);
     }
 }
 
@@ -142,7 +166,7 @@ impl LockReport {
 
 impl Drop for LockReport {
     fn drop(&mut self) {
-        self.table.end_report(self.inode, self.keeper);
+        self.table.change_keeper(self.inode, Keeper::Reporting, self.keeper);
     }
 }
 
@@ -164,41 +188,39 @@ impl FileLocks {
 
     /// Returns whether the file's entry can be removed.
     pub(super) fn is_over(&self) -> bool {
-        self.owners.is_empty() && matches!(self.keeper, Keeper::Cluster | Keeper::Asked)
+        self.owners.is_empty() && self.keeper == Keeper::Cluster
     }
 }
 
 impl Using {
-    /// Returns whether the caller should ask the cluster if other clients hold locks on the file. The query is useful
-    /// only if no other lock owner on this client holds or requests a lock on the file. Only then does every lock in
-    /// the response belong to another client. After a result of true, the caller must call [`Self::asked`].
-    pub fn begin_asking(&self) -> bool {
+    /// Returns a question if the caller should ask the cluster whether the file has locks. The answer is useful only if
+    /// no owner on this client holds a lock on the file or has requested one from the cluster.
+    pub fn begin_asking(&self) -> Option<Question<'_>> {
         let mut files = self.table.files.lock();
-        let Some(file) = files.get_mut(&self.inode) else { return false };
-        let is_first = matches!(file.keeper, Keeper::Cluster | Keeper::Asked)
-            && file.owners.len() == 1
-            && self.locks.held.lock().spans.is_empty();
-        if is_first {
-            file.keeper = Keeper::Asked;
+        let file = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Cluster)?;
+        let uses_cluster = file.owners.values().any(|locks| {
+            let held = locks.held.lock();
+            held.awaits_cluster || !held.spans.is_empty()
+        });
+        if uses_cluster {
+            return None;
         }
-        is_first
+        file.keeper = Keeper::Asked(self.table.ticket());
+        Some(Question { using: self, asked: file.keeper, keeper: Keeper::Cluster })
     }
 
-    /// Records the result of the query that [`Self::begin_asking`] started. If the file has no locks (`is_alone`), this
-    /// client manages the file's locks from now on. The result is ignored if the lease was recalled during the query.
-    pub fn asked(&self, is_alone: bool) {
-        let mut files = self.table.files.lock();
-        if let Some(file) = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Asked) {
-            file.keeper = if is_alone && file.owners.len() == 1 { Keeper::Mount } else { Keeper::Cluster };
-        }
+    /// Records the end of the request that [`Self::lock_locally`] has left to the cluster.
+    pub fn cluster_has_answered(&self) {
+        self.locks.held.lock().awaits_cluster = false;
     }
 
     /// Locks a range if this client manages the file's locks. `waits` means that the application will wait if another
-    /// lock conflicts.
+    /// lock conflicts. After [`Decision::ByCluster`], the caller must call [`Self::cluster_has_answered`].
     pub fn lock_locally(&self, lock: &LockRequest, handle: u64, waits: bool) -> Decision {
         let files = self.table.files.lock();
         let Some(file) = files.get(&self.inode) else { return Decision::ByCluster };
         if let Some(deferred) = file.keeper.defers() {
+            self.locks.held.lock().awaits_cluster = deferred == Decision::ByCluster;
             return deferred;
         }
         let all = file.all(self.inode);
@@ -250,8 +272,8 @@ mod tests {
         let table = Arc::new(LockTable::default());
         let using = table.enter(FILE, owner(1));
         assert_eq!(using.lock_locally(&lock(1, 0, 9), 5, false), Decision::ByCluster);
-        assert!(using.begin_asking());
-        using.asked(true);
+        using.cluster_has_answered();
+        using.begin_asking().expect("nobody uses the cluster").found_none();
         drop(using);
         table
     }
@@ -293,20 +315,30 @@ mod tests {
     fn a_file_that_was_taken_back_while_others_were_asked_is_not_kept() {
         let table = Arc::new(LockTable::default());
         let using = table.enter(FILE, owner(1));
-        assert!(using.begin_asking());
+        let (second, third) = (table.enter(FILE, owner(2)), table.enter(FILE, owner(3)));
+        let outdated = using.begin_asking().expect("nobody uses the cluster");
         assert!(matches!(table.begin_report(FILE), ToReport::Nothing));
-        using.asked(true);
-        assert_eq!(using.lock_locally(&lock(1, 0, 9), 5, false), Decision::ByCluster);
-        assert!(using.begin_asking());
-        let second = table.enter(FILE, owner(2));
-        using.asked(true);
-        assert_eq!(
-            second.lock_locally(&lock(2, 0, 9), 5, false),
-            Decision::ByCluster,
-            "it may have asked the cluster already"
-        );
-        drop((using, second));
+        let current = second.begin_asking().expect("the recall has ended the first question");
+        outdated.found_none();
+        assert_eq!(third.lock_locally(&lock(3, 0, 9), 5, false), Decision::Wait);
+        drop(current);
+        assert_eq!(third.lock_locally(&lock(3, 0, 9), 5, false), Decision::ByCluster);
+        drop((using, second, third));
         assert!(!table.concerns(FILE));
+    }
+
+    #[test]
+    fn nobody_asks_while_an_owner_uses_the_cluster() {
+        let table = Arc::new(LockTable::default());
+        let (one, two) = (table.enter(FILE, owner(1)), table.enter(FILE, owner(2)));
+        assert_eq!(one.lock_locally(&lock(1, 0, 9), 5, false), Decision::ByCluster);
+        assert!(two.begin_asking().is_none(), "the request may be granted after the answer");
+        one.given(&lock(1, 0, 9), 5);
+        one.cluster_has_answered();
+        assert!(two.begin_asking().is_none());
+        one.gone(LockRange::WHOLE);
+        two.begin_asking().expect("nobody uses the cluster").found_none();
+        assert_eq!(one.lock_locally(&lock(1, 0, 9), 5, false), Decision::Made);
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub struct LockTable {
     /// The number of locked ranges in all files, plus the ranges that in-flight changes may add. The server's own count
     /// for this session cannot exceed this number, even after all locally granted locks have been reported.
     spans: AtomicUsize,
-    report_ended: Notify,
+    keeper_changed: Notify,
     journal: JournalLink,
 }
 
@@ -55,6 +55,8 @@ struct Held {
     handles: BTreeSet<u64>,
     /// The number of calls that are using this entry.
     users: usize,
+    /// Whether a lock request to the cluster is in flight.
+    awaits_cluster: bool,
     /// The journal's record of the locks.
     kept: Option<Kept>,
 }

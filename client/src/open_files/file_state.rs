@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::file_guard::{FileGuard, Interruptible};
 use super::kept_changes::KeptChanges;
 use crate::handover::{BufferedAttributes, BufferedFile, Changes, Failure, SavedFile};
-use crate::lease::{ExclusiveLease, WritePace};
+use crate::lease::{ExclusiveLease, Turn};
 use crate::open_files::PendingChanges;
 use crate::open_files::dirty_map::DirtyMap;
 use crate::open_files::extent_map::ExtentMap;
@@ -48,7 +48,7 @@ pub struct FileState {
     pub changing: tokio::sync::Mutex<()>,
     /// Held while a registration or the exclusive lease is being requested or released.
     pub registering: Arc<tokio::sync::Mutex<()>>,
-    /// Notified when the exclusive lease has been released, so that waiting writes can continue.
+    /// Notified when the exclusive lease has been released, so that waiting writes and locks can continue.
     pub exclusive_ended: Notify,
     /// The pool for new blocks, and the time at which the leader reported that pool. The lock is held while the client
     /// asks the leader for the pool.
@@ -80,8 +80,8 @@ pub struct FileInner {
     pub is_sending_pending: bool,
     /// The exclusive lease, which decides whether writes may be buffered and requests may be served from this state.
     pub exclusive_lease: ExclusiveLease,
-    /// The pace of the writes, which decides whether this client takes turns with other writers.
-    pub pace: WritePace,
+    /// The recent writes and lock requests, which decide how long this client lets other writers wait.
+    pub turn: Turn,
     /// The time of the last read that updated the access time. Attributes that were fetched before that read do not
     /// reflect it.
     accessed: Option<Timestamp>,
@@ -177,7 +177,7 @@ impl FileState {
                 pending: None,
                 is_sending_pending: false,
                 exclusive_lease: ExclusiveLease::default(),
-                pace: WritePace::default(),
+                turn: Turn::default(),
                 accessed: None,
                 dirty_since: None,
                 last_block_since: None,
@@ -215,10 +215,7 @@ impl FileState {
     /// longer stale.
     pub fn observe_answer(&self, fresh: Attributes, stale_marks: u64) -> Attributes {
         let mut inner = self.lock();
-        inner.merge(fresh);
-        if inner.stale_marks == stale_marks {
-            inner.stale = false;
-        }
+        inner.merge_answer(fresh, stale_marks);
         inner.shown(fresh)
     }
 
@@ -234,12 +231,21 @@ impl FileState {
 
     /// Waits while the exclusive lease is being released. Returns whether it had to wait.
     pub async fn wait_while_ending(&self) -> bool {
+        self.wait_while(|inner| inner.exclusive_lease.is_ending()).await
+    }
+
+    /// Waits while this client's turn is ending.
+    pub async fn wait_for_end_of_turn(&self) {
+        self.wait_while(|inner| inner.turn.is_ending()).await;
+    }
+
+    async fn wait_while(&self, is_ending: fn(&FileInner) -> bool) -> bool {
         let mut waited = false;
         loop {
             let ended = self.exclusive_ended.notified();
             tokio::pin!(ended);
             ended.as_mut().enable();
-            if !self.lock().exclusive_lease.is_ending() {
+            if !is_ending(&self.lock()) {
                 return waited;
             }
             waited = true;
@@ -263,6 +269,20 @@ impl FileInner {
                 pending.follow(fresh.ctime);
             }
         }
+    }
+
+    /// Works like [`Self::merge`], for a response that was current at some time after its request was sent.
+    /// `stale_marks` is the value that [`Self::stale_marks`] returned before the request.
+    pub fn merge_answer(&mut self, fresh: Attributes, stale_marks: u64) {
+        self.merge(fresh);
+        self.stale &= self.stale_marks != stale_marks;
+    }
+
+    /// Returns whether the result of a commit has the file's current attributes. Under the exclusive lease, only a later
+    /// change by this client can have outdated it.
+    pub fn is_current(&self, committed: &Attributes) -> bool {
+        let is_newest = |known: Attributes| known.ctime <= committed.ctime && known.links == committed.links;
+        self.exclusive_lease.owns_memory() && self.known.is_some_and(is_newest)
     }
 
     /// Records that a mutation by this client has changed the attributes without returning the new attributes.

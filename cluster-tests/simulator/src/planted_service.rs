@@ -291,7 +291,8 @@ impl RequestHandler for PlantedService {
             return Ok(removed);
         }
         if self.planted == Planted::TurnWithoutRecalls
-            && let Some(MetadataRequest::MutateInTurn { stamp, mutation, .. }) = &request
+            && let Some(MetadataRequest::Mutate { stamp, mutation, .. }) = &request
+            && matches!(mutation, Mutation::AcquireExclusive { .. } | Mutation::CommitStored { .. })
             && let Some(done) = self.carry_out_unasked(&incoming, *stamp, mutation).await
         {
             return Ok(done);

@@ -64,6 +64,8 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// caches expire together with the leases. A new leader waits this long before its first mutation, so that the old
 /// leader's leases expire. The wait ends early if all clients confirm that they have dropped those leases.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
+/// How long a client may continue to write and lock a file after another writer has requested the exclusive lease.
+pub const TURN: Duration = Duration::from_millis(25);
 /// How long a client may use its exclusive leases after it sent its last renewal. The leader revokes a lease only after
 /// it has not renewed the lease for at least this long.
 pub const EXCLUSIVE_LEASE: Duration = Duration::from_secs(10);

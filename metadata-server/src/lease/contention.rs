@@ -1,17 +1,22 @@
 //! Detects inodes whose leases move back and forth between clients. An inode is contended when its leases were recalled
-//! several times within a short window. The leader then grants no lease on the inode until a whole window has passed
-//! without conflicting accesses. The module keeps one entry in memory for each inode that was recalled within the
-//! window.
+//! several times within a short window. The leader then grants no lease on the inode for one window, and for twice as
+//! long each time that the contention recurs. The module keeps one entry in memory for each inode that was recently
+//! recalled or contended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::ids::InodeId;
 
 use super::rules::LeaseRules;
 
 /// Expired entries are removed only when there are at least this many entries.
 const SWEEP_MIN: usize = 1024;
+/// The longest time for which an inode is contended before the leader tries leases again.
+const LONGEST: Duration = Duration::from_secs(1);
+/// A contention recurs if it begins within this many windows after the previous one. The clients need one window to
+/// request their leases again, and another to recall them.
+const RECURS_WITHIN_WINDOWS: u32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Contention {
@@ -24,25 +29,23 @@ pub(super) struct Contention {
 struct Heat {
     /// The times of the most recent recalls. The list has at most `LeaseRules::hot_recalls` elements.
     recalls: Vec<Duration>,
-    contended_until: Option<Duration>,
-    last_change: Option<(SessionId, Duration)>,
-    last_change_in_turn: Option<(SessionId, Duration)>,
-    last_query: Option<(SessionId, Duration)>,
+    /// The end and the length of the latest contention.
+    latest: Option<(Duration, Duration)>,
 }
 
-/// The ways in which a session uses an inode.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Access {
-    Query,
-    Change,
-    /// A change by a streaming writer (a client that writes continuously and is willing to wait for its turn). Two such
-    /// changes do not conflict, because their senders can take turns.
-    ChangeInTurn,
+impl Heat {
+    /// Returns the length of the latest contention, if one that began now would be its recurrence.
+    fn recent_length(&self, now: Duration, rules: &LeaseRules) -> Option<Duration> {
+        self.latest.filter(|(end, _)| now < *end + RECURS_WITHIN_WINDOWS * rules.hot_window).map(|(_, length)| length)
+    }
 }
 
 impl Contention {
     /// Records that leases on the inode are being recalled.
     pub(super) fn recalled(&mut self, inode: InodeId, now: Duration, rules: &LeaseRules) {
+        if self.is_contended(inode, now) {
+            return;
+        }
         if self.inodes.len() >= SWEEP_MIN.max(self.swept * 2) {
             self.sweep(now, rules);
         }
@@ -51,42 +54,13 @@ impl Contention {
         heat.recalls.push(now);
         if heat.recalls.len() >= rules.hot_recalls {
             heat.recalls.clear();
-            heat.contended_until = Some(now + rules.hot_window);
-        }
-    }
-
-    /// Records that a session reads or changes the inode. If the inode is contended and the access conflicts with a
-    /// recent access by another session, the inode stays contended for longer.
-    pub(super) fn access(
-        &mut self,
-        inode: InodeId,
-        session: SessionId,
-        access: Access,
-        now: Duration,
-        rules: &LeaseRules,
-    ) {
-        let Some(heat) = self.inodes.get_mut(&inode) else { return };
-        if heat.contended_until.is_none_or(|until| now >= until) {
-            return;
-        }
-        let other = |seen: Option<(SessionId, Duration)>| {
-            seen.is_some_and(|(who, at)| who != session && now.saturating_sub(at) < rules.hot_window)
-        };
-        let (changed, changed_in_turn, queried) =
-            (other(heat.last_change), other(heat.last_change_in_turn), other(heat.last_query));
-        let (conflicts, seen) = match access {
-            Access::Query => (changed || changed_in_turn, &mut heat.last_query),
-            Access::Change => (changed || changed_in_turn || queried, &mut heat.last_change),
-            Access::ChangeInTurn => (changed || queried, &mut heat.last_change_in_turn),
-        };
-        *seen = Some((session, now));
-        if conflicts {
-            heat.contended_until = Some(now + rules.hot_window);
+            let length = heat.recent_length(now, rules).map_or(rules.hot_window, |length| LONGEST.min(2 * length));
+            heat.latest = Some((now + length, length));
         }
     }
 
     pub(super) fn is_contended(&self, inode: InodeId, now: Duration) -> bool {
-        self.inodes.get(&inode).and_then(|heat| heat.contended_until).is_some_and(|until| now < until)
+        self.inodes.get(&inode).and_then(|heat| heat.latest).is_some_and(|(end, _)| now < end)
     }
 
     #[cfg(test)]
@@ -96,7 +70,7 @@ impl Contention {
 
     fn sweep(&mut self, now: Duration, rules: &LeaseRules) {
         self.inodes.retain(|_, heat| {
-            heat.contended_until.is_some_and(|until| now < until)
+            heat.recent_length(now, rules).is_some()
                 || heat.recalls.last().is_some_and(|at| now.saturating_sub(*at) < rules.hot_window)
         });
         self.swept = self.inodes.len();

@@ -23,6 +23,7 @@ impl LeaseTable {
 
     /// Records that the replicated state no longer shows the session's exclusive lease on the inode.
     pub fn released(&mut self, session: SessionId, inode: InodeId, now: Duration) {
+        self.count_wasted_turn(session, inode, now);
         self.end_lease(session, inode, Kind::Released, now);
     }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::metadata::{AFTER_TURN, SAME_DATA};
 
-use super::contention::Access;
 use super::pending_mutation::{Kind, MutationId, Need, PendingMutation, Readiness};
 use super::recall::Recall;
 use super::table::{LeaseTable, Output};
@@ -64,17 +63,23 @@ impl LeaseTable {
         self.holders.on(inode).any(|(holder, on)| holder != session && on.open)
     }
 
+    /// Asks the other sessions that are recorded as having a file open whether they still do. No client reports that
+    /// it has closed such a file. Must be called after [`Self::need`], and does nothing unless that has set a fence.
+    pub fn recheck_open(&mut self, id: MutationId, inode: InodeId, now: Duration) {
+        let Some(sender) = self.pending.get(&id).map(|change| change.sender) else { return };
+        let openers = self.holders.on(inode).filter(|(session, on)| *session != sender && on.open);
+        for session in openers.map(|(session, _)| session).collect::<Vec<_>>() {
+            self.recall_shared_for(id, session, inode, now);
+        }
+    }
+
     /// Sets the mutation fences and issues the recalls for the inodes in `needs`. The caller may call this again with
     /// more inodes.
     pub fn need(&mut self, id: MutationId, needs: &[Need], now: Duration) {
         let Some(mut change) = self.pending.remove(&id) else { return };
         for need in needs {
-            if need.change {
-                if change.fenced.insert(need.inode) {
-                    *self.mutation_fences.entry(need.inode).or_default() += 1;
-                }
-                let access = if change.in_turn { Access::ChangeInTurn } else { Access::Change };
-                self.contention.access(need.inode, change.sender, access, now, &self.rules);
+            if need.change && change.fenced.insert(need.inode) {
+                *self.mutation_fences.entry(need.inode).or_default() += 1;
             }
             if need.last_name {
                 change.last_names.insert(need.inode, *need);
@@ -181,7 +186,9 @@ impl LeaseTable {
             }
             change.awaits.insert((session, kind, ticket));
         }
-        if conflict {
+        // The end of a turn counts only if the turn was wasted, which the release shows.
+        let ends_turn = change.in_turn && need.exclusive.is_some_and(|holder| holder != change.sender);
+        if conflict && !ends_turn {
             self.contention.recalled(need.inode, now, &self.rules);
         }
     }
@@ -242,9 +249,9 @@ impl LeaseTable {
     /// The session also keeps its existing leases until they are recalled. The client's kernel may still use data that
     /// is cached under these leases, such as directory entries that the mutation did not change.
     pub fn finish(&mut self, id: MutationId, changed: &[InodeId], now: Duration) -> Vec<InodeId> {
-        let Some(&PendingMutation { sender, in_turn, .. }) = self.pending.get(&id) else { return Vec::new() };
+        let Some(sender) = self.pending.get(&id).map(|change| change.sender) else { return Vec::new() };
         self.abandon(id);
-        changed.iter().copied().filter(|inode| !in_turn && self.try_grant(sender, *inode, now)).collect()
+        changed.iter().copied().filter(|inode| self.try_grant(sender, *inode, now)).collect()
     }
 
     /// Removes a mutation that has ended without changing anything. The caller must not call this function while the

@@ -73,7 +73,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingMutation {
     pub(super) sender: SessionId,
-    /// Whether the sender is a streaming writer that is willing to wait for its turn.
+    /// Whether the mutation lets the holder of the exclusive lease finish its turn.
     pub(super) in_turn: bool,
     /// Whether the mutation cannot change the data of any file.
     pub(super) keeps_data: bool,

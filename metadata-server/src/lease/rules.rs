@@ -24,7 +24,7 @@ pub struct LeaseRules {
     /// The number of recalls within `hot_window` that makes an inode contended. No leases are granted on a contended
     /// inode.
     pub hot_recalls: usize,
-    /// The window in which recalls are counted. An inode stops being contended after this much time without a conflict.
+    /// The window in which recalls are counted. It is also the time for which an inode is contended at first.
     pub hot_window: Duration,
     /// The maximum number of leases per session.
     pub max_leases: usize,

@@ -17,7 +17,7 @@ use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_proto::protocol::metadata::SessionEvent;
 use cairn_proto::tunables::tunables;
 
-use super::contention::{Access, Contention};
+use super::contention::Contention;
 use super::holders::Holders;
 use super::pending_mutation::{Kind, MutationId, PendingMutation};
 use super::recall::Recall;
@@ -253,7 +253,6 @@ impl LeaseTable {
     }
 
     pub(super) fn try_grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
-        self.contention.access(inode, session, Access::Query, now, &self.rules);
         let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
         let holding = self.holders.of(session, inode);
         let is_within_limit = holding.leased || self.holders.count(session) < self.rules.max_leases;

@@ -1,22 +1,22 @@
-//! The rules for streaming writers, which take turns with the exclusive lease on a file. A mutation that waits for its
-//! turn differs from other mutations in four ways:
+//! The rules for writers, which take turns with the exclusive lease on a file. A mutation that waits for its turn
+//! differs from other mutations in three ways:
 //!
 //! - The holder of the exclusive lease may finish its turn before it handles the recall.
 //! - The mutation may acquire the exclusive lease even if the holder or other waiting writers have mutation fences on
 //!   the file.
-//! - A conflict with another waiting writer does not extend the time for which the inode counts as contended.
-//! - The client that sent the mutation receives no shared lease, because the next writer would have to recall that
-//!   lease.
+//! - Its recall counts toward contention only if the holder does not use the whole turn.
 
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
+use cairn_proto::limits::TURN;
+use cairn_proto::protocol::metadata::AFTER_TURN;
 
-use super::pending_mutation::{MutationId, PendingMutation};
+use super::pending_mutation::{Kind, MutationId, PendingMutation};
 use super::table::LeaseTable;
 
 impl LeaseTable {
-    /// Records that the sender of a mutation is willing to wait for its turn. Must be called before [`Self::need`].
+    /// Records that a mutation waits for its turn. Must be called before [`Self::need`].
     pub fn wait_for_turn(&mut self, id: MutationId) {
         if let Some(change) = self.pending.get_mut(&id) {
             change.in_turn = true;
@@ -40,5 +40,16 @@ impl LeaseTable {
         !others.any(|(_, other)| goes_first(other))
             && self.holders.of(sender, inode).recalls == 0
             && !self.contention.is_contended(inode, now)
+    }
+
+    /// Counts the release of an exclusive lease toward contention if the holder has ended its turn early.
+    pub(super) fn count_wasted_turn(&mut self, session: SessionId, inode: InodeId, now: Duration) {
+        let recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
+        let exclusive = recalls.filter(|(_, recall)| recall.kind() == Kind::Exclusive);
+        // Any other recall has been counted already.
+        let is_early = exclusive.map(|(ticket, recall)| ticket & AFTER_TURN != 0 && now < recall.issued + TURN);
+        if is_early.min() == Some(true) {
+            self.contention.recalled(inode, now, &self.rules);
+        }
     }
 }

@@ -32,6 +32,7 @@ use super::resumption;
 use super::scope;
 use super::sessions::{self, KeepAlive};
 use super::snapshot_reads::{self, read_for};
+use super::turns;
 use crate::errors::invalid;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::{CurrentLeader, Leader};
@@ -73,8 +74,7 @@ pub(super) async fn handle(
     }
 }
 
-/// Returns whether the response to a request may be `Busy`. The wait for a turn is short, and a batch waits for no
-/// exclusive lease.
+/// Returns whether the response to a request may be `Busy`. A batch waits for no exclusive lease.
 fn may_park(message: &MetadataRequest) -> bool {
     match message {
         MetadataRequest::Query { .. } => true,
@@ -93,13 +93,12 @@ async fn serve(
     wait_limit: &WaitLimit,
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
-    let (message, in_turn) = message.without_turn();
-    let (mut message, user) = message.without_user();
+    let (mut message, user) = message.without_turn().without_user();
     let session = message.session();
     checks::check(&message)?;
     let admission = scope::admit(context, leader, wait_limit, (&peer.name, grant), &mut message).await?;
     moved_directories::flush_holders(context, leader, wait_limit, &message).await?;
-    let mut reply = answer(context, leader, (peer, grant), incoming, wait_limit, (user, in_turn), message).await?;
+    let mut reply = answer(context, leader, (peer, grant), incoming, wait_limit, user, message).await?;
     if let MetadataReply::Answered { answer: Ok(QueryResult::Statfs(statfs)), .. } = &mut reply {
         *statfs = reports::tightest(&*context.group.view(), grant.folder).map_err(broken)?.apply_to(*statfs);
     }
@@ -119,7 +118,7 @@ async fn answer(
     (peer, grant): (&PeerIdentity, Grant),
     incoming: &Incoming,
     wait_limit: &WaitLimit,
-    (user, in_turn): (Option<u32>, bool),
+    user: Option<u32>,
     message: MetadataRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let request = incoming.request;
@@ -157,6 +156,10 @@ async fn answer(
             }
             let is_v1_commit = matches!(mutation, Mutation::Commit { .. });
             let mutation = compat::v1::translate_commit(context, mutation).await?;
+            // A lock request waits for its turn before the locks and the other waiters are examined.
+            if matches!(mutation, Mutation::SetLock { .. }) {
+                turns::wait(context, leader, wait_limit, stamp.session, &mutation).await?;
+            }
             // Another client may be in the middle of releasing a conflicting lock. A non-blocking lock request
             // (`ticket` is 0) waits here until that release is complete. A blocking request waits in the lock queue
             // instead, and is woken when the conflicting lock is released.
@@ -165,8 +168,7 @@ async fn answer(
             }
             let mutation = leader.locks.enqueue(context, stamp.session, mutation);
             let author = Author { certificate: peer.name.clone(), from: incoming.from, user };
-            let sent =
-                MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for, in_turn };
+            let sent = MutationRequest { author, stamp, mutation, suspended: covered, expected_dentries: taken_for };
             let reply = mutations::mutate(context, leader, request, wait_limit, sent).await?;
             if is_v1_commit { compat::v1::commit_reply(context, leader, reply).await } else { Ok(reply) }
         }

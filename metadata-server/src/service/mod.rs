@@ -44,6 +44,7 @@ mod snapshot_reads;
 mod status;
 mod status_page;
 mod tokens;
+mod turns;
 mod unsent_inodes;
 
 pub use crate::leader::access::joining_authority::JoiningAuthority;

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId, SessionId};
 use cairn_proto::protocol::metadata::{
-    Attributes, ChangeEffects, Covered, MetadataReply, Mutation, MutationResult, Query, QueryResult, Stamp, TakenFor,
+    Attributes, ChangeEffects, Covered, MetadataReply, Mutation, MutationResult, NodeKind, Query, QueryResult, Stamp,
+    TakenFor,
 };
 use cairn_proto::protocol::{FsError, ServiceError};
 use cairn_runtime::telemetry::metric_names as names;
@@ -22,12 +23,12 @@ use super::audit::{self, Audited, Author};
 use super::lease_releases;
 use super::scope;
 use super::snapshot_reads;
+use super::turns;
 use crate::errors::{internal, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
 use crate::leader::quotas::withdrawal;
-use crate::leader::sessions::mutation_fence::{MutationFence, WaitLimit, deadline_missed};
-use crate::leader::sessions::turn_queues::QueuePlace;
+use crate::leader::sessions::mutation_fence::{MutationFence, WaitLimit};
 use crate::lease::{LeaseTable, MutationId, Need, Readiness};
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::plan::{self, AffectedInode};
@@ -46,8 +47,6 @@ pub(super) struct MutationRequest {
     pub(super) suspended: Vec<Covered>,
     /// The directories that the client's kernel has cached under the file names in the mutation.
     pub(super) expected_dentries: Vec<TakenFor>,
-    /// Whether the client is a streaming writer that is willing to wait for its turn.
-    pub(super) in_turn: bool,
 }
 
 impl MutationRequest {
@@ -82,11 +81,12 @@ pub(super) async fn mutate(
     sent: MutationRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let (session, deadline) = (sent.stamp.session, wait_limit.deadline);
-    let mut first_place = wait_for_turn(context, leader, deadline, &sent).await?;
+    let in_turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
     let source = snapshot_reads::find_source(context, &sent.mutation).await?;
     let mut refused = BTreeSet::new();
     let mut affected = affected(context, &sent, &refused)?;
-    let mut fence = MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent))?;
+    let mut fence =
+        MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent, in_turn))?;
     loop {
         let inodes =
             if sent.is_batch() { Vec::new() } else { to_suspend(context, &fence, &affected, &sent).map_err(broken)? };
@@ -122,8 +122,8 @@ pub(super) async fn mutate(
             Outcome::Mutated { result, changed, remembered } => {
                 leader.locks.changed(context, session, &sent.mutation, &result);
                 let stored = if sent.may_be_buffered() { changed.clone() } else { Vec::new() };
-                let reply = answer(context, fence, &sent, result, changed, remembered).map_err(broken)?;
-                drop(first_place);
+                let may_lease = !remembered && !wait_limit.is_queued();
+                let reply = answer(context, fence, &sent, result, changed, may_lease).map_err(broken)?;
                 return withdrawal::before_response(context, leader, session, stored).await.map(|()| reply);
             }
             // The state changed after the leader had predicted the affected inodes, and the mutation now also affects
@@ -131,11 +131,9 @@ pub(super) async fn mutate(
             Outcome::OutsideFence { inodes } => {
                 tracing::debug!(%session, ?inodes, "a mutation affects more inodes than planned; proposing it again");
                 refused.extend(inodes);
-                if first_place.is_none() {
-                    first_place = wait_for_turn(context, leader, deadline, &sent).await?;
-                }
+                let in_turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
                 affected = self::affected(context, &sent, &refused)?;
-                fence.extend(|table, id| enter(context, table, id, &mut affected, &sent))?;
+                fence.extend(|table, id| enter(context, table, id, &mut affected, &sent, in_turn))?;
             }
             Outcome::Fenced => return Err(ServiceError::SessionFenced { session }),
             Outcome::BadSequence => return Err(ServiceError::BadSequence),
@@ -145,27 +143,6 @@ pub(super) async fn mutate(
             return Err(unavailable("the set of inodes that this operation affects keeps changing"));
         }
     }
-}
-
-/// Waits until the mutation of a streaming writer is the first in the file's queue. An unbuffered write joins the queue
-/// only if another session holds the exclusive lease. Otherwise it skips the queue, so that writes to a contended file
-/// can be committed concurrently.
-async fn wait_for_turn<'l>(
-    context: &Context,
-    leader: &'l Leader,
-    deadline: Instant,
-    sent: &MutationRequest,
-) -> Result<Option<QueuePlace<'l>>, ServiceError> {
-    let is_held_by_another = |inode| {
-        let holder = cluster::exclusive_holder(&*context.group.view(), inode).map_err(broken)?;
-        Ok::<_, ServiceError>(holder.is_some_and(|holder| holder != sent.stamp.session))
-    };
-    let inode = match sent.mutation {
-        Mutation::AcquireExclusive { inode } if sent.in_turn => inode,
-        Mutation::CommitStored { inode, .. } if sent.in_turn && is_held_by_another(inode)? => inode,
-        _ => return Ok(None),
-    };
-    tokio::time::timeout_at(deadline, leader.turns.first_place(inode)).await.map(Some).map_err(|_| deadline_missed())
 }
 
 /// Returns the inodes that the mutation affects in the leader's current state, plus the inodes in `refused`. These are
@@ -243,9 +220,10 @@ fn enter(
     id: MutationId,
     affected: &mut [AffectedInode],
     sent: &MutationRequest,
+    in_turn: bool,
 ) -> Result<Readiness, ServiceError> {
     let (session, now) = (sent.stamp.session, context.clock.monotonic());
-    if sent.in_turn {
+    if in_turn {
         table.wait_for_turn(id);
     }
     if plan::keeps_data(&sent.mutation) {
@@ -271,6 +249,9 @@ fn enter(
         });
     }
     table.need(id, &needs, now);
+    if sent.is_hold() {
+        needs.iter().for_each(|need| table.recheck_open(id, need.inode, now));
+    }
     if table.blocked_since(id).is_some() {
         lease_releases::assert_may_wait(context, session, &sent.mutation).map_err(broken)?;
     }
@@ -326,19 +307,19 @@ async fn await_outcome(context: &Context, leader: &Leader, fence: MutationFence)
 }
 
 /// Builds the response. The function first grants the sending client leases on the changed inodes, and then reads these
-/// inodes. No leases are granted if the request is a retry that received the stored result of the first attempt
-/// (`remembered`). Other clients may have changed the inodes, and especially their directory entries, since the first
-/// attempt. A lease that began only now would not protect the client from those changes.
+/// inodes. `may_lease` is false in two cases. A retry that received the stored result of the first attempt gets no
+/// leases, because other clients may have changed the inodes, and especially their directory entries, since that attempt.
+/// A write that has waited for its turn gets none, because the next writer would have to recall them.
 fn answer(
     context: &Context,
     mut fence: MutationFence,
     sent: &MutationRequest,
     mut result: Result<MutationResult, FsError>,
     changed: Vec<InodeId>,
-    remembered: bool,
+    may_lease: bool,
 ) -> Result<MetadataReply, StorageError> {
     let session = sent.stamp.session;
-    let grants = plan::needs_mutation_fence(&sent.mutation) && !remembered;
+    let grants = plan::needs_mutation_fence(&sent.mutation) && may_lease;
     let written = if grants { &changed[..] } else { &[] };
     let (granted, epoch) = fence.finish(context, written);
     let view = context.group.view();
@@ -393,19 +374,23 @@ fn not_held(
     granted: &[InodeId],
 ) -> Result<Vec<InodeId>, StorageError> {
     let granted: BTreeSet<InodeId> = granted.iter().copied().collect();
-    let (mut not_held, mut gone) = (Vec::new(), Vec::new());
+    let (mut not_held, mut gone, mut files) = (Vec::new(), Vec::new(), Vec::new());
     for inode in changed {
         if !namespace::exists(view, inode)? {
             gone.push(inode);
         } else if !granted.contains(&inode) {
             not_held.push(inode);
+            // Only a regular file outlives its last link while it is open.
+            if attributes(view, inode)?.is_some_and(|found| found.kind == NodeKind::File) {
+                files.push(inode);
+            }
         }
     }
     fence.leader().leases.with(|table| {
         table.release(session, &gone);
         // The sending client assumed that it had leases on the files that it created. It may therefore have opened
         // these files for reading without notifying the leader. To be safe, the leader records the files as open.
-        table.record_open(session, &not_held, context.clock.monotonic());
+        table.record_open(session, &files, context.clock.monotonic());
     });
     not_held.extend(gone);
     Ok(not_held)

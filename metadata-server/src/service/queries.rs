@@ -87,6 +87,9 @@ pub(super) async fn recall_exclusive(
 ) -> Result<(), ServiceError> {
     let mut fence = MutationFence::begin(leader, session, |table, id| {
         let now = context.clock.monotonic();
+        if wait_limit.is_next_writer(inode) {
+            table.wait_for_turn(id);
+        }
         table.need(id, &still_held(&*context.group.view(), &[(inode, holder)])?, now);
         Ok(table.poll(id, now))
     })?;

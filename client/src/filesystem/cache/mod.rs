@@ -324,13 +324,14 @@ impl MetadataCache {
     }
 
     /// Updates the state of the files in use after a mutation by this client has changed their attributes. Under a
-    /// file's exclusive lease, requests are served from that state.
-    pub(super) fn update_open_files(&self, effects: &ChangeEffects) {
+    /// file's exclusive lease, requests are served from that state. `committed` is the result of a commit, which brings
+    /// no shared lease while another writer waits.
+    pub(super) fn update_open_files(&self, effects: &ChangeEffects, committed: Option<&Attributes>) {
         for inode in &effects.changed {
             let Some(file) = self.shared.files.get(*inode) else { continue };
             let held = effects.held.iter().find(|attributes| attributes.inode == *inode);
             let mut inner = file.lock();
-            match held {
+            match held.or(committed.filter(|committed| committed.inode == *inode && inner.is_current(committed))) {
                 Some(attributes) => inner.merge(*attributes),
                 None => inner.mark_stale(),
             }

@@ -39,7 +39,7 @@ impl Delegations {
             }
         };
         let Some((result, effects)) = made else { return Ok(None) };
-        self.cache.update_open_files(&effects);
+        self.cache.update_open_files(&effects, None);
         // A reply with the attributes from before the mutation may still be on its way to the kernel. Invalidating the
         // attributes makes the kernel discard that reply.
         let cached = self.shared.leases.lock().kernel_cached_among(&effects.changed, self.shared.leases.time().now);

@@ -3,13 +3,14 @@
 use cairn_proto::ids::{InodeId, RequestId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
+use cairn_proto::protocol::metadata::{Mutation, MutationResult, OpenMode, Query};
 use cairn_proto::typed;
 use futures::future::join_all;
 
 use super::Locks;
 use crate::cluster::ClientError;
 use crate::lock_table::{Decision, ToReport, Using};
+use crate::open_files::FileState;
 
 /// The kind of attempt to acquire a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +20,8 @@ pub(super) enum Attempt {
     /// If the lock is refused, the application will wait in the leader's queue. The number (the ticket) identifies the
     /// application's place in the queue.
     BeforeWait(u64),
-    /// The application that waits under this number (the ticket) has reached its turn in the leader's queue. The lock
-    /// request must go to the server, because only a request to the server ends the turn.
-    InTurn(u64),
+    /// The application that waits under this number (the ticket) is the first in the leader's queue.
+    AfterWait(u64),
 }
 
 impl Attempt {
@@ -30,7 +30,7 @@ impl Attempt {
     pub(super) fn ticket(self) -> u64 {
         match self {
             Self::Once => 0,
-            Self::BeforeWait(ticket) | Self::InTurn(ticket) => ticket,
+            Self::BeforeWait(ticket) | Self::AfterWait(ticket) => ticket,
         }
     }
 }
@@ -46,22 +46,17 @@ impl Locks {
         lock: &LockRequest,
         attempt: Attempt,
     ) -> Result<Option<bool>, ClientError> {
-        if matches!(attempt, Attempt::InTurn(_)) {
-            // This request must go to the cluster, so the locally granted locks are reported first. No new local lock
-            // can be granted between the report and the request. The file can return to local locking only if the
-            // requester is the file's sole lock owner. No other requester can be the sole owner, because the caller
-            // already counts as an owner.
-            self.report_locks(request, lock.inode).await?;
-            return Ok(None);
-        }
-        if self.may_keep_locks(lock.inode) && owned.begin_asking() {
-            // The exclusive lease is checked again just before the query. Without the lease, another client could lock
-            // the file after the query, so the response would not prove that the file is unlocked.
-            let is_alone = self.may_keep_locks(lock.inode) && self.is_unlocked(request, lock.inode).await?;
-            owned.asked(is_alone);
+        // The exclusive lease is checked again just before the query. Without the lease, another client could lock the
+        // file after the query, so the response would not prove that the file is unlocked.
+        if self.may_keep_locks(lock.inode)
+            && let Some(question) = owned.begin_asking()
+            && self.may_keep_locks(lock.inode)
+            && self.is_unlocked(request, lock.inode).await?
+        {
+            question.found_none();
         }
         loop {
-            let report_ended = self.shared.locks.report_ended();
+            let keeper_changed = self.shared.locks.keeper_changed();
             if !self.may_keep_locks(lock.inode) {
                 self.report_locks(request, lock.inode).await?;
             }
@@ -70,7 +65,7 @@ impl Locks {
                 Decision::Refused => return Ok(Some(false)),
                 Decision::ByCluster => return Ok(None),
                 Decision::ReportFirst => self.report_locks(request, lock.inode).await?,
-                Decision::Wait => report_ended.await,
+                Decision::Wait => keeper_changed.await,
             }
         }
     }
@@ -84,9 +79,9 @@ impl Locks {
         range: LockRange,
     ) -> Result<bool, ClientError> {
         loop {
-            let report_ended = self.shared.locks.report_ended();
+            let keeper_changed = self.shared.locks.keeper_changed();
             match owned.unlock_locally(range) {
-                Decision::Wait => report_ended.await,
+                Decision::Wait => keeper_changed.await,
                 Decision::ReportFirst => self.report_locks(request, inode).await?,
                 decision => return Ok(decision == Decision::Made),
             }
@@ -103,6 +98,18 @@ impl Locks {
         self.shared.settings.delays_names && holds() && self.delegations.is_offered()
     }
 
+    /// Returns whether an owner's first lock on a file should bring the exclusive lease. A reader's lock does not,
+    /// because the lease would take the cached data away from the other readers.
+    pub(super) fn wants_lease(&self, file: &FileState, lock: &LockRequest) -> bool {
+        let is_wanted = {
+            let (now, mut inner) = (self.shared.leases.time().now, file.lock());
+            (lock.write || inner.turn.has_written())
+                && inner.registration(OpenMode::Write).registered
+                && inner.exclusive_lease.may_ask(now)
+        };
+        is_wanted && self.shared.settings.delays_names && self.delegations.is_offered()
+    }
+
     /// Returns whether the cluster has no locks on a file. The caller ensures that no application on this client holds
     /// a lock on the file.
     async fn is_unlocked(&self, request: RequestId, inode: InodeId) -> Result<bool, ClientError> {
@@ -115,10 +122,10 @@ impl Locks {
     /// Reports all locally granted locks on a file to the cluster, which manages the file's locks from then on.
     pub(super) async fn report_locks(&self, request: RequestId, inode: InodeId) -> Result<(), ClientError> {
         let report = loop {
-            let report_ended = self.shared.locks.report_ended();
+            let keeper_changed = self.shared.locks.keeper_changed();
             match self.shared.locks.begin_report(inode) {
                 ToReport::Nothing => return Ok(()),
-                ToReport::Wait => report_ended.await,
+                ToReport::Wait => keeper_changed.await,
                 ToReport::Locks(report) => break report,
             }
         };

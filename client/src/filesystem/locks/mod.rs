@@ -1,6 +1,6 @@
-//! Implements flock(2) and fcntl(2) locks. Normally the cluster grants locks. While this client holds a file's
-//! exclusive lease, the client grants locks on that file itself (`kept_locks`). A waiting request joins the leader's
-//! queue and retries when its turn comes.
+//! Implements flock(2) and fcntl(2) locks. While this client holds a file's exclusive lease, the client grants locks on
+//! that file itself (`kept_locks`), so a writer's lock request first requests that lease. Otherwise the cluster grants
+//! the locks. A waiting request joins the leader's queue and retries when it is the first.
 
 mod kept_locks;
 
@@ -19,13 +19,15 @@ use tokio::sync::OwnedMutexGuard;
 
 use self::kept_locks::Attempt;
 use super::delegations::Delegations;
+use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
+use super::turns::Call;
 use crate::backend::unexpected;
 use crate::cluster::ClientError;
 use crate::detached_call::run_detached;
 use crate::lock_table::Using;
-use crate::open_files::FileHandle;
+use crate::open_files::{FileHandle, FileState};
 
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
 /// detects a failed leader.
@@ -69,6 +71,7 @@ component! {
         shared: Arc<Shared>,
         delegations: Arc<Delegations>,
         router: Arc<Router>,
+        registrations: Arc<Registrations>,
     }
 }
 
@@ -98,17 +101,19 @@ impl Locks {
         }
         let result = self.wait_in_queue(request, handle, lock, ticket, interrupted).await;
         if !matches!(result, Ok(Locked::Granted)) {
-            let backend = self.shared.backend.clone();
-            self.shared.runtime.spawn(async move {
-                if let Err(error) = backend.metadata().leave_lock_queue(request, ticket).await {
-                    tracing::debug!(
-                        %request, %error,
-                        "cannot cancel a wait for a lock; the wait will expire automatically"
-                    );
-                }
-            });
+            self.leave_queue(request, ticket);
         }
         result
+    }
+
+    /// Ends a wait in the leader's queue. A lock that the cluster grants does that too.
+    fn leave_queue(&self, request: RequestId, ticket: u64) {
+        let backend = self.shared.backend.clone();
+        self.shared.runtime.spawn(async move {
+            if let Err(error) = backend.metadata().leave_lock_queue(request, ticket).await {
+                tracing::debug!(%request, %error, "cannot cancel a wait for a lock; the wait will expire automatically");
+            }
+        });
     }
 
     async fn wait_in_queue(
@@ -129,7 +134,7 @@ impl Locks {
                 LockWait::Busy => {}
                 // This attempt cannot be interrupted. It is short, and its outcome is definite.
                 LockWait::Free => {
-                    if self.try_lock(request, handle, lock, Attempt::InTurn(ticket)).await? {
+                    if self.try_lock(request, handle, lock, Attempt::AfterWait(ticket)).await? {
                         return Ok(Locked::Granted);
                     }
                 }
@@ -169,7 +174,7 @@ impl Locks {
         Ok(given.is_some())
     }
 
-    /// Requests a lock. Returns `None` if a lock of another owner conflicts.
+    /// Requests a lock. Returns `None` if a lock of another owner conflicts, or if the caller has to join the queue.
     #[boxed]
     async fn request_lock(
         &self,
@@ -184,11 +189,37 @@ impl Locks {
         if attempt == Attempt::Once {
             self.finish_releases(request, lock.inode, Some(&lock)).await;
         }
-        let owned = self.shared.locks.enter(lock.inode, lock.owner);
+        let file = self.shared.files.get(lock.inode);
+        let owned = self.enter(file.as_deref(), &lock).await;
+        let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
+        if let Some(file) = &file
+            && !owned.holds_any(LockRange::WHOLE)
+            && self.wants_lease(file, &lock)
+        {
+            // The lease would let the request overtake those that wait for the same lock, so it queues behind them first.
+            if matches!(attempt, Attempt::BeforeWait(_)) {
+                return Ok(None);
+            }
+            self.registrations.acquire_exclusive(request, file).await?;
+        }
         let changing = owned.changing().await;
         let replaced = owned.held_within(lock.range);
         let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
         Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
+    }
+
+    /// Returns an owner's locks. If this client's turn is over, an owner without a lock first waits for the release of the
+    /// lease. The file then has no locks when the next client receives the lease.
+    async fn enter(&self, file: Option<&FileState>, lock: &LockRequest) -> Using {
+        loop {
+            let owned = self.shared.locks.enter(lock.inode, lock.owner);
+            let Some(file) = file.filter(|file| file.lock().turn.is_ending()) else { return owned };
+            if owned.holds_any(LockRange::WHOLE) {
+                return owned;
+            }
+            drop(owned);
+            file.wait_for_end_of_turn().await;
+        }
     }
 
     /// Returns false if another owner's lock conflicts. The caller holds the owner's `changing` guard.
@@ -202,9 +233,25 @@ impl Locks {
     ) -> Result<bool, ClientError> {
         let _reserved = owned.reserve(lock.range, Some((lock.write, lock.pid)))?;
         if let Some(is_given) = self.lock_locally(request, owned, handle, &lock, attempt).await? {
+            if let Attempt::AfterWait(ticket) = attempt {
+                self.leave_queue(request, ticket);
+            }
             return Ok(is_given);
         }
-        let mutation = Mutation::SetLock { lock, ticket: attempt.ticket(), behind: false };
+        let result = self.lock_in_cluster(request, owned, handle, lock, attempt.ticket()).await;
+        owned.cluster_has_answered();
+        result
+    }
+
+    async fn lock_in_cluster(
+        &self,
+        request: RequestId,
+        owned: &Using,
+        handle: u64,
+        lock: LockRequest,
+        ticket: u64,
+    ) -> Result<bool, ClientError> {
+        let mutation = Mutation::SetLock { lock, ticket, behind: false };
         let result = loop {
             match self.router.submit(request, mutation.clone()).await {
                 Err(ClientError::Fs(FsError::Conflict)) => self.shared.wait_for_end_of_claim("lock").await?,
@@ -264,6 +311,8 @@ impl Locks {
         if !owned.holds_any(range) {
             return Ok(());
         }
+        let file = self.shared.files.get(inode);
+        let _call = file.as_deref().map(|file| Call::begin(&self.shared, file));
         self.unlock_owned(request, &owned, inode, owner, range).await
     }
 

@@ -8,8 +8,8 @@
 //!
 //! If the waiting mutation cannot change the data, an open file keeps its pages under a page lease.
 //!
-//! Clients that write to a file in quick succession (streaming writers) take turns with the lease. If all waiting
-//! clients are streaming writers, this client finishes its turn before the first step.
+//! Clients that write or lock one file take turns with the lease. If only such clients are waiting, this client finishes
+//! its turn before the first step.
 //!
 //! Each recall runs in its own task, and no recall waits for another recall. The recall of a shared lease depends on no
 //! other request. The recall of an exclusive lease depends only on commits, which do not wait for other clients
@@ -37,6 +37,7 @@ use super::locks::Locks;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
+use super::turns;
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::lease::KernelCached;
@@ -45,8 +46,6 @@ use crate::release_task::as_release;
 
 /// The interval at which the client reports upload progress to the leader while another client is waiting for the data.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval at which the client checks whether its turn is over.
-const TURN_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Marks a recall as being handled. If the handler stops halfway, it runs again when the leader resends the recall.
 struct HandlingRecall<'a> {
@@ -95,9 +94,7 @@ impl Recalls {
     async fn handle_recall(self: Arc<Self>, event: SessionEvent) {
         let SessionEvent::Recall { inode, ticket, exclusive, last_name } = event;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
-        if exclusive {
-            self.finish_turn(inode, ticket & AFTER_TURN != 0).await;
-        }
+        let _ending = if exclusive { turns::finish(&self.shared, inode, ticket & AFTER_TURN != 0).await } else { None };
         let begun = Instant::now();
         let request = RequestId::random();
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
@@ -143,17 +140,6 @@ impl Recalls {
         let kind = if exclusive { "exclusive" } else { "shared" };
         metrics::counter!(MOUNT_RECALLS, "kind" => kind).increment(1);
         metrics::histogram!(MOUNT_RECALL_SECONDS, "kind" => kind).record(begun.elapsed());
-    }
-
-    /// Lets the applications write until their turn is over, if the recall allows that (`in_turn`). The client has not
-    /// acted on the recall yet, so this delay is safe: it has the same effect as a recall message that arrives late.
-    async fn finish_turn(&self, inode: InodeId, in_turn: bool) {
-        let Some(file) = self.shared.files.get(inode) else { return };
-        let now = || self.shared.leases.time().now;
-        let turn = file.lock().pace.recalled(in_turn, now());
-        while in_turn && file.lock().pace.continues(&turn, now()) {
-            tokio::time::sleep(TURN_CHECK_INTERVAL).await;
-        }
     }
 
     /// Flushes a file and releases its exclusive lease. New writes wait until the release is complete.

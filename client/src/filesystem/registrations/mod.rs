@@ -152,9 +152,13 @@ impl Registrations {
         mode: OpenMode,
         mutation: Typed<Mutation, (Attributes, bool, Option<Vec<Extent>>)>,
     ) -> Result<(), ClientError> {
+        let stale_marks = file.lock().stale_marks();
         let in_flight = self.shared.leases.lock().begin_exclusive_request();
         match self.router.apply(request, mutation).await {
             Ok((attributes, exclusive, extents)) => {
+                if exclusive {
+                    file.lock().merge_answer(attributes, stale_marks);
+                }
                 self.registered(file, mode, in_flight, Opened { attributes, exclusive, extents });
                 Ok(())
             }

@@ -205,7 +205,6 @@ impl Router {
             mutation,
             is_visible_at_once,
             is_write_back,
-            !is_write_back && self.waits_for_turn(mutation),
             expected_dentries,
         ));
         if SlotClass::of(mutation, &*suspended) == SlotClass::MayWait {
@@ -229,7 +228,11 @@ impl Router {
         if let Ok(changed) = &outcome {
             // The open files are updated while the cache entries are still suspended, so no caller can get the old
             // attributes.
-            self.cache.update_open_files(&changed.effects);
+            let committed = match &changed.result {
+                Ok(MutationResult::Committed { attributes, .. }) => Some(attributes),
+                _ => None,
+            };
+            self.cache.update_open_files(&changed.effects, committed);
             self.delegations.mark_moved_as_seen(mutation, &changed.effects.changed);
         }
         if let Some((change, before)) = suspended.take_change() {
@@ -250,15 +253,6 @@ impl Router {
             Box::pin(self.release_exclusive(request, directory)).await;
         }
         result
-    }
-
-    /// Returns whether a mutation belongs to a write that is willing to wait for its turn.
-    fn waits_for_turn(&self, mutation: &Mutation) -> bool {
-        let (Mutation::AcquireExclusive { inode } | Mutation::CommitStored { inode, append: false, .. }) = *mutation
-        else {
-            return false;
-        };
-        self.shared.files.get(inode).is_some_and(|file| file.lock().pace.is_streaming(self.shared.leases.time().now))
     }
 
     fn has_exclusive_lease(&self, inode: InodeId) -> bool {

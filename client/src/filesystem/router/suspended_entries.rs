@@ -28,8 +28,6 @@ pub(super) struct SuspendedEntries {
     is_visible_at_once: bool,
     /// See [`SenderMemory::is_write_back`].
     is_write_back: bool,
-    /// See [`SenderMemory::waits_for_turn`].
-    waits_for_turn: bool,
     /// Whether the mutation may remove the last name of a file.
     removes: bool,
     expected_dentries: Vec<TakenFor>,
@@ -56,7 +54,6 @@ impl SuspendedEntries {
         mutation: &Mutation,
         is_visible_at_once: bool,
         is_write_back: bool,
-        waits_for_turn: bool,
         expected_dentries: Vec<TakenFor>,
     ) -> Self {
         let (Shared { leases, files, .. }, kernel) = (shared, shared.kernel());
@@ -73,7 +70,6 @@ impl SuspendedEntries {
             kernel,
             is_visible_at_once,
             is_write_back,
-            waits_for_turn,
             removes: matches!(
                 mutation,
                 Mutation::Unlink { .. } | Mutation::Rename { .. } | Mutation::Publish(_) | Mutation::RemoveIf { .. }
@@ -156,10 +152,6 @@ impl SenderMemory for SuspendedEntries {
 
     fn is_write_back(&self) -> bool {
         self.is_write_back
-    }
-
-    fn waits_for_turn(&self) -> bool {
-        self.waits_for_turn
     }
 
     async fn suspend(&self, mut inodes: Vec<InodeId>) {

@@ -68,7 +68,7 @@ impl Writeback {
     }
 
     async fn sync_handle(&self, request: RequestId, handle: &FileHandle, wanted: SyncScope) -> Result<(), ClientError> {
-        handle.file().lock().pace.synced();
+        handle.file().lock().turn.synced();
         self.sync_file(request, handle.file(), wanted).await?;
         // If the file had no dirty bytes, its creation, names and mode may still be in the operation log.
         self.delegations.store_log_of(handle.file().inode).await

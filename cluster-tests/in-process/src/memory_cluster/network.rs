@@ -116,7 +116,6 @@ impl MemoryCluster {
         call: &Call,
         message: MetadataRequest,
     ) -> Result<MetadataReply, TransportError> {
-        let (message, in_turn) = message.without_turn();
         self.check(&message);
         if !matches!(message, MetadataRequest::KeepAlive { .. } | MetadataRequest::Distances { .. }) {
             self.traffic.requests.fetch_add(1, Ordering::SeqCst);
@@ -139,7 +138,6 @@ impl MemoryCluster {
         let header = codec::encode(&sent(message.clone(), has_leases, self.listed_at_once.load(Ordering::SeqCst)))
             .expect("a message")
             .into();
-        let header = if in_turn && has_leases { call.header.clone() } else { header };
         let incoming = fake::incoming(Call { header, ..call.clone() }, None, WireVersion::ALL[0]);
         let answer = self.server.handle(certificate, incoming).await;
         // There is no answer while the server restarts.

@@ -32,6 +32,7 @@ mod small_files;
 mod streaming_writers;
 mod succession;
 mod sync_after_burst;
+mod turns;
 mod two_mounts;
 mod unleased_pages;
 mod write_reserve;

@@ -92,25 +92,17 @@ async fn streaming_writers_buffer_whole_blocks() {
         assert!(commits < file.writes() / 16, "{commits} commits");
         let puts = file.cluster.puts.load(Ordering::SeqCst) as usize;
         assert!(puts < file.writes() / 12, "{puts} blocks");
-        // A turn takes about 80 ms. A write can wait for two rounds, if its request for the lease is refused.
-        assert!(longest < clients as u32 * Duration::from_millis(160), "a write waited for {longest:?}");
+        // A turn and its release take about 50 ms. A write can wait for two rounds, if its request for the lease is refused.
+        assert!(longest < clients as u32 * Duration::from_millis(100), "a write waited for {longest:?}");
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn writers_commit_most_writes_separately_under_an_older_leader() {
-    let file = SharedFile::new(2, 8 * BLOCK_PIECES).await;
-    file.cluster.speaks_only_v2.store(true, Ordering::SeqCst);
-    let (commits, _) = file.write_all(8).await;
-    assert!(commits > file.writes() / 2, "{commits} commits");
-}
-
-/// Each writer uses the longest possible turn, so that a round through the queue takes longer than one attempt.
+/// Each writer uses whole turns, so that a round through the queue takes longer than a request waits in it.
 #[tokio::test(start_paused = true)]
 async fn a_long_queue_delays_no_write_for_long() {
-    let file = SharedFile::new(14, 10 * BLOCK_PIECES).await;
+    let file = SharedFile::new(60, 2 * BLOCK_PIECES).await;
     let (_, longest) = file.write_all(1).await;
-    assert!(ATTEMPT_TIMEOUT <= longest && longest < 3 * ATTEMPT_TIMEOUT, "a write waited for {longest:?}");
+    assert!(ATTEMPT_TIMEOUT / 2 <= longest && longest < 3 * ATTEMPT_TIMEOUT, "a write waited for {longest:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{CommitSequence, InodeId, LeaseGeneration, RequestId};
 use crate::protocol::attributes::Attributes;
 
-/// A bit in the ticket of a `SessionEvent::Recall` for an exclusive lease. If the bit is set, all clients that are
-/// waiting for the lease are streaming writers, which take turns writing to the file. The holder may then finish its
-/// turn before it handles the recall. An older client ignores the bit and releases the lease immediately.
+/// A bit in the ticket of a `SessionEvent::Recall` for an exclusive lease. If the bit is set, the waiting
+/// client wants to write or lock the file. The holder may then finish its turn before it handles the recall. A client
+/// of release 0.2.0 or older ignores the bit and releases the lease immediately.
 pub const AFTER_TURN: u64 = 1 << 62;
 
 /// A bit in the ticket of a `SessionEvent::Recall` for a shared lease. If the bit is set, the waiting mutations cannot

@@ -238,9 +238,8 @@ pub enum MetadataRequest {
         /// The session.
         session: SessionId,
     },
-    /// A `Mutate` from a streaming writer. The mutation either requests a file's exclusive lease or commits an
-    /// unbuffered write. The sender is willing to wait until the holder of that lease has finished its turn
-    /// ([`AFTER_TURN`]). Such requests for the lease are served in order of arrival.
+    /// A `Mutate` with which a client of release 0.3.0 asks for a turn ([`AFTER_TURN`]). It is served like a `Mutate`,
+    /// because every writer takes turns.
     MutateInTurn {
         /// As in `Mutate`.
         stamp: Stamp,
@@ -568,14 +567,14 @@ impl MetadataRequest {
         }
     }
 
-    /// Turns a `MutateInTurn` into the equivalent `Mutate`. The returned flag is true if the request was a
-    /// `MutateInTurn`. Other requests are returned unchanged.
-    pub fn without_turn(self) -> (Self, bool) {
+    /// Turns a `MutateInTurn` into the equivalent `Mutate`. Other requests are returned unchanged.
+    #[must_use]
+    pub fn without_turn(self) -> Self {
         match self {
             Self::MutateInTurn { stamp, mutation, covered } => {
-                (Self::Mutate { stamp, mutation, covered, taken_for: Vec::new() }, true)
+                Self::Mutate { stamp, mutation, covered, taken_for: Vec::new() }
             }
-            other => (other, false),
+            other => other,
         }
     }
 

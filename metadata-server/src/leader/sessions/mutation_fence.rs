@@ -10,9 +10,11 @@ use cairn_proto::clock::Clock;
 use cairn_proto::ids::{InodeId, LeaseGeneration, SessionId};
 use cairn_proto::limits::ATTEMPT_TIMEOUT;
 use cairn_proto::protocol::ServiceError;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::parked::Key;
+use super::turn_queues::QueuePlace;
 use crate::errors::unavailable;
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -21,7 +23,8 @@ use crate::namespace::cluster;
 use crate::namespace::feature_level::Feature;
 use crate::storage::ReadView;
 
-/// A request is parked when the exclusive recall that it waits for has reached this age. Most recalls are faster.
+/// A request is parked when the exclusive recall that it waits for has reached this age, or when it has waited this long
+/// behind other writers. Most recalls are faster.
 const PARK_AFTER: Duration = Duration::from_millis(200);
 /// The time that a client has to repeat a parked request before its fence is removed. The time starts with the wake, or
 /// when the client stops waiting for one.
@@ -36,23 +39,65 @@ pub(crate) struct WaitLimit {
     /// The key under which the request may be parked, if its client understands the response `Busy`.
     key: Option<Key>,
     is_parked: AtomicBool,
+    /// The request's place among the writers of a file, which it keeps until its response.
+    place: Mutex<Option<Arc<QueuePlace>>>,
 }
 
 impl WaitLimit {
     /// The request waits until the deadline.
     pub(crate) fn until(deadline: Instant) -> Self {
-        Self { deadline, key: None, is_parked: AtomicBool::new(false) }
+        Self { deadline, key: None, is_parked: AtomicBool::new(false), place: Mutex::default() }
     }
 
     /// The request is parked instead of waiting long for an exclusive lease. It replaces its earlier attempt.
     pub(crate) fn or_parked(leader: &Leader, deadline: Instant, key: Key) -> Self {
-        leader.parked.take_over(&leader.leases, key);
-        Self { key: Some(key), ..Self::until(deadline) }
+        let place = Mutex::new(leader.parked.take_over(&leader.leases, key));
+        Self { key: Some(key), place, ..Self::until(deadline) }
     }
 
     /// Returns whether the request has failed only because it was parked, so that the response must be `Busy`.
     pub(crate) fn is_parked(&self) -> bool {
         self.is_parked.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the request has joined the writers that wait for a file.
+    pub(crate) fn is_queued(&self) -> bool {
+        self.place.lock().is_some()
+    }
+
+    /// Returns whether the request is the first among the writers that wait for this file.
+    pub(crate) fn is_next_writer(&self, inode: InodeId) -> bool {
+        self.place.lock().as_ref().is_some_and(|place| place.inode == inode && place.is_first())
+    }
+
+    /// Joins the writers that wait for a file, unless the request is among them already, and waits until it is the first.
+    /// Returns false if the request has waited too long for that. Fails at the deadline, and when the request is parked.
+    pub(crate) async fn queue(
+        &self,
+        context: &Context,
+        leader: &Arc<Leader>,
+        session: SessionId,
+        inode: InodeId,
+    ) -> Result<bool, ServiceError> {
+        let kept = self.place.lock().take().filter(|place| place.inode == inode);
+        let place = kept.unwrap_or_else(|| Arc::new(leader.turns.join(inode)));
+        *self.place.lock() = Some(place.clone());
+        let key = self.parking_key(context)?;
+        let until = if key.is_some() { self.deadline.min(Instant::now() + PARK_AFTER) } else { self.deadline };
+        if let Ok(is_first) = tokio::time::timeout_at(until, place.reach_front()).await {
+            return Ok(is_first);
+        }
+        if let Some(key) = key {
+            let mut fence = MutationFence::begin(leader, session, |_, _| Ok(Readiness::Wait { until: None }))?;
+            fence.park(context, self, key);
+        }
+        Err(deadline_missed())
+    }
+
+    /// Returns the key under which the request may be parked.
+    fn parking_key(&self, context: &Context) -> Result<Option<Key>, ServiceError> {
+        // A client takes a mutation back with an empty batch, which needs the operation log.
+        Ok(if self.key.is_some() && context.features()?.has(Feature::OperationLog) { self.key } else { None })
     }
 }
 
@@ -127,14 +172,12 @@ impl MutationFence {
         if let Readiness::Ready { keep_open } = &mut self.readiness {
             return Ok(std::mem::take(keep_open));
         }
-        // A client takes a mutation back with an empty batch, which needs the operation log.
-        let may_park = wait_limit.key.is_some() && context.features()?.has(Feature::OperationLog);
-        match (self.wait(&*context.clock, wait_limit.deadline, may_park).await?, wait_limit.key) {
+        let key = wait_limit.parking_key(context)?;
+        match (self.wait(&*context.clock, wait_limit.deadline, key.is_some()).await?, key) {
             (Some(keep_open), _) => return Ok(keep_open),
-            (None, Some(key)) => self.park(context, key),
+            (None, Some(key)) => self.park(context, wait_limit, key),
             (None, None) => {}
         }
-        wait_limit.is_parked.store(true, Ordering::Relaxed);
         Err(deadline_missed())
     }
 
@@ -175,14 +218,19 @@ impl MutationFence {
     }
 
     /// Moves the fence to a task, which wakes the client when the request can proceed.
-    fn park(&mut self, context: &Context, key: Key) {
+    fn park(&mut self, context: &Context, wait_limit: &WaitLimit, key: Key) {
         self.finished = true;
+        wait_limit.is_parked.store(true, Ordering::Relaxed);
+        let place = wait_limit.place.lock().clone();
         let (fence, clock) = (Self::waiting(&self.leader, self.sender, self.id), context.clock.clone());
         self.leader.leases.with(|table| table.keep_place(self.id));
-        let repeated = self.leader.parked.insert(key, self.id);
+        let repeated = self.leader.parked.insert(key, self.id, place.clone());
         tokio::spawn(async move {
             let Leader { parked, leases, .. } = &*fence.leader;
             let watch = async {
+                if let Some(place) = &place {
+                    place.reach_front().await;
+                }
                 if fence.wait(&*clock, Instant::now() + ATTEMPT_TIMEOUT + REPEAT_WITHIN, false).await.is_ok() {
                     parked.wake(leases, key);
                     tokio::time::sleep(REPEAT_WITHIN).await;

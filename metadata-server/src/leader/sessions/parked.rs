@@ -1,7 +1,8 @@
-//! The requests that the leader has answered with `Busy`. Each keeps its mutation fence until the client repeats it, or
-//! until a short time has passed. The client is woken through its event poll.
+//! The requests that the leader has answered with `Busy`. Each keeps its mutation fence and its place among the
+//! writers until the client repeats it, or until a short time has passed. The client is woken through its event poll.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, SessionId};
 use cairn_proto::protocol::metadata::SessionEvent;
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::leases::Leases;
+use super::turn_queues::QueuePlace;
 use crate::lease::MutationId;
 
 /// A session and the ticket that wakes one of its requests.
@@ -21,34 +23,40 @@ pub(crate) struct ParkedRequests(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The fence of each request, and a sender whose drop ends the task that watches the fence.
-    fences: BTreeMap<Key, (MutationId, oneshot::Sender<()>)>,
+    requests: BTreeMap<Key, Parked>,
     /// The requests whose wake the next poll must deliver.
     due: BTreeSet<Key>,
 }
 
+struct Parked {
+    fence: MutationId,
+    place: Option<Arc<QueuePlace>>,
+    /// Dropping this sender ends the task that watches the fence.
+    _watched: oneshot::Sender<()>,
+}
+
 impl ParkedRequests {
     /// Records a request. The returned receiver completes when the request is repeated.
-    pub(crate) fn insert(&self, key: Key, fence: MutationId) -> oneshot::Receiver<()> {
+    pub(crate) fn insert(&self, key: Key, fence: MutationId, place: Option<Arc<QueuePlace>>) -> oneshot::Receiver<()> {
         let (sender, repeated) = oneshot::channel();
-        self.0.lock().fences.insert(key, (fence, sender));
+        self.0.lock().requests.insert(key, Parked { fence, place, _watched: sender });
         repeated
     }
 
     /// Removes the fence of a request that is being repeated. The request would otherwise yield to its own fence.
-    pub(crate) fn take_over(&self, leases: &Leases, key: Key) {
-        let fence = self.0.lock().fences.get(&key).map(|(fence, _)| *fence);
-        if let Some(fence) = fence {
-            self.remove(key, fence);
-            leases.end(fence, |table| table.abandon(fence));
-        }
+    /// Returns the request's place among the writers.
+    pub(crate) fn take_over(&self, leases: &Leases, key: Key) -> Option<Arc<QueuePlace>> {
+        let (fence, place) = self.0.lock().requests.get(&key).map(|parked| (parked.fence, parked.place.clone()))?;
+        self.remove(key, fence);
+        leases.end(fence, |table| table.abandon(fence));
+        place
     }
 
     /// Forgets a request, unless a later attempt has replaced it.
     pub(crate) fn remove(&self, key: Key, fence: MutationId) {
         let mut state = self.0.lock();
-        if state.fences.get(&key).is_some_and(|(known, _)| *known == fence) {
-            state.fences.remove(&key);
+        if state.requests.get(&key).is_some_and(|parked| parked.fence == fence) {
+            state.requests.remove(&key);
             state.due.remove(&key);
         }
     }
@@ -57,7 +65,7 @@ impl ParkedRequests {
     pub(crate) fn wake(&self, leases: &Leases, key: Key) {
         {
             let mut state = self.0.lock();
-            if state.fences.contains_key(&key) {
+            if state.requests.contains_key(&key) {
                 state.due.insert(key);
             }
         }

@@ -1,78 +1,110 @@
-//! The queues in which streaming writers wait for the exclusive lease on a file. Only the first writer of a queue
-//! recalls the lease, so the lease moves to the writers in order of arrival. The queues affect no lease rule, and a new
-//! leader starts without them.
+//! The queues in which writers wait for the exclusive lease on a file. Only the first writer of a queue recalls the
+//! lease, so the lease moves to the writers in order of arrival. The queues affect no lease rule, and a new leader
+//! starts without them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
 use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// A request that has waited this long continues without a turn, so that no queue makes a call time out. The time is
+/// shorter than a client's timeout for one attempt.
+const LONGEST_WAIT: Duration = Duration::from_millis(1500);
 
 /// The queue of each file for which a writer is waiting.
-#[derive(Default)]
-pub(crate) struct TurnQueues(Mutex<BTreeMap<InodeId, Queue>>);
+#[derive(Clone, Default)]
+pub(crate) struct TurnQueues(Arc<Mutex<Places>>);
 
 #[derive(Default)]
-struct Queue {
-    /// The writer at the front of the queue holds this mutex. The other writers acquire it in order of arrival.
-    first: Arc<tokio::sync::Mutex<()>>,
-    writers: usize,
+struct Places {
+    arrivals: u64,
+    /// Whether each place is the first of its file, by file and order of arrival.
+    is_first: BTreeMap<(InodeId, u64), watch::Sender<bool>>,
 }
 
-/// A writer's place in a queue. Dropping the value leaves the queue.
-pub(crate) struct QueuePlace<'q> {
-    queues: &'q TurnQueues,
-    inode: InodeId,
-    first: Option<OwnedMutexGuard<()>>,
-}
-
-impl TurnQueues {
-    /// Joins the queue of a file, and waits until all earlier writers have left it.
-    pub(crate) async fn first_place(&self, inode: InodeId) -> QueuePlace<'_> {
-        let queue = {
-            let mut queues = self.0.lock();
-            let Queue { first, writers } = queues.entry(inode).or_default();
-            *writers += 1;
-            first.clone()
-        };
-        let mut place = QueuePlace { queues: self, inode, first: None };
-        place.first = Some(queue.lock_owned().await);
-        place
+impl Places {
+    fn wake_first(&self, inode: InodeId) {
+        if let Some((_, first)) = self.is_first.range((inode, 0)..=(inode, u64::MAX)).next() {
+            first.send_replace(true);
+        }
     }
 }
 
-impl Drop for QueuePlace<'_> {
+/// A writer's place in a queue. Dropping the value leaves the queue.
+pub(crate) struct QueuePlace {
+    queues: TurnQueues,
+    pub(super) inode: InodeId,
+    number: u64,
+    is_first: watch::Receiver<bool>,
+    deadline: Instant,
+}
+
+impl TurnQueues {
+    /// Joins the queue of a file.
+    pub(super) fn join(&self, inode: InodeId) -> QueuePlace {
+        let ((sender, is_first), mut places) = (watch::channel(false), self.0.lock());
+        places.arrivals += 1;
+        let number = places.arrivals;
+        places.is_first.insert((inode, number), sender);
+        places.wake_first(inode);
+        QueuePlace { queues: self.clone(), inode, number, is_first, deadline: Instant::now() + LONGEST_WAIT }
+    }
+}
+
+impl QueuePlace {
+    pub(super) fn is_first(&self) -> bool {
+        *self.is_first.borrow()
+    }
+
+    /// Waits until all earlier writers have left the queue. Returns false if that takes too long.
+    pub(super) async fn reach_front(&self) -> bool {
+        let mut is_first = self.is_first.clone();
+        tokio::time::timeout_at(self.deadline, is_first.wait_for(|is_first| *is_first)).await.is_ok()
+    }
+}
+
+impl Drop for QueuePlace {
     fn drop(&mut self) {
-        drop(self.first.take());
-        let mut queues = self.queues.0.lock();
-        let Some(Queue { writers, .. }) = queues.get_mut(&self.inode) else { return };
-        *writers -= 1;
-        if *writers == 0 {
-            queues.remove(&self.inode);
-        }
+        let mut places = self.queues.0.lock();
+        places.is_first.remove(&(self.inode, self.number));
+        places.wake_first(self.inode);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
 
-    #[test]
-    fn writers_come_first_in_order_of_arrival_and_leave_nothing_behind() {
+    #[tokio::test]
+    async fn writers_come_first_in_order_of_arrival_and_leave_nothing_behind() {
         let queues = TurnQueues::default();
-        let first = queues.first_place(InodeId(7)).now_or_never().expect("the queue is empty");
-        assert!(queues.first_place(InodeId(8)).now_or_never().is_some(), "another file has its own queue");
-        let [mut canceled, mut second, mut third] = [(); 3].map(|()| Box::pin(queues.first_place(InodeId(7))));
-        for waiting in [&mut canceled, &mut second, &mut third] {
-            assert!(waiting.now_or_never().is_none());
+        let [first, canceled, second, third] = [(); 4].map(|()| queues.join(InodeId(7)));
+        assert!(first.is_first() && queues.join(InodeId(8)).is_first(), "each file has its own queue");
+        drop(canceled);
+        assert!(!second.is_first());
+        drop(first);
+        assert!(second.reach_front().await && !third.is_first());
+        drop(second);
+        assert!(third.reach_front().await);
+        drop(third);
+        assert!(queues.0.lock().is_first.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_writer_waits_for_a_limited_time() {
+        let millisecond = Duration::from_millis(1);
+        for (delay, has_turn) in [(LONGEST_WAIT - millisecond, true), (LONGEST_WAIT + millisecond, false)] {
+            let queues = TurnQueues::default();
+            let [first, second] = [(); 2].map(|()| queues.join(InodeId(7)));
+            let leave = async move {
+                tokio::time::sleep(delay).await;
+                drop(first);
+            };
+            assert_eq!(tokio::join!(second.reach_front(), leave).0, has_turn);
         }
-        drop((canceled, first));
-        assert!((&mut third).now_or_never().is_none());
-        assert!(second.now_or_never().is_some());
-        assert!(third.now_or_never().is_some());
-        assert!(queues.0.lock().is_empty());
     }
 }

@@ -33,34 +33,31 @@ fn slow_bouncing_is_no_contention() {
     }
 }
 
-#[test]
-fn a_contention_lasts_as_long_as_sessions_are_in_each_others_way() {
-    let mut table = table();
-    for at in [0, 10, 20, 30] {
-        bounce(&mut table, A, B, at);
-    }
-    for at in (80..400).step_by(50) {
-        assert!(!bounce(&mut table, A, B, at), "at {at}");
-    }
-    // The last conflict was at 380: readers alone do not prolong it.
-    for at in (400..480).step_by(10) {
-        table.grant(C, &[X], ms(at));
-    }
-    assert!(grant(&mut table, A, X, 590));
+/// Makes X contended at the time `at`, and returns the time at which it no longer is.
+fn contend(table: &mut LeaseTable, at: u64) -> u64 {
+    renew(table, A, at);
+    (0..4).for_each(|_| assert!(bounce(table, A, B, at)));
+    (at..).find(|at| !table.is_contended(X, ms(*at))).expect("an end")
 }
 
 #[test]
-fn one_session_alone_is_not_in_anybodys_way() {
+fn a_contention_ends_although_the_conflicts_continue() {
     let mut table = table();
-    for at in [0, 10, 20, 30] {
-        bounce(&mut table, A, B, at);
+    assert_eq!(contend(&mut table, 0), 100);
+    for at in 0..100 {
+        assert!(!bounce(&mut table, A, B, at), "at {at}");
     }
-    for at in (40..130).step_by(10) {
-        let change = begin(&mut table, B, &[changes(X)], at);
-        table.finish(change, &[], ms(at));
+    assert!(grant(&mut table, A, X, 100));
+}
+
+#[test]
+fn a_contention_that_recurs_lasts_twice_as_long_up_to_a_second() {
+    let (mut table, mut end) = (table(), 0);
+    for (pause, length) in [(0, 100), (0, 200), (299, 400), (0, 800), (0, 1000), (0, 1000), (300, 100)] {
+        let began = end + pause;
+        end = contend(&mut table, began);
+        assert_eq!(end - began, length, "after a pause of {pause} ms");
     }
-    assert!(table.is_contended(X, ms(130 - 1)), "A asked at 30");
-    assert!(!table.is_contended(X, ms(230)));
 }
 
 #[test]

@@ -1,10 +1,11 @@
-//! Streaming writers that take turns with the exclusive lease.
+//! Writers that take turns with the exclusive lease.
 
+use cairn_proto::limits::TURN;
 use cairn_proto::protocol::metadata::AFTER_TURN;
 
 use super::*;
 
-/// Begins a change of X whose sender is willing to wait for its turn.
+/// Begins a change of X that waits for its turn.
 fn begin_in_turn(table: &mut LeaseTable, sender: SessionId, holder: Option<SessionId>, at: u64) -> MutationId {
     let change = table.begin(sender);
     table.wait_for_turn(change);
@@ -29,12 +30,11 @@ fn only_a_writer_that_waits_for_its_turn_lets_the_holder_continue() {
 }
 
 #[test]
-fn a_shared_lease_is_recalled_at_once_and_the_writer_gets_none() {
+fn a_shared_lease_is_recalled_at_once() {
     let mut table = table();
     assert!(grant(&mut table, A, X, 0));
-    let change = begin_in_turn(&mut table, B, None, 0);
+    begin_in_turn(&mut table, B, None, 0);
     assert_eq!(may_finish_turn(&mut table, A), [false]);
-    assert!(table.finish(change, &[X], ms(0)).is_empty());
 }
 
 #[test]
@@ -55,23 +55,21 @@ fn a_turn_is_taken_despite_the_holder_and_other_waiting_writers_only() {
 }
 
 #[test]
-fn streaming_writers_alone_do_not_keep_an_inode_contended() {
-    for has_reader in [false, true] {
+fn only_wasted_turns_make_an_inode_contended() {
+    let whole = TURN.as_millis() as u64;
+    for (length, is_contended) in [(whole - 1, true), (whole, false)] {
         let mut table = table();
-        for at in 0..4 {
-            let change = begin_in_turn(&mut table, B, Some(A), at);
-            answer(&mut table, A, false, at);
-            table.finish(change, &[X], ms(at));
-        }
-        assert!(table.is_contended(X, ms(4)));
-        for at in (10..400).step_by(10) {
-            for writer in [A, B] {
-                let change = begin_in_turn(&mut table, writer, None, at);
-                table.finish(change, &[X], ms(at));
+        for (turn, (holder, next)) in (0..).zip([(A, B), (B, A), (A, B), (B, A)]) {
+            let (began, ended) = (turn * length, (turn + 1) * length);
+            assert!(grant(&mut table, C, X, began), "the recall of this lease belongs to the same turn");
+            let change = begin_in_turn(&mut table, next, Some(holder), began);
+            table.released(holder, X, ms(ended));
+            for session in [holder, C] {
+                answer(&mut table, session, false, ended);
             }
-            assert!(!has_reader || !grant(&mut table, C, X, at));
+            assert_eq!(table.poll(change, ms(ended)), ready());
+            table.finish(change, &[], ms(ended));
         }
-        let change = begin_in_turn(&mut table, A, None, 400);
-        assert_eq!(table.may_take_turn(change, X, None, ms(400)), !has_reader);
+        assert_eq!(table.is_contended(X, ms(4 * length)), is_contended, "turns of {length} ms");
     }
 }

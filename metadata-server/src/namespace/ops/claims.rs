@@ -60,14 +60,17 @@ pub(super) fn remove_all(state: &mut State<'_, '_>, session: SessionId) -> Resul
 
 /// Decides whether `session` may take the exclusive lease on an inode, and if so, records that in all claims on it.
 ///
-/// An intact claim of a live session prevents the lease. The changes of that session could otherwise be stored only
-/// after a recall, and the locks that the new holder grants locally would be unknown. The claims of an expired session
-/// prevent nothing, because its client may never return.
+/// The claim of a live session prevents the lease while it is intact, because the changes of that session could
+/// otherwise be stored only after a recall. A claim on a file also does so while it stands for locks, because the new
+/// holder would grant locks locally. The claims of an expired session prevent nothing, because its client may never
+/// return.
 pub(super) fn admit_lease(state: &mut State<'_, '_>, session: SessionId, id: InodeId) -> Result<bool, StorageError> {
     let sessions = read::claimants(state.view(), id)?;
     for claimant in &sessions {
         let is_live = state.view().get(&keys::session(*claimant))?.is_some();
-        if *claimant == session || (is_live && !claims::is_broken(state.view(), *claimant, id)?) {
+        let claim = claimed(state.view(), *claimant, id)?;
+        let covers_locks = claim.is_some_and(|(claim, inode)| claim.covers_locks() && !inode.is_directory());
+        if *claimant == session || (is_live && (covers_locks || !claims::is_broken(state.view(), *claimant, id)?)) {
             return Ok(false);
         }
     }

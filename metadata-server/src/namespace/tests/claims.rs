@@ -4,7 +4,7 @@ use cairn_proto::clock::Timestamp;
 use cairn_proto::ids::{InodeId, SessionEpoch, SessionId};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
-use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, MutationResult, NewNode, OpenMode};
+use cairn_proto::protocol::metadata::{AttributeChanges, Mutation, MutationResult, NewNode, OpenMode, Stamp};
 
 use super::builders::{ROOT, batch, inline_extent, new_extent, rename_in, stamp, unlink, with_fences};
 use super::machine::Machine;
@@ -88,15 +88,26 @@ fn a_claim_admits_the_holders_changes_until_another_session_changes_the_data() {
     assert!(!scene.other_gets_lease(), "an intact claim prevents a lease");
     assert_eq!([scene.write(scene.holder), scene.write(scene.holder)], [Ok(()), Ok(())]);
     assert_eq!([scene.write(scene.other), scene.write(scene.holder)], [Ok(()), Err(FsError::Conflict)]);
-    assert!(scene.other_gets_lease(), "a broken claim prevents nothing");
-    assert_eq!(scene.write(scene.holder), Err(FsError::Conflict), "the refusal needs no recall");
-    scene.machine.mutate(scene.other, Mutation::GiveUpExclusive { inodes: vec![scene.file] }).unwrap();
+    assert!(!scene.other_gets_lease(), "the new holder could grant a lock that the first one has granted");
     scene.machine.mutate(scene.holder, Mutation::Release { opens: vec![(scene.file, OpenMode::Write)] }).unwrap();
     assert_eq!(claims::of_session(&scene.machine.base, scene.holder).unwrap(), [ROOT]);
     scene.machine.mutate(scene.holder, Mutation::GiveUpExclusive { inodes: vec![ROOT] }).unwrap();
     assert!(!claims::has_any(&scene.machine.base, scene.holder).unwrap());
     assert_eq!(scene.write(scene.holder), Ok(()));
     scene.machine.check();
+}
+
+#[test]
+fn a_buffered_write_is_refused_without_a_recall_of_the_next_holder() {
+    let mut scene = Scene::revoked();
+    scene.machine.act(Action::ExpireSession { session: scene.holder });
+    assert!(scene.other_gets_lease());
+    assert_eq!(scene.resume(1), Some(2));
+    let (inode, extents) = (scene.file, vec![new_extent(inline_extent(0, b"x"), 0, &[])]);
+    let commit =
+        Mutation::Commit { inode, extents, append: false, minimum_size: 1, mtime: None, clear_suid_sgid: false };
+    let outcome = scene.machine.change(Stamp { epoch: SessionEpoch(2), ..stamp(scene.holder, 1, 1) }, commit);
+    assert!(matches!(outcome, Outcome::Mutated { result: Err(FsError::Conflict), .. }), "{outcome:?}");
 }
 
 #[test]

@@ -151,7 +151,11 @@ pub(super) fn apply(model: &Locks, cluster: &mut Cluster, mount: usize, command:
 
 /// Gives a session the lease unless a claim prevents that, as `admit_lease()` decides.
 fn take_lease(model: &Locks, cluster: &mut Cluster, mount: usize) -> bool {
-    let prevents = |claim: Claim| !claim.was_written && model.without != Without::ClaimPreventsLease;
+    let prevents = |claim: Claim| match model.without {
+        Without::ClaimPreventsLease => false,
+        Without::BrokenClaimPreventsLease => !claim.was_written,
+        _ => true,
+    };
     if cluster.claims[mount].is_some() || cluster.claims[1 - mount].is_some_and(prevents) {
         return false;
     }

@@ -8,9 +8,7 @@
 //! It never learns that its session has ended, and no session is resumed.
 //!
 //! These properties must always hold:
-//! - *one lock holder*: at most one lock owner in all live sessions believes that it holds the lock. There is one
-//!   exception. If another client writes to the file without the lock, it breaks the claim of a silent client, and may
-//!   then acquire the lease. The silent client's lock no longer counts, and its report will be refused.
+//! - *one lock holder*: at most one lock owner in all live sessions believes that it holds the lock.
 //! - *local grants are leased*: a client that may grant the lock locally holds the lease in the replicated state.
 
 mod leader;
@@ -44,14 +42,14 @@ enum Without {
     Rejection,
     /// The claim of a live session counts as a write lock.
     ClaimIsLock,
-    /// The intact claim of a live session prevents a new lease.
+    /// The claim of a live session prevents a new lease.
     ClaimPreventsLease,
+    /// It does so even after another client has written to the file.
+    BrokenClaimPreventsLease,
     /// A client grants no lock after its lease has run out.
     Expiry,
     /// A keep-alive renews no exclusive lease of a session that has a claim.
     NoRenewalUnderClaim,
-    /// A client whose report is refused regards its lock as lost.
-    LossAfterRefusal,
 }
 
 /// The bounds of a run.
@@ -96,9 +94,7 @@ impl Model for Locks {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
-            Property::always(ONE_HOLDER, |_, cluster: &Cluster| {
-                cluster.believers().filter(|mount| !cluster.has_lost_to_writer(*mount)).count() <= 1
-            }),
+            Property::always(ONE_HOLDER, |_, cluster: &Cluster| cluster.believers().count() <= 1),
             Property::always(LEASED, |model, cluster: &Cluster| {
                 (0..2).all(|mount| !cluster.may_grant(model, mount) || cluster.holder == Some(mount))
             }),
@@ -120,10 +116,6 @@ impl Model for Locks {
             properties.push(Property::sometimes("taken from an evicted client", |_, cluster: &Cluster| {
                 cluster.mounts[0].owners[0].is_some() && cluster.believers().eq([1])
             }));
-        }
-        if self.budgets[1].writes > 0 {
-            properties
-                .push(Property::sometimes("lost to a writer", |_, cluster: &Cluster| cluster.believers().eq([0, 1])));
         }
         properties
     }
@@ -204,7 +196,7 @@ fn each_rule_of_local_locks_is_needed() {
         (REVOKED, Without::ClaimPreventsLease, ONE_HOLDER),
         (REVOKED, Without::Expiry, LEASED),
         (REVOKED, Without::NoRenewalUnderClaim, LEASED),
-        (WRITTEN, Without::LossAfterRefusal, ONE_HOLDER),
+        (WRITTEN, Without::BrokenClaimPreventsLease, ONE_HOLDER),
     ] {
         check::breaks(&format!("{without:?}"), Locks { without, ..model }, property);
     }

@@ -80,7 +80,7 @@ pub(super) fn take_recalls(cluster: &mut Cluster, number: usize) {
 }
 
 /// Handles the response to a command.
-pub(super) fn take_done(model: &Locks, cluster: &mut Cluster, number: usize, command: Command, is_granted: bool) {
+pub(super) fn take_done(cluster: &mut Cluster, number: usize, command: Command, is_granted: bool) {
     let mount = &mut cluster.mounts[number];
     mount.remove(command);
     match command {
@@ -100,7 +100,7 @@ pub(super) fn take_done(model: &Locks, cluster: &mut Cluster, number: usize, com
         Command::Lock(owner) => mount.owners[owner] = is_granted.then_some(Grant::Recorded),
         Command::Report(owner) => {
             mount.keeper = Keeper::Cluster;
-            mount.owners[owner].take_if(|_| !is_granted && model.without != Without::LossAfterRefusal);
+            mount.owners[owner].take_if(|_| !is_granted);
         }
         Command::Write | Command::Unlock(_) => {}
     }

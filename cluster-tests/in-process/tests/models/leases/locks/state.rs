@@ -179,9 +179,4 @@ impl Cluster {
         let live = (0..2).filter(|mount| !self.ended[*mount]);
         live.flat_map(|mount| self.mounts[mount].owners.iter().flatten().map(move |_| mount))
     }
-
-    /// Returns whether another client has broken a client's claim with a write, and has then acquired the lease.
-    pub(super) fn has_lost_to_writer(&self, mount: usize) -> bool {
-        self.claims[mount].is_some_and(|claim| claim.was_written && claim.was_leased)
-    }
 }

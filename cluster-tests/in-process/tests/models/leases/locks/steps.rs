@@ -177,7 +177,7 @@ pub(super) fn take(model: &Locks, cluster: &mut Cluster, step: Step) {
             Stage::Sent => leader::receive(cluster, mount, command),
             Stage::Waiting { change, is_fenced } => leader::look(cluster, mount, command, change, is_fenced),
             Stage::Proposed { .. } => leader::apply(model, cluster, mount, command),
-            Stage::Answered { is_granted } => mount::take_done(model, cluster, mount, command, is_granted),
+            Stage::Answered { is_granted } => mount::take_done(cluster, mount, command, is_granted),
         },
     }
     cluster.table.drain();

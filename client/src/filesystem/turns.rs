@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_proto::ids::InodeId;
+use cairn_proto::limits::{LONG_TURN, TURN};
+use cairn_proto::protocol::metadata::{AFTER_TURN, SOLE_WAITER};
 
 use super::shared::Shared;
 use crate::lease::{FileLocking, Turn};
@@ -29,36 +31,48 @@ impl Drop for Call<'_> {
 }
 
 /// While this value exists, no further owner begins to lock the file.
-pub(super) struct Ending(Arc<FileState>);
+pub(super) struct Ending {
+    file: Arc<FileState>,
+    holds_writes: bool,
+}
 
-impl Drop for Ending {
-    fn drop(&mut self) {
-        self.0.lock().turn.ended();
-        self.0.exclusive_ended.notify_waiters();
+impl Ending {
+    /// Makes new writes wait too. The kernel must have stored its pages before, because it does so with writes.
+    pub(super) fn hold_writes(mut self) -> Self {
+        self.file.lock().turn.begin_release();
+        self.holds_writes = true;
+        self
     }
 }
 
-/// Waits until the turn is over, if the recall allows that (`in_turn`). The client has not acted on the recall yet, so
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.file.lock().turn.ended(self.holds_writes);
+        self.file.exclusive_ended.notify_waiters();
+    }
+}
+
+/// Waits until the turn is over, if the recall's ticket allows that. The client has not acted on the recall yet, so
 /// this delay has the same effect as a recall that arrives late. The caller keeps the result until it has responded.
-pub(super) async fn finish(shared: &Shared, inode: InodeId, in_turn: bool) -> Option<Ending> {
-    let file = shared.files.get(inode)?;
+pub(super) async fn finish(shared: &Shared, inode: InodeId, ticket: u64) -> Option<Ending> {
+    let (file, in_turn) = (shared.files.get(inode)?, ticket & AFTER_TURN != 0);
     file.lock().turn.recalled(in_turn);
     if !in_turn {
         return None;
     }
-    let began = shared.leases.time().now;
-    wait_while(shared, &file, began, Turn::continues).await;
+    let end = shared.leases.time().now + if ticket & SOLE_WAITER != 0 { LONG_TURN } else { TURN };
+    wait_while(shared, &file, end, Turn::continues).await;
     // An owner enters the lock table before it looks at this mark, so the next step sees every owner that missed it.
     file.lock().turn.begin_ending();
-    let ending = Ending(file);
-    wait_while(shared, &ending.0, began, Turn::waits_for_unlock).await;
+    let ending = Ending { file, holds_writes: false };
+    wait_while(shared, &ending.file, end, Turn::waits_for_unlock).await;
     Some(ending)
 }
 
 async fn wait_while(
     shared: &Shared,
     file: &FileState,
-    began: Duration,
+    end: Duration,
     continues: fn(&Turn, Duration, Duration, FileLocking) -> bool,
 ) {
     loop {
@@ -68,7 +82,7 @@ async fn wait_while(
             (false, false) => FileLocking::Nothing,
         };
         let turn = file.lock().turn;
-        if !continues(&turn, began, shared.leases.time().now, locking) {
+        if !continues(&turn, end, shared.leases.time().now, locking) {
             return;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use cairn_proto::limits::TURN;
-
 /// A pause of this length ends a turn. It is about the time that an unbuffered write takes.
 const PAUSE: Duration = Duration::from_millis(3);
-/// The longest time for which the owners of locks delay a recall. The client then reports their locks to the cluster.
-const LONGEST_TURN: Duration = Duration::from_millis(100);
+/// The time for which the owners of locks may pause, or continue after the end of the turn. The client then reports its
+/// local locks to the cluster.
+const UNLOCK_WITHIN: Duration = Duration::from_millis(60);
 
 /// The locks that applications on this client hold or request on a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,11 +28,15 @@ pub struct Turn {
     calls: u32,
     /// The time at which the last of them has ended.
     last_call: Option<Duration>,
+    /// Whether an fsync has followed that call.
+    is_synced: bool,
     has_written: bool,
     /// Whether the latest recall of the exclusive lease allowed this client to finish its turn.
     is_recalled_in_turn: bool,
     /// The number of unfinished recalls that have ended a turn.
     endings: u32,
+    /// The number of those recalls that have begun to release the lease.
+    releases: u32,
 }
 
 impl Turn {
@@ -44,17 +47,17 @@ impl Turn {
 
     /// Reverses [`Self::begin_call`].
     pub fn end_call(&mut self, now: Duration) {
-        (self.calls, self.last_call) = (self.calls - 1, Some(now));
+        (self.calls, self.last_call, self.is_synced) = (self.calls - 1, Some(now), false);
     }
 
     /// Records a completed write.
     pub fn wrote(&mut self, now: Duration) {
-        (self.has_written, self.last_call) = (true, Some(now));
+        (self.has_written, self.last_call, self.is_synced) = (true, Some(now), false);
     }
 
     /// Records an fsync. An application that syncs its writes gains nothing from buffering, so this counts as a pause.
     pub fn synced(&mut self) {
-        self.last_call = None;
+        self.is_synced = true;
     }
 
     /// Returns whether applications on this client have written to the file.
@@ -73,19 +76,23 @@ impl Turn {
         self.is_recalled_in_turn
     }
 
-    /// Returns whether all applications continue. The recall has arrived at `began`.
-    pub fn continues(&self, began: Duration, now: Duration, locking: FileLocking) -> bool {
-        now < began + TURN && self.is_used(now, locking)
+    /// Returns whether all applications continue in a turn that lasts until `end`.
+    pub fn continues(&self, end: Duration, now: Duration, locking: FileLocking) -> bool {
+        now < end && self.is_used(now, locking)
     }
 
     /// Returns whether the owners of locks continue after the turn is over.
-    pub fn waits_for_unlock(&self, began: Duration, now: Duration, locking: FileLocking) -> bool {
-        now < began + LONGEST_TURN && locking != FileLocking::Nothing && self.is_used(now, locking)
+    pub fn waits_for_unlock(&self, end: Duration, now: Duration, locking: FileLocking) -> bool {
+        now < end + UNLOCK_WITHIN && locking != FileLocking::Nothing && self.is_used(now, locking)
     }
 
     fn is_used(&self, now: Duration, locking: FileLocking) -> bool {
-        let is_active = self.calls > 0 || self.last_call.is_some_and(|at| now < at + PAUSE);
-        self.is_recalled_in_turn && (is_active || locking == FileLocking::Local)
+        let longest_pause = match locking {
+            FileLocking::Local => UNLOCK_WITHIN,
+            _ if self.is_synced => Duration::ZERO,
+            _ => PAUSE,
+        };
+        self.is_recalled_in_turn && (self.calls > 0 || self.last_call.is_some_and(|at| now < at + longest_pause))
     }
 
     /// Records that the turn is over. No further owner begins to lock the file until [`Self::ended`] is called.
@@ -93,9 +100,21 @@ impl Turn {
         self.endings += 1;
     }
 
+    /// Records that the recall which has ended the turn begins to release the lease.
+    pub fn begin_release(&mut self) {
+        self.releases += 1;
+    }
+
     /// Records that the recall which has ended the turn is complete.
-    pub fn ended(&mut self) {
+    pub fn ended(&mut self, has_released: bool) {
         self.endings -= 1;
+        self.releases -= u32::from(has_released);
+    }
+
+    /// Returns whether writes must wait for the next turn. The leader would refuse the lease until the recall has been
+    /// acknowledged.
+    pub fn is_releasing(&self) -> bool {
+        self.releases > 0
     }
 
     /// Returns whether new lock owners must wait for the next turn.
@@ -110,6 +129,7 @@ mod tests {
     use super::*;
 
     const START: Duration = Duration::ZERO;
+    const END: Duration = Duration::from_millis(80);
     const TICK: Duration = Duration::from_micros(1);
 
     fn recalled() -> Turn {
@@ -119,27 +139,35 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_or_an_fsync_ends_a_turn_unless_a_lock_is_local() {
+    fn a_pause_ends_a_turn_and_may_be_longer_under_a_local_lock() {
         let mut turn = recalled();
-        assert!(!turn.continues(START, START, Nothing), "an idle holder releases the lease at once");
+        assert!(!turn.continues(END, START, Nothing), "an idle holder releases the lease at once");
         turn.wrote(START);
-        for locking in [Nothing, InCluster] {
-            assert!(turn.continues(START, PAUSE - TICK, locking) && !turn.continues(START, PAUSE, locking));
+        for (locking, pause) in [(Nothing, PAUSE), (InCluster, PAUSE), (Local, UNLOCK_WITHIN)] {
+            assert!(turn.continues(END, pause - TICK, locking) && !turn.continues(END, pause, locking));
         }
+    }
+
+    #[test]
+    fn an_fsync_ends_a_turn_unless_a_lock_is_local() {
+        let mut turn = recalled();
+        turn.wrote(START);
         turn.synced();
-        assert!(!turn.continues(START, START, InCluster) && turn.continues(START, PAUSE, Local));
+        assert!(!turn.continues(END, START, InCluster) && turn.continues(END, PAUSE, Local));
+        turn.wrote(START);
+        assert!(turn.continues(END, START, Nothing));
     }
 
     #[test]
     fn only_the_owners_of_locks_continue_after_a_whole_turn() {
         let mut turn = recalled();
         turn.begin_call();
-        assert!(turn.continues(START, TURN - TICK, Local) && !turn.continues(START, TURN, Local));
-        assert!(!turn.waits_for_unlock(START, TURN, Nothing) && turn.waits_for_unlock(START, TURN, InCluster));
-        turn.end_call(TURN);
-        assert!(!turn.waits_for_unlock(START, TURN + PAUSE, InCluster));
-        assert!(turn.waits_for_unlock(START, LONGEST_TURN - TICK, Local));
-        assert!(!turn.waits_for_unlock(START, LONGEST_TURN, Local));
+        assert!(turn.continues(END, END - TICK, Local) && !turn.continues(END, END, Local));
+        assert!(!turn.waits_for_unlock(END, END, Nothing) && turn.waits_for_unlock(END, END, InCluster));
+        assert!(turn.waits_for_unlock(END, END + UNLOCK_WITHIN - TICK, Local));
+        assert!(!turn.waits_for_unlock(END, END + UNLOCK_WITHIN, Local));
+        turn.end_call(END);
+        assert!(!turn.waits_for_unlock(END, END + PAUSE, InCluster));
     }
 
     #[test]
@@ -148,7 +176,7 @@ mod tests {
         turn.begin_call();
         assert!(turn.wants_next());
         turn.recalled(false);
-        assert!(!turn.continues(START, START, Local) && !turn.waits_for_unlock(START, START, Local));
+        assert!(!turn.continues(END, START, Local) && !turn.waits_for_unlock(END, START, Local));
         assert!(!turn.wants_next());
     }
 }

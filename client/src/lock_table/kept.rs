@@ -76,7 +76,7 @@ pub struct LockReport {
 }
 
 impl LockTable {
-    /// Returns a future that completes when a report or a [`Question`] ends. The caller must create the future before it
+    /// Returns a future that completes when a report or a [`LockCheck`] ends. The caller must create the future before it
     /// checks whether it has to wait.
     pub fn keeper_changed(&self) -> Notified<'_> {
         self.keeper_changed.notified()
@@ -121,7 +121,7 @@ impl LockTable {
         }
     }
 
-    /// Ends a report or a question, unless a recall has ended it already.
+    /// Ends a report or a check, unless a recall has ended it already.
     fn change_keeper(&self, inode: InodeId, from: Keeper, to: Keeper) {
         let mut files = self.files.lock();
         if let Some(file) = files.get_mut(&inode).filter(|file| file.keeper == from) {
@@ -137,13 +137,13 @@ impl LockTable {
 
 /// A check whether the cluster has locks on a file. The cluster continues to manage the locks unless
 /// [`Self::found_none`] is called.
-pub struct Question<'q> {
+pub struct LockCheck<'q> {
     using: &'q Using,
     asked: Keeper,
     keeper: Keeper,
 }
 
-impl Question<'_> {
+impl LockCheck<'_> {
     /// Records that the file has no locks, so that this client manages its locks from now on. The result is ignored if
     /// the lease was recalled during the check.
     pub fn found_none(mut self) {
@@ -151,7 +151,7 @@ impl Question<'_> {
     }
 }
 
-impl Drop for Question<'_> {
+impl Drop for LockCheck<'_> {
     fn drop(&mut self) {
         self.using.table.change_keeper(self.using.inode, self.asked, self.keeper);
     }
@@ -193,9 +193,9 @@ impl FileLocks {
 }
 
 impl Using {
-    /// Returns a question if the caller should ask the cluster whether the file has locks. The answer is useful only if
+    /// Returns a check if the caller should ask the cluster whether the file has locks. The answer is useful only if
     /// no owner on this client holds a lock on the file or has requested one from the cluster.
-    pub fn begin_asking(&self) -> Option<Question<'_>> {
+    pub fn begin_asking(&self) -> Option<LockCheck<'_>> {
         let mut files = self.table.files.lock();
         let file = files.get_mut(&self.inode).filter(|file| file.keeper == Keeper::Cluster)?;
         let uses_cluster = file.owners.values().any(|locks| {
@@ -206,7 +206,7 @@ impl Using {
             return None;
         }
         file.keeper = Keeper::Asked(self.table.ticket());
-        Some(Question { using: self, asked: file.keeper, keeper: Keeper::Cluster })
+        Some(LockCheck { using: self, asked: file.keeper, keeper: Keeper::Cluster })
     }
 
     /// Records the end of the request that [`Self::lock_locally`] has left to the cluster.
@@ -318,7 +318,7 @@ mod tests {
         let (second, third) = (table.enter(FILE, owner(2)), table.enter(FILE, owner(3)));
         let outdated = using.begin_asking().expect("nobody uses the cluster");
         assert!(matches!(table.begin_report(FILE), ToReport::Nothing));
-        let current = second.begin_asking().expect("the recall has ended the first question");
+        let current = second.begin_asking().expect("the recall has ended the first check");
         outdated.found_none();
         assert_eq!(third.lock_locally(&lock(3, 0, 9), 5, false), Decision::Wait);
         drop(current);

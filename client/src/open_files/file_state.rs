@@ -231,7 +231,7 @@ impl FileState {
 
     /// Waits while the exclusive lease is being released. Returns whether it had to wait.
     pub async fn wait_while_ending(&self) -> bool {
-        self.wait_while(|inner| inner.exclusive_lease.is_ending()).await
+        self.wait_while(|inner| inner.exclusive_lease.is_ending() || inner.turn.is_releasing()).await
     }
 
     /// Waits while this client's turn is ending.

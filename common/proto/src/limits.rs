@@ -65,7 +65,9 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// leader's leases expire. The wait ends early if all clients confirm that they have dropped those leases.
 pub const SHARED_LEASE: Duration = Duration::from_millis(1000);
 /// How long a client may continue to write and lock a file after another writer has requested the exclusive lease.
-pub const TURN: Duration = Duration::from_millis(25);
+pub const TURN: Duration = Duration::from_millis(20);
+/// The length of a turn if only one writer is waiting. A change of turns takes about three commits.
+pub const LONG_TURN: Duration = Duration::from_millis(80);
 /// How long a client may use its exclusive leases after it sent its last renewal. The leader revokes a lease only after
 /// it has not renewed the lease for at least this long.
 pub const EXCLUSIVE_LEASE: Duration = Duration::from_secs(10);

@@ -14,8 +14,8 @@ use super::rules::LeaseRules;
 const SWEEP_MIN: usize = 1024;
 /// The longest time for which an inode is contended before the leader tries leases again.
 const LONGEST: Duration = Duration::from_secs(1);
-/// A contention recurs if it begins within this many windows after the previous one. The clients need one window to
-/// request their leases again, and another to recall them.
+/// A contention recurs if it begins within this many windows after the previous one. Shared leases return after one
+/// window, and their recalls need another.
 const RECURS_WITHIN_WINDOWS: u32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -61,6 +61,12 @@ impl Contention {
 
     pub(super) fn is_contended(&self, inode: InodeId, now: Duration) -> bool {
         self.inodes.get(&inode).and_then(|heat| heat.latest).is_some_and(|(end, _)| now < end)
+    }
+
+    /// Returns whether shared leases may be granted. They return one window after the exclusive lease, because writers
+    /// need that long to request it again. Their unbuffered calls would otherwise cause the next contention before then.
+    pub(super) fn allows_shared(&self, inode: InodeId, now: Duration, rules: &LeaseRules) -> bool {
+        self.inodes.get(&inode).and_then(|heat| heat.latest).is_none_or(|(end, _)| now >= end + rules.hot_window)
     }
 
     #[cfg(test)]

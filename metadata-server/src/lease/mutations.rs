@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, SessionId};
-use cairn_proto::protocol::metadata::{AFTER_TURN, SAME_DATA};
+use cairn_proto::protocol::metadata::{AFTER_TURN, SAME_DATA, SOLE_WAITER};
 
 use super::pending_mutation::{Kind, MutationId, Need, PendingMutation, Readiness};
 use super::recall::Recall;
@@ -162,6 +162,7 @@ impl LeaseTable {
             let kind = if need.exclusive == Some(session) { Kind::Exclusive } else { Kind::Shared };
             let Some(known) = self.sessions.get_mut(&session) else { continue };
             let allowed = match kind {
+                Kind::Exclusive if change.waits_alone => AFTER_TURN | SOLE_WAITER,
                 Kind::Exclusive if change.in_turn => AFTER_TURN,
                 Kind::Shared if change.keeps_data => SAME_DATA,
                 _ => 0,

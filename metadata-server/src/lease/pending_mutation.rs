@@ -75,6 +75,8 @@ pub(super) struct PendingMutation {
     pub(super) sender: SessionId,
     /// Whether the mutation lets the holder of the exclusive lease finish its turn.
     pub(super) in_turn: bool,
+    /// Whether no other request waits for a turn.
+    pub(super) waits_alone: bool,
     /// Whether the mutation cannot change the data of any file.
     pub(super) keeps_data: bool,
     /// The inodes on which the mutation blocks new leases.
@@ -94,6 +96,7 @@ impl PendingMutation {
         Self {
             sender,
             in_turn: false,
+            waits_alone: false,
             keeps_data: false,
             fenced: BTreeSet::new(),
             places: BTreeSet::new(),

@@ -256,7 +256,7 @@ impl LeaseTable {
         let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
         let holding = self.holders.of(session, inode);
         let is_within_limit = holding.leased || self.holders.count(session) < self.rules.max_leases;
-        let free = !self.mutation_fences.contains_key(&inode) && !self.contention.is_contended(inode, now);
+        let free = !self.mutation_fences.contains_key(&inode) && self.contention.allows_shared(inode, now, &self.rules);
         let granted = may_hold && is_within_limit && free && holding.recalls == 0;
         if granted {
             self.holders.change(session, inode, |holding| (holding.leased, holding.open) = (true, false));

@@ -4,7 +4,7 @@
 //! - The holder of the exclusive lease may finish its turn before it handles the recall.
 //! - The mutation may acquire the exclusive lease even if the holder or other waiting writers have mutation fences on
 //!   the file.
-//! - Its recall counts toward contention only if the holder does not use the whole turn.
+//! - Its recall counts toward contention only if the holder stops early.
 
 use std::time::Duration;
 
@@ -23,6 +23,13 @@ impl LeaseTable {
         }
     }
 
+    /// Works like [`Self::wait_for_turn`], but allows the holder a long turn because no other request is waiting.
+    pub fn wait_alone_for_turn(&mut self, id: MutationId) {
+        if let Some(change) = self.pending.get_mut(&id) {
+            (change.in_turn, change.waits_alone) = (true, true);
+        }
+    }
+
     /// Returns whether a mutation that is waiting for its turn may take over the exclusive lease from `holder`. Returns
     /// false for any other mutation.
     ///
@@ -36,13 +43,14 @@ impl LeaseTable {
         };
         let goes_first =
             |other: &PendingMutation| other.sender == sender || !(other.in_turn || holder == Some(other.sender));
-        let mut others = self.pending.iter().filter(|(other, change)| **other != id && change.fenced.contains(&inode));
+        let needs_inode = |other: &PendingMutation| other.fenced.contains(&inode) || other.places.contains(&inode);
+        let mut others = self.pending.iter().filter(|(other, change)| **other != id && needs_inode(change));
         !others.any(|(_, other)| goes_first(other))
             && self.holders.of(sender, inode).recalls == 0
             && !self.contention.is_contended(inode, now)
     }
 
-    /// Counts the release of an exclusive lease toward contention if the holder has ended its turn early.
+    /// Counts the release of an exclusive lease toward contention if the holder has used less than a short turn.
     pub(super) fn count_wasted_turn(&mut self, session: SessionId, inode: InodeId, now: Duration) {
         let recalls = self.sessions.get(&session).into_iter().flat_map(|known| known.recalls.of_inode(inode));
         let exclusive = recalls.filter(|(_, recall)| recall.kind() == Kind::Exclusive);

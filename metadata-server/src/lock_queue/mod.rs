@@ -40,6 +40,9 @@ struct Waiter {
     polled: Duration,
     /// The time at which this waiter's turn began.
     turn: Option<Duration>,
+    /// Whether the last poll has found the lock taken. A client also polls before its first attempt, and an application
+    /// does not wait until such an attempt has failed.
+    is_blocked: bool,
 }
 
 /// All waiting lock requests.
@@ -69,7 +72,8 @@ impl LockQueue {
                     return Ok(LockWait::TooMany);
                 }
                 self.next += 1;
-                self.waiters.insert(self.next, Waiter { ticket, lock: *lock, polled: now, turn: None });
+                self.waiters
+                    .insert(self.next, Waiter { ticket, lock: *lock, polled: now, turn: None, is_blocked: false });
                 self.places.insert(ticket, self.next);
                 self.files.entry(lock.inode).or_default().insert(self.next);
                 self.next
@@ -79,8 +83,11 @@ impl LockQueue {
             waiter.polled = now;
         }
         self.next_turns(lock.inode, now, locks)?;
-        if self.waiters.get(&place).is_some_and(|waiter| waiter.turn.is_some()) {
-            return Ok(LockWait::Free);
+        if let Some(waiter) = self.waiters.get_mut(&place) {
+            waiter.is_blocked = waiter.turn.is_none();
+            if !waiter.is_blocked {
+                return Ok(LockWait::Free);
+            }
         }
         if deadlock::would_deadlock(self, ticket.0, lock, locks)? {
             self.leave(ticket);
@@ -152,6 +159,11 @@ impl LockQueue {
         })
     }
 
+    /// Returns whether a file has several waiters.
+    pub fn has_several(&self, inode: InodeId) -> bool {
+        self.files.get(&inode).is_some_and(|places| places.len() > 1)
+    }
+
     /// Returns the files that have waiters.
     pub fn files(&self) -> Vec<InodeId> {
         self.files.keys().copied().collect()
@@ -159,7 +171,10 @@ impl LockQueue {
 
     /// Returns the waiting requests in arrival order, for one file or for all files.
     pub fn waiting(&self, inode: Option<InodeId>) -> Vec<(SessionId, LockRequest)> {
-        let of_file = self.waiters.values().filter(|waiter| inode.is_none_or(|inode| waiter.lock.inode == inode));
+        let of_file = self
+            .waiters
+            .values()
+            .filter(|waiter| waiter.is_blocked && inode.is_none_or(|inode| waiter.lock.inode == inode));
         of_file.map(|waiter| (waiter.ticket.0, waiter.lock)).collect()
     }
 
@@ -176,7 +191,7 @@ impl LockQueue {
     /// Returns the locks that the session's lock owners are waiting for.
     fn waits_of(&self, session: SessionId) -> impl Iterator<Item = &LockRequest> {
         let places = self.places.range((session, 0)..=(session, u64::MAX)).map(|(_, place)| place);
-        places.filter_map(|place| self.waiters.get(place)).map(|waiter| &waiter.lock)
+        places.filter_map(|place| self.waiters.get(place)).filter(|waiter| waiter.is_blocked).map(|waiter| &waiter.lock)
     }
 
     fn expire(&mut self, inode: InodeId, now: Duration) {

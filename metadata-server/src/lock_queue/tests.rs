@@ -120,6 +120,19 @@ fn a_circle_of_posix_owners_is_a_deadlock_and_a_chain_is_none() {
 }
 
 #[test]
+fn the_request_that_closes_a_circle_fails_even_if_its_lock_seemed_free() {
+    let mut waits = Waits::default();
+    let (here, there) = (|owner| lock(FILE, owner, (0, 0), true), |owner| lock(OTHER_FILE, owner, (0, 0), true));
+    waits.hold(2, &there(20));
+    assert_eq!(waits.wait(1, 1, &there(10)), LockWait::Busy);
+    assert_eq!(waits.wait(2, 1, &here(20)), LockWait::Free, "1 has not reported its lock yet");
+    assert_eq!(waits.queue.waiting(Some(FILE)), []);
+    waits.hold(1, &here(10));
+    assert_eq!(waits.wait(1, 1, &there(10)), LockWait::Busy);
+    assert_eq!(waits.wait(2, 1, &here(20)), LockWait::Deadlock);
+}
+
+#[test]
 fn waits_of_a_session_are_bounded_and_end_with_it() {
     let mut waits = Waits::default();
     waits.hold(1, &lock(FILE, 1, (0, 9), true));

@@ -23,7 +23,7 @@ use super::audit::{self, Audited, Author};
 use super::lease_releases;
 use super::scope;
 use super::snapshot_reads;
-use super::turns;
+use super::turns::{self, Turn};
 use crate::errors::{internal, unavailable};
 use crate::leader::context::{Context, broken, unexpected};
 use crate::leader::leadership::Leader;
@@ -81,12 +81,12 @@ pub(super) async fn mutate(
     sent: MutationRequest,
 ) -> Result<MetadataReply, ServiceError> {
     let (session, deadline) = (sent.stamp.session, wait_limit.deadline);
-    let in_turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
+    let turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
     let source = snapshot_reads::find_source(context, &sent.mutation).await?;
     let mut refused = BTreeSet::new();
     let mut affected = affected(context, &sent, &refused)?;
     let mut fence =
-        MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent, in_turn))?;
+        MutationFence::begin(leader, session, |table, id| enter(context, table, id, &mut affected, &sent, turn))?;
     loop {
         let inodes =
             if sent.is_batch() { Vec::new() } else { to_suspend(context, &fence, &affected, &sent).map_err(broken)? };
@@ -131,9 +131,9 @@ pub(super) async fn mutate(
             Outcome::OutsideFence { inodes } => {
                 tracing::debug!(%session, ?inodes, "a mutation affects more inodes than planned; proposing it again");
                 refused.extend(inodes);
-                let in_turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
+                let turn = turns::wait(context, leader, wait_limit, session, &sent.mutation).await?;
                 affected = self::affected(context, &sent, &refused)?;
-                fence.extend(|table, id| enter(context, table, id, &mut affected, &sent, in_turn))?;
+                fence.extend(|table, id| enter(context, table, id, &mut affected, &sent, turn))?;
             }
             Outcome::Fenced => return Err(ServiceError::SessionFenced { session }),
             Outcome::BadSequence => return Err(ServiceError::BadSequence),
@@ -220,12 +220,10 @@ fn enter(
     id: MutationId,
     affected: &mut [AffectedInode],
     sent: &MutationRequest,
-    in_turn: bool,
+    turn: Turn,
 ) -> Result<Readiness, ServiceError> {
     let (session, now) = (sent.stamp.session, context.clock.monotonic());
-    if in_turn {
-        table.wait_for_turn(id);
-    }
+    turn.allow(table, id);
     if plan::keeps_data(&sent.mutation) {
         table.keep_data(id);
     }

@@ -11,34 +11,62 @@ use cairn_proto::protocol::metadata::{Mutation, NodeKind, Query, QueryResult};
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
 use crate::leader::sessions::mutation_fence::WaitLimit;
+use crate::lease::{LeaseTable, MutationId};
 use crate::namespace::{self, claims, cluster};
 use crate::storage::{ReadView, StorageError};
 
-/// Waits until a mutation is the first in its file's queue, if it has to queue. Returns whether the mutation lets the
-/// holder of the lease finish its turn. A request that calls this function again keeps its place.
+/// The turn that a mutation lets the holder of the lease finish.
+#[derive(Clone, Copy)]
+pub(super) enum Turn {
+    None,
+    Short,
+    Long,
+}
+
+impl Turn {
+    /// Records the turn before the mutation recalls any lease.
+    pub(super) fn allow(self, table: &mut LeaseTable, id: MutationId) {
+        match self {
+            Self::None => {}
+            Self::Short => table.wait_for_turn(id),
+            Self::Long => table.wait_alone_for_turn(id),
+        }
+    }
+}
+
+/// Waits until a mutation is the first in its file's queue, if it has to queue. A request that calls this function again
+/// keeps its place.
 pub(super) async fn wait(
     context: &Context,
     leader: &Arc<Leader>,
     wait_limit: &WaitLimit,
     session: SessionId,
     mutation: &Mutation,
-) -> Result<bool, ServiceError> {
+) -> Result<Turn, ServiceError> {
     let (inode, wants_lease) = match *mutation {
         Mutation::AcquireExclusive { inode } => (inode, true),
         Mutation::CommitStored { inode, .. } | Mutation::SetLock { lock: LockRequest { inode, .. }, .. } => {
             (inode, false)
         }
-        _ => return Ok(false),
+        _ => return Ok(Turn::None),
     };
-    let holder = cluster::exclusive_holder(&*context.group.view(), inode).map_err(broken)?;
-    // The writes and lock requests on a contended file skip the queue, so that they are committed concurrently.
-    if holder.is_none() && !wants_lease {
-        return Ok(true);
+    let holder = || cluster::exclusive_holder(&*context.group.view(), inode).map_err(broken);
+    let mut held_by = holder()?;
+    if wants_lease || held_by.is_some() {
+        let may_queue =
+            held_by != Some(session) && may_queue(&*context.group.view(), session, inode).map_err(broken)?;
+        if !may_queue || !wait_limit.queue(context, leader, session, inode).await? {
+            return Ok(Turn::None);
+        }
+        held_by = holder()?;
     }
-    if holder == Some(session) || !may_queue(&*context.group.view(), session, inode).map_err(broken)? {
-        return Ok(false);
+    // While nobody holds the lease, writes and lock requests need no order, and are committed concurrently.
+    if !wants_lease && held_by.is_none() {
+        wait_limit.leave_queue();
+        return Ok(Turn::Short);
     }
-    wait_limit.queue(context, leader, session, inode).await
+    let is_alone = !leader.turns.has_several(inode) && !leader.locks.has_several(inode);
+    Ok(if is_alone { Turn::Long } else { Turn::Short })
 }
 
 /// Turns on a directory would delay every path lookup through it. A session with claims stores what it has buffered,

@@ -112,9 +112,9 @@ async fn store(core: Arc<Filesystem>) -> Result<(), ClientError> {
     if core.has_unstored() { flushed } else { Ok(()) }
 }
 
-/// Releases the exclusive leases, so that other clients never wait long for a successor.
+/// Releases the exclusive leases and the places among the lock waiters, so that other clients never wait long for a successor.
 async fn release(core: Arc<Filesystem>) -> Result<(), ClientError> {
-    core.recalls.release_all_exclusive(RequestId::random()).await;
+    tokio::join!(core.recalls.release_all_exclusive(RequestId::random()), core.locks.left_queue());
     if core.has_lost_its_session() { Err(core.shared.session_is_over()) } else { Ok(()) }
 }
 

@@ -49,11 +49,11 @@ impl Locks {
         // The exclusive lease is checked again just before the query. Without the lease, another client could lock the
         // file after the query, so the response would not prove that the file is unlocked.
         if self.may_keep_locks(lock.inode)
-            && let Some(question) = owned.begin_asking()
+            && let Some(check) = owned.begin_asking()
             && self.may_keep_locks(lock.inode)
             && self.is_unlocked(request, lock.inode).await?
         {
-            question.found_none();
+            check.found_none();
         }
         loop {
             let keeper_changed = self.shared.locks.keeper_changed();

@@ -15,7 +15,7 @@ use cairn_proto::protocol::metadata::{Mutation, MutationResult, Query};
 use cairn_proto::typed;
 use cairn_runtime::boxed;
 use futures::future::join_all;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, watch};
 
 use self::kept_locks::Attempt;
 use super::delegations::Delegations;
@@ -72,6 +72,9 @@ component! {
         delegations: Arc<Delegations>,
         router: Arc<Router>,
         registrations: Arc<Registrations>,
+    } with {
+        /// Each request that ends a wait in the leader's queue has a receiver of this channel.
+        leaving: watch::Sender<()> = watch::Sender::new(()),
     }
 }
 
@@ -108,12 +111,18 @@ impl Locks {
 
     /// Ends a wait in the leader's queue. A lock that the cluster grants does that too.
     fn leave_queue(&self, request: RequestId, ticket: u64) {
-        let backend = self.shared.backend.clone();
+        let (backend, leaving) = (self.shared.backend.clone(), self.leaving.subscribe());
         self.shared.runtime.spawn(async move {
+            let _leaving = leaving;
             if let Err(error) = backend.metadata().leave_lock_queue(request, ticket).await {
                 tracing::debug!(%request, %error, "cannot cancel a wait for a lock; the wait will expire automatically");
             }
         });
+    }
+
+    /// Waits until the leader knows of all waits that have ended. It would otherwise keep free locks for them.
+    pub(super) async fn left_queue(&self) {
+        self.leaving.closed().await;
     }
 
     async fn wait_in_queue(

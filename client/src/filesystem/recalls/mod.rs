@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_proto::ids::{InodeId, LeaseGeneration, RequestId};
-use cairn_proto::protocol::metadata::{AFTER_TURN, OpenMode, SAME_DATA, SessionEvent};
+use cairn_proto::protocol::metadata::{OpenMode, SAME_DATA, SessionEvent};
 use cairn_runtime::telemetry::metric_names::{MOUNT_RECALL_SECONDS, MOUNT_RECALLS};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ use super::locks::Locks;
 use super::registrations::Registrations;
 use super::router::Router;
 use super::shared::Shared;
-use super::turns;
+use super::turns::{self, Ending};
 use super::writeback::Writeback;
 use crate::cluster::ClientError;
 use crate::lease::KernelCached;
@@ -94,7 +94,7 @@ impl Recalls {
     async fn handle_recall(self: Arc<Self>, event: SessionEvent) {
         let SessionEvent::Recall { inode, ticket, exclusive, last_name } = event;
         let Some(_handling) = HandlingRecall::begin(&self.tickets, ticket) else { return };
-        let _ending = if exclusive { turns::finish(&self.shared, inode, ticket & AFTER_TURN != 0).await } else { None };
+        let ending = if exclusive { turns::finish(&self.shared, inode, ticket).await } else { None };
         let begun = Instant::now();
         let request = RequestId::random();
         // From now on, responses to earlier requests are not cached, and replies to the kernel have no TTL.
@@ -121,6 +121,7 @@ impl Recalls {
             true => self.cache.invalidate_attributes(inode, cached).await,
             false => self.cache.invalidate_kernel(inode, cached, exclusive).await,
         }
+        let _ending = ending.map(Ending::hold_writes);
         if let Some(held) = held {
             self.router.release_exclusive(request, held).await;
         } else if exclusive {

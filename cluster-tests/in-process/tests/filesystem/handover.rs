@@ -169,6 +169,24 @@ async fn locks_are_kept_and_end_as_usual() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wait_that_a_handover_has_ended_delays_no_other_waiter() {
+    let cluster = MemoryCluster::start().await;
+    let (old, other) = (lazy_mount(&cluster).await, mount(&cluster).await.filesystem);
+    let (inode, theirs) = create(&other, "locked").await;
+    let handle = old.filesystem.open(caller(), inode, read_write()).await.expect("open");
+    other.lock(REQUEST, theirs, lock(inode, 7, 0)).await.expect("a free range");
+    let suspended = tokio::time::sleep(SECOND / 2);
+    let ended = old.filesystem.lock_waiting(REQUEST, handle, lock(inode, 8, 0), suspended).await;
+    assert_eq!(ended, Ok(cairn_client::filesystem::locks::Locked::Interrupted));
+    let _new = hand_over(&old).await;
+    // The poll of the ended wait runs out meanwhile.
+    tokio::time::sleep(SECOND).await;
+    other.close_locks(REQUEST, inode, 7).await;
+    let next = other.lock_waiting(REQUEST, theirs, lock(inode, 9, 0), std::future::pending());
+    tokio::time::timeout(SECOND / 2, next).await.expect("nobody is ahead").expect("a free range");
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_handle_reports_lost_data_once() {
     let cluster = MemoryCluster::start().await;
     let old = lazy_mount(&cluster).await;

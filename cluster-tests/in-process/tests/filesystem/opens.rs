@@ -201,7 +201,8 @@ async fn a_directory_that_was_listed_at_once_is_emptied_in_batches_and_its_open_
         b.unlink(caller(), directory, name(&text)).await.unwrap();
     }
     let requests = cluster.requests() - before;
-    assert!(requests < FILES / 2, "{requests} requests");
+    // The count includes the creator's responses to the recalls. Without batches, each removal would add a request.
+    assert!(requests < FILES * 3 / 4, "{requests} requests");
     until("the closed files go", || files.iter().all(|inode| cluster.find(*inode).is_none())).await;
     assert_eq!((cluster.attributes(open).links, read(&a, reader).await), (0, b"bytes".to_vec()));
     a.release(reader);
@@ -210,12 +211,13 @@ async fn a_directory_that_was_listed_at_once_is_emptied_in_batches_and_its_open_
 
 /// The recall for the truncation leaves the record that the file is open, and no lease.
 #[tokio::test(start_paused = true)]
-async fn a_file_that_was_reported_open_is_removed_locally_only_if_it_has_been_closed_since() {
+async fn a_file_that_was_reported_open_is_leased_in_advance_only_if_it_has_been_closed_since() {
     for is_open in [false, true] {
         let cluster = MemoryCluster::start().await;
         let a = mount_with(&cluster, false).await.filesystem;
         let b = mount_as(&cluster, MountSettings { holds_eagerly: true, ..impatient(true) }).await.filesystem;
         let directory = own_directory(&b, "own", 0o755).await;
+        let first = store_file(&b, directory, "first", 0o644, b"bytes").await;
         let inode = store_file(&b, directory, "file", 0o644, b"bytes and more").await;
         assert_eq!(look_up(&a, ROOT, "own").await, Some(directory));
         tokio::time::sleep(QUIET).await;
@@ -227,9 +229,10 @@ async fn a_file_that_was_reported_open_is_removed_locally_only_if_it_has_been_cl
         }
         tokio::time::sleep(QUIET).await;
 
-        assert_eq!(look_up(&b, directory, "file").await, Some(inode));
+        assert_eq!(look_up(&b, directory, "first").await, Some(first));
+        b.unlink(caller(), directory, name("first")).await.unwrap();
+        assert_eq!(cluster.exclusive_holder(inode).is_none(), is_open, "only the leader may remove an open file");
         b.unlink(caller(), directory, name("file")).await.unwrap();
-        assert_eq!(cluster.attributes(inode).links == 0, is_open, "only the leader removes an open file");
         if is_open {
             tokio::time::sleep(QUIET).await;
             assert_eq!(read(&a, reader).await, b"bytes");

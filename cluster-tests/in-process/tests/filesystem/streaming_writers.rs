@@ -92,15 +92,15 @@ async fn streaming_writers_buffer_whole_blocks() {
         assert!(commits < file.writes() / 16, "{commits} commits");
         let puts = file.cluster.puts.load(Ordering::SeqCst) as usize;
         assert!(puts < file.writes() / 12, "{puts} blocks");
-        // A turn and its release take about 50 ms. A write can wait for two rounds, if its request for the lease is refused.
-        assert!(longest < clients as u32 * Duration::from_millis(100), "a write waited for {longest:?}");
+        // A turn takes up to 80 ms. A write can wait for two rounds, if its request for the lease is refused.
+        assert!(longest < clients as u32 * Duration::from_millis(160), "a write waited for {longest:?}");
     }
 }
 
 /// Each writer uses whole turns, so that a round through the queue takes longer than a request waits in it.
 #[tokio::test(start_paused = true)]
 async fn a_long_queue_delays_no_write_for_long() {
-    let file = SharedFile::new(60, 2 * BLOCK_PIECES).await;
+    let file = SharedFile::new(80, 2 * BLOCK_PIECES).await;
     let (_, longest) = file.write_all(1).await;
     assert!(ATTEMPT_TIMEOUT / 2 <= longest && longest < 3 * ATTEMPT_TIMEOUT, "a write waited for {longest:?}");
 }

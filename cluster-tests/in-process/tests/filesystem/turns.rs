@@ -13,7 +13,7 @@ use cairn_in_process::memory_cluster::{
     MemoryCluster, Mount, append, caller, create, impatient, mount, mount_as, read, read_write, sync, until, write,
 };
 use cairn_proto::ids::{InodeId, RequestId};
-use cairn_proto::limits::EXCLUSIVE_LEASE;
+use cairn_proto::limits::{EXCLUSIVE_LEASE, LONG_TURN};
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::locks::{LockKind, LockOwner, LockRange, LockRequest};
 use futures::future::join_all;
@@ -120,6 +120,7 @@ impl SharedFile {
     #[track_caller]
     fn assert_took_turns(&self, shares: &[Share]) {
         let (commits, all) = (self.commits(), total(shares));
+        eprintln!("{commits} commits for {all} operations: {shares:?}");
         assert!(commits < all / 5, "{commits} commits for {shares:?}");
         let is_fair = |share: &Share| 2 * share.operations * shares.len() as u64 >= all;
         assert!(shares.iter().all(|share| is_fair(share) && share.longest < Duration::from_secs(1)), "{shares:?}");
@@ -162,6 +163,8 @@ async fn a_locked_counter_takes_fair_turns() {
         let shares = file.run(clients, async |client, _| file.increment(client).await).await;
         assert_eq!(file.count(), total(&shares));
         file.assert_took_turns(&shares);
+        let turns = file.cluster.attributes(file.inode).data_version.0 as u32;
+        assert_eq!(RUN / turns > LONG_TURN, clients == 2, "{clients} clients took {turns} turns");
     }
 }
 

@@ -10,6 +10,9 @@ use crate::protocol::attributes::Attributes;
 /// of release 0.2.0 or older ignores the bit and releases the lease immediately.
 pub const AFTER_TURN: u64 = 1 << 62;
 
+/// A bit that may accompany [`AFTER_TURN`]. If the bit is set, only one client is waiting, so the turn may be longer.
+pub const SOLE_WAITER: u64 = 1 << 59;
+
 /// A bit in the ticket of a `SessionEvent::Recall` for a shared lease. If the bit is set, the waiting mutations cannot
 /// change the file's data. If the client then reports the file as open, it may keep the file's pages, and the leader
 /// recalls them before the data changes. An older client ignores the bit and drops the pages.

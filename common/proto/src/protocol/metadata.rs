@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::attributes::{AccessRule, Attributes, DirectoryEntry, NodeKind};
 pub use super::lease_grant::{
-    AFTER_TURN, ChangeEffects, Covered, LeaseGrant, SAME_DATA, SessionEvent, is_wake_ticket, wake_ticket,
+    AFTER_TURN, ChangeEffects, Covered, LeaseGrant, SAME_DATA, SOLE_WAITER, SessionEvent, is_wake_ticket, wake_ticket,
 };
 pub use super::mutation::{
     AllocateMode, AttributeChanges, LoggedOperation, Mutation, MutationResult, NewNode, OpenMode, RenameMode, TakenFor,

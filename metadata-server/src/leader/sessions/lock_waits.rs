@@ -50,9 +50,18 @@ impl LockWaits {
         self.state.lock().queue.waiting(inode)
     }
 
-    /// Removes a waiter from the queue.
+    /// Returns whether a file has several waiters.
+    pub(crate) fn has_several(&self, inode: InodeId) -> bool {
+        self.state.lock().queue.has_several(inode)
+    }
+
+    /// Removes a waiter from the queue. Its poll may still be in progress, and must not add it again.
     pub(crate) fn leave(&self, context: &Context, ticket: Ticket) {
-        let left = self.state.lock().queue.leave(ticket);
+        let left = {
+            let mut state = self.state.lock();
+            state.polls.remove(&ticket);
+            state.queue.leave(ticket)
+        };
         if let Some(inode) = left {
             self.check(context, inode);
         }
@@ -129,6 +138,9 @@ impl LockPoll<'_> {
         let mut state = self.waits.state.lock();
         let view = context.group.view();
         require_session(&*view, session)?;
+        if !state.polls.contains_key(&self.ticket) {
+            return Ok(LockWait::Busy);
+        }
         let now = context.clock.monotonic();
         state.queue.wait(self.ticket, lock, now, &|inode| locks::in_effect(&*view, inode, None)).map_err(broken)
     }

@@ -39,7 +39,7 @@ pub(crate) struct WaitLimit {
     /// The key under which the request may be parked, if its client understands the response `Busy`.
     key: Option<Key>,
     is_parked: AtomicBool,
-    /// The request's place among the writers of a file, which it keeps until its response.
+    /// The request's place among the writers of a file.
     place: Mutex<Option<Arc<QueuePlace>>>,
 }
 
@@ -92,6 +92,11 @@ impl WaitLimit {
             fence.park(context, self, key);
         }
         Err(deadline_missed())
+    }
+
+    /// Lets the next writer continue before this request has ended.
+    pub(crate) fn leave_queue(&self) {
+        *self.place.lock() = None;
     }
 
     /// Returns the key under which the request may be parked.

@@ -44,6 +44,11 @@ pub(crate) struct QueuePlace {
 }
 
 impl TurnQueues {
+    /// Returns whether several requests are in the queue of a file.
+    pub(crate) fn has_several(&self, inode: InodeId) -> bool {
+        self.0.lock().is_first.range((inode, 0)..=(inode, u64::MAX)).nth(1).is_some()
+    }
+
     /// Joins the queue of a file.
     pub(super) fn join(&self, inode: InodeId) -> QueuePlace {
         let ((sender, is_first), mut places) = (watch::channel(false), self.0.lock());
@@ -88,8 +93,9 @@ mod tests {
         assert!(!second.is_first());
         drop(first);
         assert!(second.reach_front().await && !third.is_first());
+        assert!(queues.has_several(InodeId(7)));
         drop(second);
-        assert!(third.reach_front().await);
+        assert!(third.reach_front().await && !queues.has_several(InodeId(7)));
         drop(third);
         assert!(queues.0.lock().is_first.is_empty());
     }

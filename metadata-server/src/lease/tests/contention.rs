@@ -44,16 +44,19 @@ fn contend(table: &mut LeaseTable, at: u64) -> u64 {
 fn a_contention_ends_although_the_conflicts_continue() {
     let mut table = table();
     assert_eq!(contend(&mut table, 0), 100);
-    for at in 0..100 {
+    for at in 0..200 {
         assert!(!bounce(&mut table, A, B, at), "at {at}");
+        let change = table.begin(C);
+        assert_eq!(table.may_take_exclusive(change, X, ms(at)), at >= 100, "the exclusive lease returns first");
+        table.abandon(change);
     }
-    assert!(grant(&mut table, A, X, 100));
+    assert!(grant(&mut table, A, X, 200));
 }
 
 #[test]
 fn a_contention_that_recurs_lasts_twice_as_long_up_to_a_second() {
     let (mut table, mut end) = (table(), 0);
-    for (pause, length) in [(0, 100), (0, 200), (299, 400), (0, 800), (0, 1000), (0, 1000), (300, 100)] {
+    for (pause, length) in [(0, 100), (100, 200), (299, 400), (100, 800), (100, 1000), (100, 1000), (300, 100)] {
         let began = end + pause;
         end = contend(&mut table, began);
         assert_eq!(end - began, length, "after a pause of {pause} ms");

@@ -1,7 +1,7 @@
 //! Writers that take turns with the exclusive lease.
 
 use cairn_proto::limits::TURN;
-use cairn_proto::protocol::metadata::AFTER_TURN;
+use cairn_proto::protocol::metadata::{AFTER_TURN, SOLE_WAITER};
 
 use super::*;
 
@@ -27,6 +27,22 @@ fn only_a_writer_that_waits_for_its_turn_lets_the_holder_continue() {
     assert!(may_finish_turn(&mut table, A).is_empty(), "one recall serves both writers");
     begin(&mut table, C, &[shows(X, A)], 0);
     assert_eq!(may_finish_turn(&mut table, A), [false], "a reader does not wait for the turn to end");
+}
+
+#[test]
+fn only_a_sole_waiter_allows_a_long_turn() {
+    for is_alone in [false, true] {
+        let mut table = table();
+        let change = table.begin(B);
+        if is_alone {
+            table.wait_alone_for_turn(change)
+        } else {
+            table.wait_for_turn(change)
+        }
+        table.need(change, &[shows(X, A)], ms(0));
+        let (_, ticket, ..) = recalls(&mut table, A, 0)[0];
+        assert_eq!((ticket & AFTER_TURN != 0, ticket & SOLE_WAITER != 0), (true, is_alone));
+    }
 }
 
 #[test]

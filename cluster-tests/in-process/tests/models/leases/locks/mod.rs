@@ -27,7 +27,7 @@ use steps::Step;
 enum Without {
     Nothing,
     /// A client grants locks locally only after the leader has answered that the file has no lock.
-    Question,
+    LockCheck,
     /// A client asks only while it has no lock request in flight.
     QuietBeforeQuestion,
     /// The lock owners of a client wait for the answer.
@@ -185,7 +185,7 @@ fn locks_exclude_each_other_after_a_failover_or_an_eviction() {
 #[test]
 fn each_rule_of_local_locks_is_needed() {
     for (model, without, property) in [
-        (RIVALS, Without::Question, ONE_HOLDER),
+        (RIVALS, Without::LockCheck, ONE_HOLDER),
         (OWNERS, Without::QuietBeforeQuestion, ONE_HOLDER),
         (OWNERS, Without::WaitForAnswer, ONE_HOLDER),
         (REGAINED, Without::FreshAnswer, ONE_HOLDER),

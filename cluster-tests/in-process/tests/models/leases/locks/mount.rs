@@ -3,24 +3,24 @@
 use cairn_client::lease::LeaseOutcome;
 use cairn_proto::protocol::metadata::SessionEvent;
 
-use super::state::{Cluster, Command, Grant, Keeper, Mount, Question, Stage};
+use super::state::{Cluster, Command, Grant, Keeper, LockCheck, Mount, Stage};
 use super::{Locks, Without};
 use crate::models::leases::state::session;
 
 /// Asks the leader whether the file has a lock.
 pub(super) fn ask(model: &Locks, mount: &mut Mount) {
     mount.budget.questions -= 1;
-    if model.without == Without::Question {
+    if model.without == Without::LockCheck {
         mount.keeper = Keeper::Mount;
         return;
     }
     let number = mount.budget.questions;
-    mount.questions.push(Question { number, is_free: None });
+    mount.questions.push(LockCheck { number, is_free: None });
     mount.keeper = Keeper::Asked(number);
 }
 
 pub(super) fn take_answer(model: &Locks, mount: &mut Mount, index: usize) {
-    let Question { number, is_free } = mount.questions.remove(index);
+    let LockCheck { number, is_free } = mount.questions.remove(index);
     let is_awaited = match mount.keeper {
         Keeper::Asked(awaited) => awaited == number || model.without == Without::LatestAnswer,
         Keeper::Cluster => model.without == Without::FreshAnswer,

@@ -66,7 +66,7 @@ pub(super) enum Grant {
 
 /// An in-flight `LockInTheWay` query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Question {
+pub(super) struct LockCheck {
     pub(super) number: u8,
     /// The leader's answer.
     pub(super) is_free: Option<bool>,
@@ -86,7 +86,7 @@ pub(super) struct Mount {
     pub(super) exclusive_expiry: Duration,
     /// The in-flight commands, in ascending order.
     pub(super) commands: Vec<(Command, Stage)>,
-    pub(super) questions: Vec<Question>,
+    pub(super) questions: Vec<LockCheck>,
     /// The lease was recalled or released while the request for it was in flight.
     pub(super) is_overtaken: bool,
     pub(super) owes_give_up: bool,

@@ -75,6 +75,14 @@ impl Session {
         self.checked_in = false;
     }
 
+    /// Gives a client whose shared leases were revoked the usual time for recalls while it adopts the new epoch.
+    /// Otherwise each recall would start another epoch at once, and a busy client could never confirm one.
+    pub(super) fn wait_for_confirmation(&mut self, received: Duration, rules: &LeaseRules) {
+        if self.count > 1 {
+            self.expiry = self.expiry.max(received + LeaseRules::counted(rules.shared));
+        }
+    }
+
     /// Returns whether leases may be granted to the session. Returns false if the session is being ended. Also returns
     /// false if the epoch counter is exhausted, because the leases could then not be revoked by starting a new epoch.
     pub(super) fn may_hold(&self) -> bool {

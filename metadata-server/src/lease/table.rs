@@ -194,13 +194,16 @@ impl LeaseTable {
             return Renewal::Fenced;
         };
         let current = known.epoch(self.term);
-        if current != epoch {
-            return Renewal::Changed { epoch: current };
-        }
         let overdue = known
             .recalls
             .oldest(Kind::Shared)
             .is_some_and(|oldest| oldest.issued + self.rules.recall_timeout <= received);
+        if current != epoch {
+            if !overdue {
+                known.wait_for_confirmation(received, &self.rules);
+            }
+            return Renewal::Changed { epoch: current };
+        }
         if overdue && now < known.expiry {
             return Renewal::Overdue { until: known.expiry };
         }

@@ -138,6 +138,28 @@ fn a_holder_that_keeps_alive_and_does_not_answer_is_not_renewed() {
 }
 
 #[test]
+fn a_holder_that_returns_has_time_to_confirm_its_new_epoch_only_if_it_answers_recalls() {
+    for answers in [true, false] {
+        let mut table = table();
+        grant(&mut table, A, X, 0);
+        let first = begin(&mut table, B, &[changes(X)], 2000);
+        assert_eq!(table.poll(first, ms(2000)), ready());
+        let changed = Renewal::Changed { epoch: epoch(2) };
+        assert_eq!(table.keep_alive(A, epoch(1), ms(2010), ms(2010)), changed);
+        assert!(grant(&mut table, A, Y, 2020));
+        let second = begin(&mut table, B, &[changes(Y)], 2030);
+        assert_eq!(table.poll(second, ms(2030)), wait(2010 + SHARED));
+        if answers {
+            answer(&mut table, A, false, 2040);
+        }
+        assert_eq!(table.keep_alive(A, epoch(1), ms(2500), ms(2500)), changed);
+        assert_eq!(table.poll(second, ms(2010 + SHARED)), ready());
+        let renewal = table.keep_alive(A, epoch(2), ms(3100), ms(3100));
+        assert_eq!(matches!(renewal, Renewal::Renewed { .. }), answers, "{renewal:?}");
+    }
+}
+
+#[test]
 fn an_answer_ends_the_wait_of_the_keep_alive_too() {
     let mut table = table();
     grant(&mut table, A, X, 0);

@@ -4,7 +4,7 @@
 
 mod kept_locks;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_proto::ids::{InodeId, RequestId};
@@ -32,6 +32,9 @@ use crate::open_files::{FileHandle, FileState};
 /// The duration of one poll of the leader's queue. It is shorter than the timeout of one attempt, so that the client
 /// detects a failed leader.
 const POLL_DURATION: Duration = Duration::from_millis(1000);
+/// A signal interrupts an attempt only after this time. A shorter attempt counts as not having waited, so a process that
+/// receives frequent signals still gets a free lock.
+const INTERRUPTIBLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The outcome of waiting for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +76,7 @@ component! {
         router: Arc<Router>,
         registrations: Arc<Registrations>,
     } with {
-        /// Each request that ends a wait in the leader's queue has a receiver of this channel.
+        /// Each attempt, and each request that ends a wait in the leader's queue, has a receiver of this channel.
         leaving: watch::Sender<()> = watch::Sender::new(()),
     }
 }
@@ -99,8 +102,10 @@ impl Locks {
         interrupted: impl Future<Output = ()>,
     ) -> Result<Locked, ClientError> {
         let ticket = self.shared.locks.ticket();
-        if self.try_lock(request, handle, lock, Attempt::BeforeWait(ticket)).await? {
-            return Ok(Locked::Granted);
+        tokio::pin!(interrupted);
+        let first = Attempt::BeforeWait(ticket);
+        if let Some(locked) = self.try_lock_until(request, handle, lock, first, &mut interrupted).await? {
+            return Ok(locked);
         }
         let result = self.wait_in_queue(request, handle, lock, ticket, interrupted).await;
         if !matches!(result, Ok(Locked::Granted)) {
@@ -141,10 +146,10 @@ impl Locks {
             };
             match turn {
                 LockWait::Busy => {}
-                // This attempt cannot be interrupted. It is short, and its outcome is definite.
                 LockWait::Free => {
-                    if self.try_lock(request, handle, lock, Attempt::AfterWait(ticket)).await? {
-                        return Ok(Locked::Granted);
+                    let next = Attempt::AfterWait(ticket);
+                    if let Some(locked) = self.try_lock_until(request, handle, lock, next, &mut interrupted).await? {
+                        return Ok(locked);
                     }
                 }
                 LockWait::Deadlock => return Err(FsError::Deadlock.into()),
@@ -153,8 +158,34 @@ impl Locks {
         }
     }
 
-    /// Makes one attempt, which returns within the call timeout. A lock that is granted after the timeout is released
-    /// again. So is a lock whose handle has had a loss by the time of the grant.
+    /// Makes one attempt, which takes long if the holder of the exclusive lease does not respond. Returns `None` if the
+    /// lock is refused.
+    async fn try_lock_until(
+        self: &Arc<Self>,
+        request: RequestId,
+        handle: &LockingHandle,
+        lock: LockRequest,
+        attempt: Attempt,
+        interrupted: impl Future<Output = ()>,
+    ) -> Result<Option<Locked>, ClientError> {
+        let given_up = async {
+            tokio::time::sleep(INTERRUPTIBLE_AFTER).await;
+            // A downgrade is not given up, because another reader could prevent the restoration of the write lock.
+            let owned = self.shared.locks.find(lock.inode, lock.owner);
+            if owned.is_some_and(|owned| !lock.write && owned.holds_any(lock.range)) {
+                std::future::pending::<()>().await;
+            }
+            interrupted.await;
+        };
+        tokio::select! {
+            biased;
+            is_given = self.try_lock(request, handle, lock, attempt) => Ok(is_given?.then_some(Locked::Granted)),
+            () = given_up => Ok(Some(Locked::Interrupted)),
+        }
+    }
+
+    /// Makes one attempt, which returns within the call timeout. A lock that is granted after the caller has stopped
+    /// waiting is released again. So is a lock whose handle has had a loss by the time of the grant.
     async fn try_lock(
         self: &Arc<Self>,
         request: RequestId,
@@ -164,8 +195,11 @@ impl Locks {
     ) -> Result<bool, ClientError> {
         check(lock.range)?;
         let (locks, returning, handle, number) = (self.clone(), self.clone(), handle.clone(), handle.number);
+        let (waiting, leaving) = (Arc::new(()), self.leaving.subscribe());
+        let caller = Arc::downgrade(&waiting);
         let call = async move {
-            let Some(given) = locks.request_lock(request, number, lock, attempt).await? else { return Ok(None) };
+            let given = locks.request_lock(request, number, lock, attempt, caller).await?;
+            let Some(given) = given else { return Ok(None) };
             if let Err(loss) = handle.check() {
                 locks.undo_lock(request, given, number, &lock).await;
                 return Err(loss);
@@ -173,17 +207,21 @@ impl Locks {
             Ok(Some(given))
         };
         let undo_lock = move |late: Option<GivenLock>| async move {
+            let _leaving = leaving;
             if let Some(given) = late {
                 let inode = lock.inode;
-                tracing::warn!(%request, %inode, "a lock was acquired after its call had timed out; releasing it");
+                tracing::warn!(%request, %inode, "a lock was acquired after its call had ended; releasing it");
                 returning.undo_lock(request, given, number, &lock).await;
+            } else if attempt != Attempt::Once {
+                returning.leave_queue(request, attempt.ticket());
             }
         };
         let given = run_detached(self.shared.bound(), "lock", call, undo_lock).await?;
         Ok(given.is_some())
     }
 
-    /// Requests a lock. Returns `None` if a lock of another owner conflicts, or if the caller has to join the queue.
+    /// Requests a lock. Returns `None` if a lock of another owner conflicts, if the caller has to join the queue, or if
+    /// the caller has stopped waiting.
     #[boxed]
     async fn request_lock(
         &self,
@@ -191,6 +229,7 @@ impl Locks {
         handle: u64,
         lock: LockRequest,
         attempt: Attempt,
+        caller: Weak<()>,
     ) -> Result<Option<GivenLock>, ClientError> {
         // The locks of files that were just closed may still be in the process of being released. A non-blocking
         // request must finish those releases first. Otherwise the request would conflict with the locks that are being
@@ -212,6 +251,10 @@ impl Locks {
             self.registrations.acquire_exclusive(request, file).await?;
         }
         let changing = owned.changing().await;
+        // The owner may have acquired other locks since its call ended, and a late request must not change them.
+        if caller.strong_count() == 0 {
+            return Ok(None);
+        }
         let replaced = owned.held_within(lock.range);
         let is_given = self.lock_owned(request, &owned, handle, lock, attempt).await?;
         Ok(is_given.then_some(GivenLock { owned, replaced, _changing: changing }))
@@ -315,7 +358,9 @@ impl Locks {
         range: LockRange,
     ) -> Result<(), ClientError> {
         check(range)?;
-        let Some(owned) = self.shared.locks.find(inode, owner) else { return Ok(()) };
+        // An unlock that changes nothing does not wait for an attempt of the owner, which may have been interrupted.
+        let owned = self.shared.locks.find(inode, owner).filter(|owned| owned.holds_any(range));
+        let Some(owned) = owned else { return Ok(()) };
         let _changing = owned.changing().await;
         if !owned.holds_any(range) {
             return Ok(());

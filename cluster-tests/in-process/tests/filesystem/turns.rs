@@ -1,13 +1,14 @@
 //! Clients that append to one file, or update it under locks, take turns with its exclusive lease.
 
 use std::collections::BTreeSet;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairn_client::cluster::ClientError;
 use cairn_client::filesystem::Filesystem;
+use cairn_client::filesystem::locks::Locked;
 use cairn_client::settings::MountSettings;
 use cairn_in_process::memory_cluster::{
     MemoryCluster, Mount, append, caller, create, impatient, mount, mount_as, read, read_write, sync, until, write,
@@ -282,4 +283,50 @@ async fn the_local_lock_of_a_dead_client_lasts_until_its_session_expires() {
     assert!(begun.elapsed() > EXCLUSIVE_LEASE, "the lock lasted for {:?}", begun.elapsed());
     sync(file.client(1).0, file.client(1).1).await.expect("fsync");
     assert_eq!(file.count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_signal_ends_the_wait_for_a_silent_holder_and_leaves_no_lock() {
+    // A write lock waits for the lease, and a read lock waits for the leader's response.
+    for (write, is_unlocked_meanwhile) in [(true, true), (true, false), (false, true), (false, false)] {
+        let file = SharedFile::new(3, false).await;
+        let (lock, holder) = (file.request(0, LockRange::WHOLE), file.clients[0].0.session);
+        file.lock(0, lock).await;
+        file.cluster.cut_off(holder, true);
+        let ((waiter, handle), begun) = (file.client(1), Instant::now());
+        let (wanted, signal) = (LockRequest { write, ..lock }, sleep(100 * MILLISECOND));
+        assert_eq!(waiter.lock_waiting(RequestId::random(), handle, wanted, signal).await, Ok(Locked::Interrupted));
+        waiter.close_locks(RequestId::random(), file.inode, 0).await;
+        assert!((1000..1100).contains(&begun.elapsed().as_millis()), "the wait took {:?}", begun.elapsed());
+
+        if is_unlocked_meanwhile {
+            file.unlock(0, lock).await;
+        }
+        file.cluster.cut_off(holder, false);
+        until("the attempt ends", || !waiter.concerns_locks(file.inode)).await;
+        file.unlock(0, lock).await;
+        let begun = Instant::now();
+        file.lock(2, lock).await;
+        assert!(begun.elapsed() < 500 * MILLISECOND, "the next lock took {:?}", begun.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_signal_interrupts_neither_a_short_attempt_nor_a_downgrade() {
+    let file = SharedFile::new(2, false).await;
+    let ((reader, handle), lock) = (file.client(1), file.request(0, LockRange::WHOLE));
+    let read_lock =
+        || reader.lock_waiting(RequestId::random(), handle, LockRequest { write: false, ..lock }, ready(()));
+    assert_eq!(read_lock().await, Ok(Locked::Granted));
+    file.lock(1, lock).await;
+
+    file.write(0, 0, b"x").await;
+    let (holder, begun) = (file.clients[0].0.session, Instant::now());
+    assert_eq!(file.cluster.exclusive_holder(file.inode), Some(holder));
+    file.cluster.cut_off(holder, true);
+    let (downgraded, ()) = tokio::join!(read_lock(), async {
+        sleep(2000 * MILLISECOND).await;
+        file.cluster.cut_off(holder, false);
+    });
+    assert_eq!(downgraded, Ok(Locked::Granted), "after {:?}", begun.elapsed());
 }

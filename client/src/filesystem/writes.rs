@@ -246,10 +246,7 @@ impl Writer {
             inner.dirty_since.get_or_insert_with(Instant::now);
             inner.turn.wrote(time.now);
             let now = self.shared.leases.clock().time_of_day();
-            inner.local_mtime = Some(now);
-            if let Some(pending) = &mut inner.pending {
-                pending.written(now, caller.keeps_suid_sgid);
-            }
+            inner.written(now, caller.keeps_suid_sgid);
             let mut window = offset / tunables().block_bytes * tunables().block_bytes;
             while window < end {
                 full.extend(inner.dirty.freeze_full_window(window));

@@ -354,6 +354,17 @@ impl FileInner {
         !self.is_writing_directly && self.dirty.has_room(bytes)
     }
 
+    /// Records the time of a buffered write, and its effect on the buffered attribute changes.
+    pub fn written(&mut self, at: Timestamp, keeps_suid_sgid: bool) {
+        self.local_mtime = Some(at);
+        let Some(pending) = &mut self.pending else { return };
+        if !self.is_sending_pending && self.known.is_some_and(|known| pending.is_covered_by_write(at, &known)) {
+            self.pending = None;
+        } else {
+            pending.written(at, keeps_suid_sgid);
+        }
+    }
+
     /// Returns whether nothing is waiting to be committed.
     pub fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.pending.is_none()

@@ -54,6 +54,14 @@ impl PendingChanges {
         self.ctime = now.max(before.plus(TICK));
     }
 
+    /// Returns whether a write at this time has all the effects of these changes on a file with the attributes `known`.
+    /// That is so for a `chown` to the same owner, which SQLite makes for each journal when it runs as root.
+    pub fn is_covered_by_write(&self, at: Timestamp, known: &Attributes) -> bool {
+        let Self { mode, uid, gid, atime, mtime: _, ctime } = *self;
+        let is_same_owner = uid.is_none_or(|uid| uid == known.uid) && gid.is_none_or(|gid| gid == known.gid);
+        mode.is_none() && atime.is_none() && is_same_owner && ctime <= at
+    }
+
     /// Records a write that follows these attribute changes. The written data reaches the cluster first, so the cluster
     /// will give the attribute changes a later ctime than the write.
     pub fn written(&mut self, at: Timestamp, keeps_suid_sgid: bool) {
@@ -149,6 +157,22 @@ mod tests {
         let has_list = XattrPresence { access_acl: true, ..XattrPresence::default() };
         assert!(!waits(mode(0o666), Attributes { xattrs: has_list, ..known(0o600, 0) }));
         assert!(!waits(AttributeChanges { size: Some(0), ..mode(0o666) }, known(0o600, 0)));
+    }
+
+    #[test]
+    fn a_later_write_covers_only_changes_that_leave_nothing_else_behind() {
+        let (at, nothing) = (|seconds| Timestamp { seconds, nanos: 0 }, AttributeChanges::default());
+        let covers = |changes, written| {
+            let mut pending = PendingChanges::default();
+            pending.add(&changes, at(5), at(1));
+            pending.is_covered_by_write(at(written), &Attributes { gid: 6, ..known(0o600, 4) })
+        };
+        let owner = |uid, gid| AttributeChanges { uid: Some(uid), gid: Some(gid), ..nothing };
+        assert!(covers(owner(4, 6), 5) && !covers(owner(4, 6), 4), "the ctime must not go back");
+        assert!(!covers(owner(5, 6), 5) && !covers(owner(4, 7), 5));
+        assert!(covers(AttributeChanges { mtime: Some(TimeChange::At(at(9))), ..nothing }, 5));
+        assert!(!covers(AttributeChanges { atime: Some(TimeChange::At(at(9))), ..nothing }, 5));
+        assert!(!covers(AttributeChanges { mode: Some(0o644), ..nothing }, 5));
     }
 
     #[test]

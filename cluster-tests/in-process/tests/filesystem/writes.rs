@@ -345,6 +345,31 @@ async fn a_time_that_a_program_sets_outlasts_older_bytes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_chown_before_a_write_costs_a_request_only_if_it_changes_the_owner() {
+    let (cluster, filesystem) = one_mount().await;
+    let (inode, handle) = create_written(&filesystem, "journal", b"first").await;
+    sync(&filesystem, handle).await.unwrap();
+    let owner = cluster.attributes(inode).uid;
+    let mut costs = Vec::new();
+    for uid in [owner, owner + 1] {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        let (before, changes) =
+            (cluster.requests(), AttributeChanges { uid: Some(uid), ..AttributeChanges::default() });
+        let changed = filesystem.set_attributes(caller(), inode, changes).await.unwrap();
+        write(&filesystem, handle, 0, b"later").await;
+        let shown = filesystem.attributes(RequestId::random(), inode).await.unwrap();
+        sync(&filesystem, handle).await.unwrap();
+        costs.push(cluster.requests() - before);
+        let stored = cluster.attributes(inode);
+        assert!(
+            stored.uid == uid && stored.ctime == shown.ctime && shown.ctime >= changed.ctime,
+            "{stored:?} {shown:?}"
+        );
+    }
+    assert_eq!(costs, [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn unflushed_data_is_committed_by_itself() {
     let (cluster, filesystem) = one_mount().await;
     let (inode, _) = create_written(&filesystem, "background", b"unflushed").await;

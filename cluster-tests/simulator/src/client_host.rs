@@ -17,6 +17,7 @@ use crate::cache_disks::with_cache;
 use crate::counted_requests::counted;
 use crate::handovers::Handovers;
 use crate::inode_locks::InodeLocks;
+use crate::locker::Locker;
 use crate::network::address_of;
 use crate::planted::Planted;
 use crate::planted_log::planted_log;
@@ -95,6 +96,11 @@ fn start_programs(client: &Client, filesystem: &Arc<Filesystem>, seeds: Vec<u64>
     }
     if workload.snapshots.lock().is_enabled {
         tokio::spawn(SnapshotProgram::new(mount.clone(), *life, workload.clone(), chance).run());
+    }
+    if workload.locks_files.load(Ordering::Relaxed) {
+        for process in [1, 2] {
+            tokio::spawn(Locker::new(mount.clone(), *life, workload.clone(), chance, process).run());
+        }
     }
     tokio::spawn(Reader::new(mount.clone(), *life, workload.clone(), chance).run());
     mount

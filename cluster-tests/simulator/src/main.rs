@@ -14,6 +14,7 @@ mod handovers;
 mod inode_locks;
 mod invariants;
 mod layout;
+mod locker;
 mod machine;
 mod metadata_host;
 mod network;

@@ -122,6 +122,11 @@ impl Revocations {
         self.with(life, |client| !client.revoked_at.is_empty())
     }
 
+    /// Returns whether the session of a life has ever expired.
+    pub(crate) fn has_expired(&self, life: Life) -> bool {
+        self.with(life, |client| client.has_expired)
+    }
+
     /// Returns whether a life may have lost open files, with its session or with the operations that created them.
     pub(crate) fn may_have_lost_open_files(&self, life: Life) -> bool {
         self.with(life, |client| client.has_expired || !client.reports.is_empty())

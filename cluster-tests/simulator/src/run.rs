@@ -128,6 +128,18 @@ impl Run {
         passed
     }
 
+    /// Kills and restarts the leader several times, each time after a pause of this many nanoseconds.
+    pub(crate) fn kill_leaders(&mut self, kills: usize, nanos: u64) -> Result<(), Over> {
+        for _ in 0..kills {
+            self.pass(nanos)?;
+            if let Some(leader) = self.world.leader() {
+                self.world.kill(leader, false);
+                self.world.boot(leader);
+            }
+        }
+        Ok(())
+    }
+
     /// An administrator raises the feature level to the newest one.
     pub(crate) fn raise_feature_level(&mut self) -> Result<(), Over> {
         self.wait("the newest feature level", 60 * SECOND, |run| {

@@ -28,6 +28,8 @@ const MAX_OPEN: usize = 6;
 const MAX_OWN_DIRECTORIES: usize = 4;
 /// The number of distinct file names in a directory.
 pub(crate) const FILE_NAMES: i32 = 4;
+/// The name of the file in the root directory to which all workers stream.
+pub(crate) const STREAMED_FILE: &str = "f-shared";
 
 /// The length of a round of swapping files: shorter than the time for which an idle file keeps its exclusive lease.
 const ROUND_NANOS: i128 = 700_000_000;
@@ -192,7 +194,7 @@ impl Worker {
     /// Writes a burst of cells to the file that all workers share, and then reads the file a few times. The bursts of
     /// all workers begin at the same moment and have different lengths.
     async fn stream(&mut self) {
-        let create = Call::Create { directory: ROOT, name: "f-shared".into(), exclusive: false };
+        let create = Call::Create { directory: ROOT, name: STREAMED_FILE.into(), exclusive: false };
         let Reply::Node(inode) = self.record(create).await else {
             next_round().await;
             return;

@@ -17,6 +17,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
+use crate::invariants::exclusive_locks::Holders;
 use crate::invariants::prompt_recalls::Recalls;
 use crate::layout::WORKERS;
 use crate::process;
@@ -90,6 +91,9 @@ pub(crate) struct Workload {
     pub(crate) cache_disks: Mutex<BTreeMap<u32, Arc<MemoryDisk>>>,
     /// Whether clients hand over their sessions. It must be set before the first session is opened.
     pub(crate) hands_over: AtomicBool,
+    /// Whether programs lock files. It must be set before the first session is opened.
+    pub(crate) locks_files: AtomicBool,
+    pub(crate) lock_holders: Holders,
     state: Mutex<State>,
 }
 
@@ -152,6 +156,8 @@ impl Workload {
             journals: Mutex::default(),
             cache_disks: Mutex::default(),
             hands_over: AtomicBool::new(false),
+            locks_files: AtomicBool::new(false),
+            lock_holders: Holders::default(),
             state: Mutex::new(state),
         })
     }

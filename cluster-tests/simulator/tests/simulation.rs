@@ -73,6 +73,11 @@ fn an_outage_of_the_servers_costs_no_client_its_leases() {
 }
 
 #[test]
+fn a_file_lock_has_one_holder_while_clients_and_leaders_fail() {
+    is_survived("file-locks", &["granted file lock", "refused file lock", "interrupted wait for a lock"]);
+}
+
+#[test]
 fn a_full_quota_discards_nothing() {
     is_survived("quotas", &["full quota", "publish"]);
 }

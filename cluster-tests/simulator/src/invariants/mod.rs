@@ -7,6 +7,7 @@ pub(crate) mod dependency_closure;
 pub(crate) mod durable_blocks;
 pub(crate) mod durable_log;
 pub(crate) mod equal_states;
+pub(crate) mod exclusive_locks;
 pub(crate) mod fenced_sessions;
 pub(crate) mod healthy_clients;
 pub(crate) mod old_copies;

@@ -56,6 +56,8 @@ pub(crate) enum Story {
     Quotas,
     /// Every client repeatedly hands its session over to a successor. No seed selects this story.
     Handovers,
+    /// Programs lock a file to which others write, while clients or leaders fail. No seed selects this story.
+    FileLocks,
 }
 
 /// The stories that a seed can select without `--story`. The product must survive all of them.

@@ -7,6 +7,7 @@ mod defragmentation;
 mod failed_clients;
 mod failed_writeback;
 mod few_contents;
+mod file_locks;
 mod folder_replicas;
 mod handovers;
 pub(crate) mod kind;
@@ -45,6 +46,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
         Story::ThinLinks => thin_links::play(run),
         Story::FewContents => few_contents::play(run),
         Story::StreamingWriters => streaming_writers::play(run),
+        Story::FileLocks => file_locks::play(run),
         Story::SwappedFiles => swapped_files::play(run),
         Story::RemovalsAtFailover => removals_at_failover::play(run),
         Story::SilentClient => failed_clients::silence(run),

@@ -8,14 +8,7 @@ const KILLS: usize = 5;
 
 pub(super) fn play(run: &mut Run) -> Result<(), Over> {
     run.world.workload.set_activity(Activity::RemoveOpenFiles);
-    let killed = (0..KILLS).try_for_each(|_| {
-        run.pass(3 * SECOND)?;
-        if let Some(leader) = run.world.leader() {
-            run.world.kill(leader, false);
-            run.world.boot(leader);
-        }
-        Ok(())
-    });
+    let killed = run.kill_leaders(KILLS, 3 * SECOND);
     run.world.workload.set_activity(Activity::Anything);
     killed
 }

@@ -4,16 +4,14 @@ The namespaces have no names. The kernel removes them and their links when the l
 """
 
 import os
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from readbench.cluster import run
-from readbench.network import CLONE_NEWNET, call_libc, enter_new_namespace
+from readbench.network import CLONE_NEWNET, DEVICE, Port, call_libc, enter_new_namespace
 
 MTU = 1500
-DEVICE = "port"
 
 
 class Namespace:
@@ -34,22 +32,13 @@ class Namespace:
 
 
 @dataclass
-class Host:
+class Host(Port):
     """`name` is also the name of the switch's end of the host's link."""
 
     name: str
     address: str
     namespace: Namespace
     switch: Namespace
-
-    @contextmanager
-    def limited(self, mbit: int) -> Iterator[None]:
-        """Limits the host's port in both directions."""
-        self.change_both_ends("replace", "tbf", "rate", f"{mbit}mbit", "burst", "256k", "latency", "20ms")
-        try:
-            yield
-        finally:
-            self.change_both_ends("delete")
 
     def change_both_ends(self, action: str, *discipline: str) -> None:
         for namespace, device in ((self.namespace, DEVICE), (self.switch, self.name)):

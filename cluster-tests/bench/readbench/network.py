@@ -5,6 +5,7 @@ The namespaces have no names. The kernel removes them and the link when their la
 
 import ctypes
 import os
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -28,7 +29,24 @@ def enter_new_namespace() -> int:
     return os.open("/proc/self/ns/net", os.O_RDONLY)
 
 
-class Link:
+class Port(ABC):
+    """A link whose speed can be limited."""
+
+    @abstractmethod
+    def change_both_ends(self, action: str, *discipline: str) -> None:
+        """Runs `tc qdisc` for both devices of the link."""
+
+    @contextmanager
+    def limited(self, mbit: int) -> Iterator[None]:
+        """Limits the link in both directions."""
+        self.change_both_ends("replace", "tbf", "rate", f"{mbit}mbit", "burst", "256k", "latency", "20ms")
+        try:
+            yield
+        finally:
+            self.change_both_ends("delete")
+
+
+class Link(Port):
     """Creating the link moves this process into the servers' namespace for the rest of its life."""
 
     def __init__(self) -> None:
@@ -52,14 +70,6 @@ class Link:
         finally:
             call_libc("setns", previous, CLONE_NEWNET)
             os.close(previous)
-
-    @contextmanager
-    def limited(self, mbit: int) -> Iterator[None]:
-        self.change_both_ends("replace", "tbf", "rate", f"{mbit}mbit", "burst", "256k", "latency", "20ms")
-        try:
-            yield
-        finally:
-            self.change_both_ends("delete")
 
     def change_both_ends(self, action: str, *discipline: str) -> None:
         for namespace in (self.servers, self.client):

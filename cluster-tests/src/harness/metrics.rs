@@ -41,6 +41,17 @@ impl DevCluster {
         self.counter(server, "cairn_chunk_direct_written_bytes_total", "") as u64
     }
 
+    /// Waits until the metadata servers have applied every entry that the leader has committed so far.
+    pub fn wait_until_applied(&self, servers: &[&str]) {
+        let committed = servers.iter().map(|server| self.counter(server, "cairn_raft_committed_index", ""));
+        let committed = committed.fold(0.0, f64::max);
+        assert!(committed > 0.0, "none of {servers:?} reports a committed entry");
+        for server in servers {
+            let has_applied = || self.counter(server, "cairn_raft_applied_index", "") >= committed;
+            super::wait_until(&format!("{server} applies entry {committed}"), Duration::from_secs(60), has_applied);
+        }
+    }
+
     /// Returns the address of a program's endpoint.
     pub fn metrics_address(&self, program: &str) -> SocketAddr {
         self.settings(program).metrics.expect("the program has an endpoint")

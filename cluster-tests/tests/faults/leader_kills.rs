@@ -34,6 +34,7 @@ fn three_mounts_wait_little_when_the_leader_dies() {
         pauses.push(longest.longest);
         cluster.up();
         cluster.wait_healthy();
+        cluster.wait_until_applied(&["meta1", "meta2", "meta3"]);
     }
     pauses.sort_unstable();
     let percentile = |percent: usize| pauses[(pauses.len() * percent).div_ceil(100).max(1) - 1];

@@ -86,6 +86,7 @@ fn the_metadata_group_grows_and_shrinks_under_programs() {
         cluster.administer(&["node", "lead", leader]);
         wait_until("the new leader", JOIN, || cluster.leader().split(' ').next() == Some(leader));
     }
+    cluster.wait_until_applied(&["meta1", "meta2", "meta3"]);
     // The first one leads.
     for name in ["meta1", "meta2"] {
         cluster.administer(&["node", "remove", name]);

@@ -163,10 +163,17 @@ async fn the_jobs_that_wait_for_a_hanging_disk_are_limited() {
     let ((disk, cache), block) = (cache_of(UNLIMITED), Block::new(0, 100));
     disk.set_state(DiskState::Hanging);
     let (reads, writes) = (READ_QUEUE_BYTES / JOB_BYTES_MIN, WRITE_QUEUE_BYTES / JOB_BYTES_MIN);
+    let mut delays = Vec::new();
     for _ in 0..reads + 10 {
         let begun = Instant::now();
-        assert!(!block.hits(&cache).await && begun.elapsed() <= HEDGE_DELAY_MAX + Duration::from_millis(1));
+        assert!(!block.hits(&cache).await);
+        delays.push(begun.elapsed());
     }
+    let longest = *delays.iter().max().unwrap();
+    assert!(
+        delays[0] < 2 * HEDGE_DELAY && longest.abs_diff(HEDGE_DELAY_MAX) <= Duration::from_millis(1),
+        "{longest:?}"
+    );
     assert_eq!(disk.waiting_jobs(), reads + writes);
     assert_eq!(cache.status().dropped_writes as usize, reads + 10 - writes);
     disk.set_state(DiskState::Working);

@@ -185,3 +185,16 @@ async fn the_link_stays_busy_while_the_servers_store_blocks() {
     let share = (usize::from(count) * 4 * MIB) as f64 / rate / sending.as_secs_f64();
     assert!(share > 0.95, "the link was busy for {share} of the time");
 }
+
+#[tokio::test(start_paused = true)]
+async fn four_full_blocks_are_on_their_way_to_first_owners_and_the_fifth_waits() {
+    let servers = Servers::new();
+    let (client, busy_link) = (client(&servers), servers.link.lock().await);
+    let observe = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(first_owners(&servers).len(), 4);
+        drop(busy_link);
+    };
+    tokio::join!(stream(&client, 5), observe);
+    assert_eq!(first_owners(&servers).len(), 5);
+}

@@ -292,6 +292,8 @@ async fn a_signal_ends_the_wait_for_a_silent_holder_and_leaves_no_lock() {
         let file = SharedFile::new(3, false).await;
         let (lock, holder) = (file.request(0, LockRange::WHOLE), file.clients[0].0.session);
         file.lock(0, lock).await;
+        // The holder leaves the leader's queue in the background. Until then, others wait in that queue.
+        sleep(50 * MILLISECOND).await;
         file.cluster.cut_off(holder, true);
         let ((waiter, handle), begun) = (file.client(1), Instant::now());
         let (wanted, signal) = (LockRequest { write, ..lock }, sleep(100 * MILLISECOND));

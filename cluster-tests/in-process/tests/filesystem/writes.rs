@@ -358,6 +358,8 @@ async fn a_chown_before_a_write_costs_a_request_only_if_it_changes_the_owner() {
         let changed = filesystem.set_attributes(caller(), inode, changes).await.unwrap();
         write(&filesystem, handle, 0, b"later").await;
         let shown = filesystem.attributes(RequestId::random(), inode).await.unwrap();
+        // The cluster stores no ctime that is ahead of its own clock.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         sync(&filesystem, handle).await.unwrap();
         costs.push(cluster.requests() - before);
         let stored = cluster.attributes(inode);

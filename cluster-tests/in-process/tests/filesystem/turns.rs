@@ -295,6 +295,8 @@ async fn a_signal_ends_the_wait_for_a_silent_holder_and_leaves_no_lock() {
         // The holder leaves the leader's queue in the background. Until then, others wait in that queue.
         sleep(50 * MILLISECOND).await;
         file.cluster.cut_off(holder, true);
+        // The holder's last poll must end, or it would deliver the recall.
+        sleep(1100 * MILLISECOND).await;
         let ((waiter, handle), begun) = (file.client(1), Instant::now());
         let (wanted, signal) = (LockRequest { write, ..lock }, sleep(100 * MILLISECOND));
         assert_eq!(waiter.lock_waiting(RequestId::random(), handle, wanted, signal).await, Ok(Locked::Interrupted));
@@ -302,7 +304,7 @@ async fn a_signal_ends_the_wait_for_a_silent_holder_and_leaves_no_lock() {
         assert!((1000..1100).contains(&begun.elapsed().as_millis()), "the wait took {:?}", begun.elapsed());
 
         if is_unlocked_meanwhile {
-            file.unlock(0, lock).await;
+            tokio::time::timeout(RUN, file.unlock(0, lock)).await.expect("a local lock is released locally");
         }
         file.cluster.cut_off(holder, false);
         until("the attempt ends", || !waiter.concerns_locks(file.inode)).await;

@@ -14,7 +14,6 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{sleep, timeout};
 
-use crate::invariants::exclusive_locks::Holding;
 use crate::programs::Mount;
 use crate::worker::STREAMED_FILE;
 use crate::workload::{Activity, CALL_TIMEOUT, Workload};
@@ -74,7 +73,13 @@ impl Locker {
         if locked != Ok(Locked::Granted) {
             return false;
         }
-        let holding = Holding::begin(&self.workload, self.life, filesystem.backend().session(), lock);
+        let workload = &self.workload;
+        let holding = workload.lock_holders.grant(
+            (self.life, filesystem.backend().session()),
+            lock,
+            |life, session| workload.life_of(session).is_some() && !workload.revocations.has_expired(life),
+            |violation| workload.history.broken(violation),
+        );
         let longest = if self.dice.random_bool(0.05) { 400 } else { 5 };
         sleep(Duration::from_millis(self.dice.random_range(1..longest))).await;
         drop(holding);

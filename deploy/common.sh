@@ -111,13 +111,41 @@ use_shared_rocksdb() {
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 }
 
-# Cargo compares modification times only. In a build directory that another checkout has used, it would keep that
-# checkout's programs and tests, so this makes it compile Cairn's own crates again.
+# Stores the checksums of the source files in the fingerprint directory of each crate of Cairn that is up to date.
+# A crate gets none if it contains the path of the checkout, or if Cargo watches one of its sources by its absolute
+# path, as it does for files outside the crate's package.
+record_built_sources() {
+    local unit listing sources
+    for unit in "$CARGO_TARGET_DIR"/{debug,release}/.fingerprint/cairn-*; do
+        rm -f "$unit/sources.sha256"
+        listing=("$unit"/../../deps/*-"${unit##*-}".d)
+        [ -f "${listing[0]}" ] || continue
+        ! grep -qsF "$(pwd -P)/" "$unit"/dep-* || continue
+        ! grep -q '^# env-dep:CARGO_MANIFEST_' "${listing[0]}" || continue
+        mapfile -t sources < <(sed -n 's/^\([^#].*\):$/\1/p' "${listing[0]}")
+        [ ${#sources[@]} -gt 0 ] || continue
+        sha256sum "${sources[@]}" >"$unit/sources.new" 2>/dev/null || continue
+        [ -z "$(find "${sources[@]}" -newer "$unit"/dep-* 2>&1)" ] || continue
+        mv "$unit/sources.new" "$unit/sources.sha256"
+    done
+}
+
+# Cargo compares modification times only, and they mean nothing to another checkout. When the checkout changes, this
+# keeps the crates whose recorded sources equal those of this checkout, and makes Cargo compile the others again.
 claim_build_directory() {
-    local record=$CARGO_TARGET_DIR/checkout
+    local record=$CARGO_TARGET_DIR/checkout unit
     [ "$(cat "$record" 2>/dev/null)" != "$PWD" ] || return 0
     mkdir -p "$CARGO_TARGET_DIR"
-    rm -rf "$CARGO_TARGET_DIR"/{debug,release}/.fingerprint/cairn-*
+    rm -f "$record"
+    for unit in "$CARGO_TARGET_DIR"/{debug,release}/.fingerprint/cairn-*; do
+        # Cargo renews invoked.timestamp whenever it compiles a crate, which outdates the checksums.
+        if [ "$unit/sources.sha256" -nt "$unit/invoked.timestamp" ] &&
+            sha256sum --check --strict --status "$unit/sources.sha256" 2>/dev/null; then
+            touch "$unit"/dep-*
+        else
+            rm -rf "$unit"
+        fi
+    done
     printf '%s\n' "$PWD" >"$record"
 }
 

@@ -1,6 +1,7 @@
 //! What the build promises: which crates the product contains, and which scripts are linted.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::house_rules::root;
@@ -44,7 +45,7 @@ fn a_change_to_the_client_or_the_servers_does_not_rebuild_the_process_tests() {
 }
 
 #[test]
-fn what_another_checkout_has_built_is_built_again() {
+fn what_another_checkout_has_built_without_a_record_is_built_again() {
     let directory = tempfile::tempdir().expect("temporary directory");
     let target = directory.path().join("target");
     let [own, dependency] = ["cairn-proto-1", "tokio-1"].map(|name| target.join("release/.fingerprint").join(name));
@@ -60,6 +61,86 @@ fn what_another_checkout_has_built_is_built_again() {
         own.exists()
     };
     assert_eq!(["one", "one", "two", "one"].map(keeps_own_crates), [false, true, false, false]);
+}
+
+/// A copy of a small package that shares its build directory with other copies.
+struct Checkout(PathBuf);
+
+impl Checkout {
+    /// Creates a copy whose program prints `expression`.
+    fn new(parent: &Path, name: &str, expression: &str) -> Self {
+        let checkout = Self(parent.join(name));
+        fs::create_dir_all(checkout.0.join("deploy")).expect("mkdir");
+        fs::copy(root().join("deploy/common.sh"), checkout.0.join("deploy/common.sh")).expect("copy");
+        let manifest = "[package]\nname = 'cairn-sample'\nedition = '2024'\n[[bin]]\nname = 'sample'\npath = 'main.rs'";
+        fs::write(checkout.0.join("Cargo.toml"), manifest).expect("write");
+        checkout.edit(expression);
+        checkout
+    }
+
+    fn edit(&self, expression: &str) {
+        fs::write(self.0.join("main.rs"), format!("fn main() {{ print!(\"{{}}\", {expression}) }}")).expect("write");
+    }
+
+    /// Runs commands that may use the shared functions, and returns their standard output and standard error.
+    fn run(&self, commands: &str) -> [String; 2] {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &format!("source deploy/common.sh; {commands}")]).current_dir(&self.0);
+        let output = bash.env("CARGO_TARGET_DIR", self.0.with_file_name("target")).output().expect("bash starts");
+        let texts = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
+        assert!(output.status.success(), "{texts:?}");
+        texts
+    }
+
+    /// Returns what the program prints, and whether it had to be compiled.
+    fn build(&self) -> (String, bool) {
+        let [printed, log] = self.run(&format!("claim_build_directory; '{}' run --offline", env!("CARGO")));
+        (printed, log.contains("Compiling"))
+    }
+}
+
+#[test]
+fn another_checkout_uses_a_crate_only_if_it_was_built_from_the_same_sources() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let checkout = |name, expression| Checkout::new(directory.path(), name, expression);
+    let (compiled, reused) = (|text: &str| (text.to_owned(), true), |text: &str| (text.to_owned(), false));
+    let (older, first) = (checkout("older", "2"), checkout("first", "1"));
+    assert_eq!(first.build(), compiled("1"));
+    first.run("record_built_sources");
+    let newer = checkout("newer", "1");
+    assert_eq!([newer.build(), first.build()], [reused("1"), reused("1")]);
+    assert_eq!(older.build(), compiled("2"), "other contents with an older modification time");
+
+    older.run("record_built_sources");
+    older.edit("3");
+    assert_eq!(older.build(), compiled("3"));
+    let unchanged = checkout("unchanged", "2");
+    assert_eq!(unchanged.build(), compiled("2"), "a build after the record");
+
+    unchanged.edit("1");
+    unchanged.run("record_built_sources");
+    assert_eq!(first.build(), compiled("1"), "a record of sources that were never compiled");
+
+    for name in ["here", "there"] {
+        let located = checkout(name, r#"env!("CARGO_MANIFEST_DIR")"#);
+        assert!(located.build().0.ends_with(name));
+        located.run("record_built_sources");
+    }
+}
+
+#[test]
+fn a_checkout_notices_a_change_to_a_source_outside_the_package_that_another_checkout_has_built() {
+    let directory = tempfile::tempdir().expect("temporary directory");
+    let checkouts = ["first", "second"].map(|name| {
+        let checkout = Checkout::new(directory.path(), name, r#"include_str!("../text")"#);
+        let workspace = "echo \"workspace = { members = ['member'], resolver = '3' }\" >Cargo.toml";
+        checkout.run(&format!("mkdir member; mv Cargo.toml main.rs member; {workspace}; printf old >text"));
+        assert_eq!(checkout.build().0, "old");
+        checkout.run("record_built_sources");
+        checkout
+    });
+    checkouts[1].run("printf new >text");
+    assert_eq!(checkouts[1].build().0, "new");
 }
 
 /// Lints a directory with one file, and returns the linter's output if it rejects the file.

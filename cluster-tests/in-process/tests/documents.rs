@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use cairn_cluster_tests::house_rules::SourceFile;
 
+use crate::house_rules::root;
+
 /// The section titles that released programs print after `docs/operations.md`.
 const RELEASED_TITLES: &[&str] = &[
     "Add capacity",
@@ -19,10 +21,6 @@ const RELEASED_TITLES: &[&str] = &[
     "Upgrade",
 ];
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies in the workspace")
-}
-
 /// Lists a directory without its hidden entries and build output.
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("an entry"));
@@ -35,7 +33,7 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns the path and the text of every Markdown file.
 fn documents() -> Vec<(PathBuf, String)> {
-    let mut paths: Vec<PathBuf> = entries(root()).into_iter().filter(|path| path.is_file()).collect();
+    let mut paths: Vec<PathBuf> = entries(&root()).into_iter().filter(|path| path.is_file()).collect();
     paths.extend(["docs", "deploy", "cluster-tests"].map(|directory| root().join(directory)));
     let mut documents = Vec::new();
     while let Some(path) = paths.pop() {
@@ -51,10 +49,10 @@ fn documents() -> Vec<(PathBuf, String)> {
 }
 
 fn sources() -> Vec<SourceFile> {
-    let crates: Vec<PathBuf> = entries(root()).into_iter().filter(|path| path.join("Cargo.toml").is_file()).collect();
+    let crates: Vec<PathBuf> = entries(&root()).into_iter().filter(|path| path.join("Cargo.toml").is_file()).collect();
     let mut directories: Vec<&str> = crates.iter().filter_map(|path| path.file_name()?.to_str()).collect();
     directories.push("common");
-    SourceFile::read_all(root(), &directories).expect("sources are readable")
+    SourceFile::read_all(&root(), &directories).expect("sources are readable")
 }
 
 /// Removes the fenced code blocks.

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use cairn_cluster_tests::harness::repository;
 use cairn_meta::namespace::command::{Action, CatalogChange, Command, DefragItem};
 use cairn_meta::namespace::feature_level::NEWEST_FEATURE_LEVEL;
 use cairn_meta::raft::records::{
@@ -228,7 +229,7 @@ struct Series {
 
 impl Series {
     fn file(&self, number: u32) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../frozen/{}-{number}.json", self.prefix))
+        repository(&format!("cluster-tests/frozen/{}-{number}.json", self.prefix))
     }
 
     /// Returns the number that new things belong to.

@@ -3,8 +3,9 @@
 //! exception is one line in an allow-list, with a reason.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use cairn_cluster_tests::harness::repository;
 use cairn_cluster_tests::house_rules::{
     SourceFile, circles, circles_of_siblings, refused_words, retired_in_document, retired_in_source, scattered_types,
 };
@@ -259,7 +260,7 @@ const fn never(word: &'static str, instead: &'static str) -> Ban {
 }
 
 pub(crate) fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate lies in the workspace").to_owned()
+    repository("")
 }
 
 fn sources() -> Vec<SourceFile> {

@@ -40,9 +40,12 @@ pub fn any_file_contains(directory: &Path, text: &str) -> bool {
     Command::new("grep").args(["-rqsaF", text]).arg(directory).status().expect("grep starts").success()
 }
 
-/// Returns the full path of a file or a directory in the repository.
+/// Returns the full path of a file or a directory in the repository. The repository is located when the test runs, so
+/// that several checkouts can use one build.
 pub fn repository(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path)
+    let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("Cargo starts the test"));
+    let root = package.ancestors().find(|directory| directory.join("Cargo.lock").exists());
+    root.expect("the package lies in the workspace").join(path)
 }
 
 /// Returns the sorted names in a directory.

@@ -61,6 +61,8 @@ pub struct MountSettings {
     pub holds_eagerly: bool,
     /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,
+    /// Whether the client compresses the blocks that it writes.
+    pub compresses: bool,
     /// Whether the mount is read-only. The kernel then rejects all changes.
     pub read_only: bool,
     /// The grant (access rule) for the client's certificate. A change of the grant ends the session.
@@ -138,6 +140,7 @@ impl Default for MountSettings {
             delays_names: true,
             holds_eagerly: false,
             reads_local_files: true,
+            compresses: true,
             read_only: false,
             grant: KnownGrant::ALL,
             noatime: false,

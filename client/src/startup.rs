@@ -234,6 +234,7 @@ impl Connector {
         let chunk_settings = ChunkClientSettings {
             call_timeout: settings.call_timeout,
             reads_local_files: settings.reads_local_files,
+            compresses: settings.compresses,
             ..ChunkClientSettings::default()
         };
         let tables: Arc<dyn TableSource> = Arc::new(metadata.clone());

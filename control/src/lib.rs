@@ -40,7 +40,7 @@ use crate::error::ControlError;
 use crate::health::{fsck, repair, status, workers};
 use crate::nodes::drain;
 use crate::setup::{cluster, join, token_source};
-use crate::storage::{defrag, feature_level, meta, replicas};
+use crate::storage::{class, defrag, feature_level, meta, replicas};
 
 /// Set up and administer clusters of the Cairn distributed file system.
 #[derive(Parser)]
@@ -107,6 +107,9 @@ enum Command {
     /// Show or set the replication factor of directories.
     #[command(subcommand)]
     Replicas(replicas::ReplicasCommand),
+    /// Show or set the storage class of directories: replicas or an erasure code, and the kind of disk.
+    #[command(subcommand)]
+    Class(class::ClassCommand),
     /// Create, schedule, compare, copy and send snapshots of directories.
     #[command(subcommand)]
     Snapshot(snapshots::SnapshotCommand),
@@ -241,6 +244,7 @@ async fn execute(command: &Command) -> Result<ExitCode, ControlError> {
         Command::Cache(command) => return cache::run(command).map(|()| ExitCode::SUCCESS),
         Command::Disk(command) => drain::run(command).boxed_local(),
         Command::Repair(arguments) => repair::run(arguments).boxed_local(),
+        Command::Class(command) => class::run(command).boxed_local(),
         Command::Replicas(command) => replicas::run(command).boxed_local(),
         Command::Snapshot(command) => snapshots::run(command).boxed_local(),
         Command::Quota(command) => quotas::run(command).boxed_local(),

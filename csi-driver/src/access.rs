@@ -13,7 +13,7 @@ use crate::messages::access_mode::{
 
 const READ_ONLY: &str = "--read-only";
 /// The supported mount options, each with its flag of `cairn-mount`. An option without a flag always applies.
-const OPTIONS: [(&str, Option<&str>); 13] = [
+const OPTIONS: [(&str, Option<&str>); 14] = [
     ("ro", Some(READ_ONLY)),
     ("noatime", Some("--noatime")),
     ("strictatime", Some("--strictatime")),
@@ -23,6 +23,7 @@ const OPTIONS: [(&str, Option<&str>); 13] = [
     ("sync", Some("--sync")),
     ("dirsync", Some("--delay-names=false")),
     ("nocache", Some("--nocache")),
+    ("nocompress", Some("--nocompress")),
     ("rw", None),
     ("relatime", None),
     ("nosuid", None),

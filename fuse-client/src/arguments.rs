@@ -118,6 +118,9 @@ pub struct Arguments {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(default_value_t = true, action = clap::ArgAction::Set, help_heading = "Network")]
     pub local_files: bool,
+    /// Do not compress the data that this mount writes. This saves processor time on a fast network, and costs space
+    #[arg(long, help_heading = "Network")]
+    pub nocompress: bool,
     /// Ignore setuid bits, setgid bits and file capabilities when executing files
     #[arg(long, help_heading = "Access control")]
     pub nosuid: bool,
@@ -190,6 +193,7 @@ impl Arguments {
             synchronous: self.sync,
             delays_names: self.delay_names && !self.sync,
             reads_local_files: self.local_files,
+            compresses: !self.nocompress,
             no_suid: self.nosuid,
             no_devices: self.nodev,
             no_programs: self.noexec,

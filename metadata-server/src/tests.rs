@@ -18,7 +18,7 @@ pub(crate) fn block(byte: u8) -> BlockId {
 /// Returns a working disk of weight 1, on a server that is its own failure domain.
 pub(crate) fn disk_on(disk: u32, node: u32) -> PlacementDisk {
     let failure_domain = node.to_string();
-    PlacementDisk { disk: DiskId(disk), node: ChunkNodeId(node), failure_domain, weight: 1, gains: true }
+    PlacementDisk { disk: DiskId(disk), node: ChunkNodeId(node), failure_domain, weight: 1, gains: true, label: None }
 }
 
 pub(crate) fn row(current: &[u32], next: &[u32]) -> PartitionRow {

@@ -12,13 +12,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_proto::block::BlockId;
-use cairn_proto::block_tree::covering_groups;
 
 use super::client_read_state::ClientReadState;
 use super::disk::SegmentFile;
 use super::proof_tree::ProofTree;
-use super::reader::{self, ReadOutcome};
-use super::record::{HEADER_BYTES, groups_bytes};
+use super::reader::{self, Accepted, ReadOutcome};
+use super::record_body::RecordBody;
 use super::store::DiskStore;
 
 /// A read runs on the caller's thread only while the unfinished reads of its disk, including itself, amount to at most
@@ -44,11 +43,11 @@ enum Progress {
 
 impl ClientReads {
     /// Adds a read of the groups that cover a range, and completes it if its data is in memory. Does not block.
-    pub fn push(&mut self, store: Arc<DiskStore>, block: BlockId, offset: u32, length: u32) {
+    pub fn push(&mut self, store: Arc<DiskStore>, block: BlockId, offset: u32, length: u32, accepted: Accepted) {
         store.served(length.into());
         let load_bytes = MIN_LOAD_BYTES.max(length.into());
         let load = store.shared.client_reads.load_bytes.fetch_add(load_bytes, Ordering::Relaxed) + load_bytes;
-        let mut read = Read { store, block, offset, length, load_bytes, place: None };
+        let mut read = Read { store, block, offset, length, accepted, load_bytes, place: None };
         if load <= LIGHT_LOAD_BYTES && !read.store.shared.disk_wait.goes_on() {
             read.place = read.locate(Wait::No);
         }
@@ -103,18 +102,19 @@ impl ClientReads {
             if let Some(place) = &read.place {
                 let lacks_tree = !place.is_whole() && read.state().trees.find(&read.block.hash).is_none();
                 if lacks_tree {
-                    place.file.will_read(place.groups_at, groups_bytes(place.block_bytes) as u64);
+                    place.file.will_read(place.body.groups_at, place.body.groups_bytes() as u64);
                 }
                 if lacks_tree || !is_alone {
-                    place.file.will_read(place.data_at(), place.range.len() as u64);
+                    let (at, length) = place.body.first_read(&place.body.in_payload(&place.range));
+                    place.file.will_read(at, length as u64);
                 }
             }
         }
         let finish = |progress| match progress {
             Progress::Done(outcome) => outcome,
-            Progress::Polling(read) | Progress::Waiting(read) => read
-                .attempt(Wait::Yes)
-                .unwrap_or_else(|_| reader::read(&read.store.shared, &read.block, read.offset, read.length)),
+            Progress::Polling(read) | Progress::Waiting(read) => read.attempt(Wait::Yes).unwrap_or_else(|_| {
+                reader::read(&read.store.shared, &read.block, (read.offset, read.length), read.accepted)
+            }),
         };
         self.0.into_iter().map(finish).collect()
     }
@@ -133,6 +133,7 @@ struct Read {
     block: BlockId,
     offset: u32,
     length: u32,
+    accepted: Accepted,
     load_bytes: u64,
     place: Option<Place>,
 }
@@ -140,9 +141,7 @@ struct Read {
 /// The location of the groups that a read needs.
 struct Place {
     file: Arc<dyn SegmentFile>,
-    /// The offset of the record's chaining values in the file.
-    groups_at: u64,
-    block_bytes: u32,
+    body: RecordBody,
     range: Range<u32>,
     /// The disk's count of erasures before the index was read.
     erasures: u64,
@@ -164,21 +163,22 @@ impl Read {
             Wait::Yes => shared.segments.file(entry.segment).ok()?,
             Wait::No => shared.segments.open_file(entry.segment)?,
         };
-        let (groups_at, block_bytes) = (entry.offset + HEADER_BYTES as u64, entry.stored_bytes);
-        let range = covering_groups(block_bytes, self.offset, self.length)?;
-        Some(Place { file, groups_at, block_bytes, range, erasures })
+        let body = RecordBody::of(&self.block, &entry);
+        let range = body.covering(self.offset, self.length)?;
+        Some(Place { file, body, range, erasures })
     }
 
     /// Reads from the place that was located. Fails with `WouldBlock` if the data is not in memory yet.
     fn attempt(&self, wait: Wait) -> io::Result<ReadOutcome> {
         let place = self.place.as_ref().ok_or(ErrorKind::NotFound)?;
         // Both are attempted before either error is returned, so that the kernel loads both at once.
-        let (proof, data) = (self.proof(place, wait), place.read(place.data_at(), place.range.len(), wait));
+        let proof = self.proof(place, wait);
+        let data = place.body.read(&place.body.in_payload(&place.range), |at, length| place.read(at, length, wait));
         let (proof, data) = (proof?, data?.into());
         if self.state().erasures.load(Ordering::SeqCst) != place.erasures {
             return Err(ErrorKind::NotFound.into());
         }
-        Ok(ReadOutcome::Found { block_bytes: place.block_bytes, data_offset: place.range.start, data, proof })
+        Ok(ReadOutcome::of(&place.body, &place.range, data, proof, self.accepted).ok_or(ErrorKind::InvalidData)?)
     }
 
     fn proof(&self, place: &Place, wait: Wait) -> io::Result<Bytes> {
@@ -189,7 +189,7 @@ impl Read {
         if let Some(tree) = trees.find(&self.block.hash) {
             return Ok(tree.proof(&place.range).into());
         }
-        let groups = place.read(place.groups_at, groups_bytes(place.block_bytes), wait)?;
+        let groups = place.read(place.body.groups_at, place.body.groups_bytes(), wait)?;
         let tree = Arc::new(ProofTree::build(self.block.hash, groups.as_chunks().0).ok_or(ErrorKind::InvalidData)?);
         trees.insert(tree.clone());
         Ok(tree.proof(&place.range).into())
@@ -204,11 +204,7 @@ impl Drop for Read {
 
 impl Place {
     fn is_whole(&self) -> bool {
-        self.range.len() == self.block_bytes as usize
-    }
-
-    fn data_at(&self) -> u64 {
-        self.groups_at + groups_bytes(self.block_bytes) as u64 + u64::from(self.range.start)
+        self.range.len() == self.body.block_bytes as usize
     }
 
     fn read(&self, offset: u64, length: usize, wait: Wait) -> io::Result<Vec<u8>> {

@@ -15,7 +15,7 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_proto::block::BlockId;
+use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{DiskUuid, Generation};
 use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_runtime::telemetry::metric_names;
@@ -27,7 +27,7 @@ use super::index::{Change, Position};
 use super::index_entry::IndexEntry;
 use super::index_error::IndexError;
 use super::prepared::PreparedBlock;
-use super::record::{HEADER_BYTES, RECORD_ALIGN, RecordHeader, record_bytes};
+use super::record::{HEADER_BYTES, RECORD_ALIGN, RecordHeader, shard_byte};
 use super::recovery::Recovered;
 use super::shared::Shared;
 use crate::block_gc::{Replica, Step};
@@ -113,7 +113,7 @@ struct Write<'a> {
 enum BlockState {
     /// The disk has an intact replica.
     Replica(Place),
-    /// The disk has a damaged replica. The new replica inherits the generation of the damaged replica.
+    /// The disk has a damaged replica or a wrong shard. The new record inherits its generation.
     Damaged(Generation),
     Nothing,
 }
@@ -145,7 +145,7 @@ impl Committer {
     pub(super) fn commit(&mut self, jobs: &[&[PreparedBlock]]) -> Vec<Vec<Stored>> {
         let mut writes: Vec<Write<'_>> = Vec::new();
         let mut first: HashMap<BlockId, usize> = HashMap::new();
-        let incoming = jobs.iter().copied().flatten().map(|block| record_bytes(block.data().len() as u32)).sum();
+        let incoming = jobs.iter().copied().flatten().map(PreparedBlock::record_bytes).sum();
         let mut free_space = self.shared.free_space();
         if self.update_space(free_space, incoming) {
             free_space = self.shared.free_space();
@@ -201,6 +201,9 @@ impl Committer {
         }
         let name = block.block();
         if let Some(index) = first.get(&name) {
+            if writes[*index].block.identity() != block.identity() {
+                return Place::Known(refused(PutOutcome::HashMismatch));
+            }
             writes[*index].generation = writes[*index].generation.max(block.at_least());
             return Place::Write(*index);
         }
@@ -216,7 +219,7 @@ impl Committer {
                 return Place::Known(refused(PutOutcome::NoDisk));
             }
         };
-        let bytes = record_bytes(block.data().len() as u32);
+        let bytes = block.record_bytes();
         if bytes > free_space.for_puts(block.may_use_reserve()) {
             return Place::Known(refused(PutOutcome::NoSpace));
         }
@@ -248,6 +251,14 @@ impl Committer {
             });
         }
         let replica = entry.map(|entry| entry.replica(index.base().0));
+        if let Some((entry, replica)) = entry.zip(replica).filter(|(entry, _)| entry.shard != 0)
+            && (entry.damaged || self.identity(&entry) != Some(block.identity()))
+        {
+            return Ok(match block.is_trusted() {
+                true => BlockState::Damaged(replica.generation.max(block.at_least())),
+                false => BlockState::Replica(Place::Known(refused(PutOutcome::HashMismatch))),
+            });
+        }
         match Replica::put(replica, block.at_least()) {
             Step::Write(generation) if replica.is_some() => return Ok(BlockState::Damaged(generation)),
             Step::Write(_) | Step::Delete => return Ok(BlockState::Nothing),
@@ -264,6 +275,13 @@ impl Committer {
         Ok(BlockState::Replica(place))
     }
 
+    /// Returns the [identity](PreparedBlock::identity) of a stored shard, or `None` if its header is unreadable.
+    fn identity(&self, entry: &IndexEntry) -> Option<(u32, BlockHash)> {
+        let bytes = self.shared.segments.file(entry.segment).ok()?.read_at(entry.offset, HEADER_BYTES).ok()?;
+        let header = RecordHeader::decode(bytes.first_chunk()?).ok()?;
+        Some((header.logical_bytes, header.stored_hash))
+    }
+
     /// Returns how many of the writes fit into the active segment. The result is at least one, even if the first write
     /// needs a new segment.
     fn run_length(&self, writes: &[Write<'_>]) -> usize {
@@ -273,7 +291,7 @@ impl Committer {
         };
         let mut run = 0;
         for write in writes {
-            let bytes = record_bytes(write.block.data().len() as u32);
+            let bytes = write.block.record_bytes();
             if bytes > free_space {
                 break;
             }
@@ -295,7 +313,7 @@ impl Committer {
     }
 
     fn try_write_run(&mut self, run: &[Write<'_>]) -> Result<(), Failure> {
-        let bytes: u64 = run.iter().map(|write| record_bytes(write.block.data().len() as u32)).sum();
+        let bytes: u64 = run.iter().map(|write| write.block.record_bytes()).sum();
         self.ensure_space(bytes)?;
         let Some(active) = &mut self.active else {
             return Err(Failure::Disk("no active segment".to_owned()));
@@ -436,13 +454,13 @@ fn headers(run: &[Write<'_>], disk: DiskUuid, active: &Active, batch: u64) -> Ve
             offset,
             batch,
             block: write.block.block(),
-            shard: 0,
+            shard: shard_byte(&write.block.block()),
             generation: write.generation.0,
             encoding: write.block.encoding(),
             key_id: 0,
             logical_bytes: write.block.logical_bytes(),
             stored_bytes: write.block.data().len() as u32,
-            stored_hash: write.block.tree().hash,
+            stored_hash: write.block.identity().1,
         };
         offset += header.record_bytes();
         headers.push(header);

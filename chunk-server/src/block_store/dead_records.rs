@@ -8,7 +8,6 @@ use cairn_proto::block::BlockId;
 
 use super::disk::SegmentId;
 use super::index_entry::IndexEntry;
-use super::record::record_bytes;
 
 /// A dead record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +25,7 @@ pub(super) struct DeadRecord {
 impl DeadRecord {
     /// Returns the record that an index entry points to.
     pub(super) fn of(block: BlockId, entry: &IndexEntry) -> Self {
-        Self { block, segment: entry.segment, offset: entry.offset, bytes: record_bytes(entry.stored_bytes) }
+        Self { block, segment: entry.segment, offset: entry.offset, bytes: entry.record_bytes() }
     }
 }
 

@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn one_buffer_serves_writes_of_every_size() {
         let (writer, mut addresses) = (writer(), Vec::new());
-        let largest = record_bytes(MAX_BLOCK_BYTES as u32) as usize;
+        let largest = record_bytes(MAX_BLOCK_BYTES as u32, MAX_BLOCK_BYTES as u32) as usize;
         for (length, expected) in [
             (HEAD + UNIT - 1, vec![]),
             (HEAD + UNIT, vec![UNIT]),

@@ -34,6 +34,8 @@ const KEY_BASE: [u8; 2] = [Table::Single as u8, 3];
 /// 0.1.0 updates the state record, but neither the usage nor the copy. If the copy differs from the state record, the
 /// stored usage is therefore outdated and must be recounted.
 const KEY_COUNTED: [u8; 2] = [Table::Single as u8, 4];
+/// The key of the number of bytes that compression saves. It exists once the disk has had a compressed record.
+const KEY_SAVED: [u8; 2] = [Table::Single as u8, 5];
 const FORMAT_VERSION: u8 = 1;
 
 /// The index of one disk.
@@ -73,8 +75,9 @@ impl Index {
         }
         state.base = match db.get(&KEY_BASE)? {
             None => 0,
-            Some(bytes) => decode_base(&bytes).ok_or(IndexError::Foreign("has an unreadable generation record"))?,
+            Some(bytes) => decode_number(&bytes).ok_or(IndexError::Foreign("has an unreadable generation record"))?,
         };
+        state.saved_bytes = db.get(&KEY_SAVED)?.as_deref().and_then(decode_number).unwrap_or(0);
         // The state that was just read may not have reached the disk yet, so a power failure could still revert it.
         // Treat no position as durable until the next flush.
         state.durable = Position::default();
@@ -136,7 +139,7 @@ impl Index {
         let mut edit = Edit::new(&*self.db, &state);
         let result = change(&mut edit)?;
         let mut writes = edit.take_writes();
-        let Edit { counters, usage, dead, raised, .. } = edit;
+        let Edit { counters, saved_bytes, usage, dead, raised, .. } = edit;
         let position = position.unwrap_or(state.position);
         if writes.is_empty() && position == state.position {
             state.dead.add(dead);
@@ -145,8 +148,11 @@ impl Index {
         let bytes = encode_state(&position, &counters);
         writes.push((KEY_STATE.to_vec(), Some(bytes.to_vec())));
         writes.push((KEY_COUNTED.to_vec(), Some(bytes.to_vec())));
+        if saved_bytes != state.saved_bytes {
+            writes.push((KEY_SAVED.to_vec(), Some(encode_number(saved_bytes))));
+        }
         self.db.write(writes)?;
-        (state.position, state.counters) = (position, counters);
+        (state.position, state.counters, state.saved_bytes) = (position, counters, saved_bytes);
         for (segment, usage) in usage {
             match usage.records {
                 0 => state.usage.remove(&segment),
@@ -188,7 +194,7 @@ impl Index {
         if state.base != 0 || base.0 == 0 {
             return Ok(false);
         }
-        self.db.write(vec![(KEY_BASE.to_vec(), Some(encode_base(base.0)))])?;
+        self.db.write(vec![(KEY_BASE.to_vec(), Some(encode_number(base.0)))])?;
         state.base = base.0;
         Ok(true)
     }
@@ -211,6 +217,11 @@ impl Index {
     /// Returns the total size of all live records, in bytes.
     pub fn live_bytes(&self) -> u64 {
         self.state.lock().usage.values().map(|usage| usage.bytes).sum()
+    }
+
+    /// Returns the number of bytes that compression saves in the live records.
+    pub fn saved_bytes(&self) -> u64 {
+        self.state.lock().saved_bytes
     }
 
     /// Filters `segments` down to the permanently unreferenced ones. No index entry points to such a segment, and a
@@ -296,13 +307,13 @@ fn decode_state(bytes: &[u8]) -> Option<(Position, Counters)> {
     Some((position, Counters { blocks: u64::from_le_bytes(*blocks), damaged: u64::from_le_bytes(*damaged) }))
 }
 
-fn encode_base(base: u64) -> Vec<u8> {
+fn encode_number(number: u64) -> Vec<u8> {
     let mut bytes = vec![FORMAT_VERSION];
-    bytes.extend(base.to_le_bytes());
+    bytes.extend(number.to_le_bytes());
     bytes
 }
 
-fn decode_base(bytes: &[u8]) -> Option<u64> {
-    let (&FORMAT_VERSION, base) = bytes.split_first()? else { return None };
-    Some(u64::from_le_bytes(base.try_into().ok()?))
+fn decode_number(bytes: &[u8]) -> Option<u64> {
+    let (&FORMAT_VERSION, number) = bytes.split_first()? else { return None };
+    Some(u64::from_le_bytes(number.try_into().ok()?))
 }

@@ -13,6 +13,7 @@ use super::index_database::{IndexDatabase, Writes};
 use super::index_entry::{IndexEntry, Table, key};
 use super::index_error::IndexError;
 use super::index_state::{Change, Counters, State};
+use super::record_body::RecordBody;
 use super::segment_usage::{SegmentUsage, usage_key};
 use crate::block_gc::{Replica, Step};
 
@@ -21,6 +22,7 @@ pub(super) struct Edit<'a> {
     db: &'a dyn IndexDatabase,
     state: &'a State,
     pub(super) counters: Counters,
+    pub(super) saved_bytes: u64,
     /// The entries that this update has changed so far.
     entries: HashMap<BlockId, Option<IndexEntry>>,
     pub(super) usage: HashMap<SegmentId, SegmentUsage>,
@@ -36,6 +38,7 @@ impl<'a> Edit<'a> {
             db,
             state,
             counters: state.counters,
+            saved_bytes: state.saved_bytes,
             entries: HashMap::new(),
             usage: HashMap::new(),
             dead: Vec::new(),
@@ -121,6 +124,8 @@ impl<'a> Edit<'a> {
         let is_damaged = |entry: Option<IndexEntry>| entry.is_some_and(|entry| entry.damaged);
         self.counters.blocks = self.counters.blocks + u64::from(new.is_some()) - u64::from(old.is_some());
         self.counters.damaged = self.counters.damaged + u64::from(is_damaged(new)) - u64::from(is_damaged(old));
+        let saved = |entry: Option<IndexEntry>| entry.map_or(0, |entry| RecordBody::of(&block, &entry).saved_bytes());
+        self.saved_bytes = (self.saved_bytes + saved(new)).saturating_sub(saved(old));
         match (old, new) {
             (Some(old), Some(new)) if old.same_record(&new) => {}
             (old, new) => {

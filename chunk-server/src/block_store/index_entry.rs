@@ -4,18 +4,18 @@
 //! The key of a block is `{table u8 = 1}{pool u16 be}{shard u8}{hash 32}`. Its damage mark has the same key with
 //! table 2. Singleton records have the key `{table u8 = 3}{name u8}`, and table 4 contains the segment usage.
 //!
-//! The value of a block in version 1 has 40 bytes, with little-endian integers: `{version u8}{flags u8: 1 =
-//! damaged}{encoding u8}{0 u8}{segment u64}{offset u64} {generation u64}{key id u32}{logical u32}{stored u32}`.
+//! The value of a block has 40 bytes, with little-endian integers: `{version u8}{flags u8: 1 = damaged}{encoding u8}
+//! {shard u8}{segment u64}{offset u64}{generation u64}{key id u32}{logical u32}{stored u32}`. The version and the fields
+//! are those of the record. The shard in the key is always 0, because each position of a shard has its own pool.
 
 use cairn_proto::block::{BlockHash, BlockId};
 use cairn_proto::ids::{Generation, PoolId};
 use cairn_proto::protocol::chunk::Encoding;
 
 use super::disk::SegmentId;
-use super::record::{RecordHeader, encoding_byte, encoding_of_byte, record_bytes};
+use super::record::{RecordHeader, encoding_byte, encoding_of_byte, record_bytes, version};
 use crate::block_gc::Replica;
 
-const VERSION: u8 = 1;
 const FLAG_DAMAGED: u8 = 1;
 const KEY_BYTES: usize = 36;
 const VALUE_BYTES: usize = 40;
@@ -44,9 +44,11 @@ pub struct IndexEntry {
     pub generation: u64,
     /// How the payload is encoded.
     pub encoding: Encoding,
+    /// The position of a shard plus 1, or 0 for a block.
+    pub shard: u8,
     /// The ID of the encryption key, or 0 if the payload is not encrypted.
     pub key_id: u32,
-    /// The length of the data after decoding, in bytes.
+    /// The plain length of the whole block, in bytes. Version 1 does not use it.
     pub logical_bytes: u32,
     /// The length of the stored payload, in bytes.
     pub stored_bytes: u32,
@@ -62,6 +64,7 @@ impl IndexEntry {
             offset: header.offset,
             generation: header.generation,
             encoding: header.encoding,
+            shard: header.shard,
             key_id: header.key_id,
             logical_bytes: header.logical_bytes,
             stored_bytes: header.stored_bytes,
@@ -75,6 +78,16 @@ impl IndexEntry {
         Replica { generation: Generation(self.generation.max(base)), is_quarantined: self.damaged }
     }
 
+    /// Returns the plain length of the whole block.
+    pub fn block_bytes(&self) -> u32 {
+        if version(self.encoding, self.shard) == 1 { self.stored_bytes } else { self.logical_bytes }
+    }
+
+    /// Returns the size of the record in bytes, including padding.
+    pub fn record_bytes(&self) -> u64 {
+        record_bytes(self.block_bytes(), self.stored_bytes)
+    }
+
     /// Returns whether both entries point to the same record.
     pub fn same_record(&self, other: &Self) -> bool {
         (self.segment, self.offset) == (other.segment, other.offset)
@@ -82,14 +95,15 @@ impl IndexEntry {
 
     /// Returns whether the record overlaps the bytes `[start, end)` of a segment.
     pub fn touches(&self, segment: SegmentId, start: u64, end: u64) -> bool {
-        self.segment == segment && self.offset < end && start < self.offset + record_bytes(self.stored_bytes)
+        self.segment == segment && self.offset < end && start < self.offset + self.record_bytes()
     }
 
     pub(super) fn encode(&self) -> [u8; VALUE_BYTES] {
         let mut bytes = [0; VALUE_BYTES];
-        bytes[0] = VERSION;
+        bytes[0] = version(self.encoding, self.shard);
         bytes[1] = if self.damaged { FLAG_DAMAGED } else { 0 };
         bytes[2] = encoding_byte(self.encoding);
+        bytes[3] = self.shard;
         bytes[4..12].copy_from_slice(&self.segment.0.to_le_bytes());
         bytes[12..20].copy_from_slice(&self.offset.to_le_bytes());
         bytes[20..28].copy_from_slice(&self.generation.to_le_bytes());
@@ -103,14 +117,12 @@ impl IndexEntry {
     /// for any file.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; VALUE_BYTES] = bytes.try_into().ok()?;
-        if bytes[0] != VERSION {
-            return None;
-        }
         let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
         let entry = Self {
             damaged: bytes[1] & FLAG_DAMAGED != 0,
             encoding: encoding_of_byte(bytes[2])?,
+            shard: bytes[3],
             segment: SegmentId(u64_at(4)),
             offset: u64_at(12),
             generation: u64_at(20),
@@ -118,7 +130,7 @@ impl IndexEntry {
             logical_bytes: u32_at(32),
             stored_bytes: u32_at(36),
         };
-        (entry.offset <= i64::MAX as u64).then_some(entry)
+        (bytes[0] == version(entry.encoding, entry.shard) && entry.offset <= i64::MAX as u64).then_some(entry)
     }
 }
 
@@ -154,6 +166,7 @@ mod tests {
             offset: 0x1_0040,
             generation: 1,
             encoding: Encoding::Plain,
+            shard: 0,
             key_id: 3,
             logical_bytes: 0x0102_0304,
             stored_bytes: 0x0506_0708,

@@ -58,6 +58,8 @@ pub(super) struct State {
     /// The base generation, or 0 if it is not set yet. A replica with a lower generation is treated as having the base
     /// generation.
     pub(super) base: u64,
+    /// The number of bytes that compression saves in the indexed records.
+    pub(super) saved_bytes: u64,
     pub(super) usage: UsageBySegment,
     pub(super) dead: DeadRecords,
     /// The position up to which the segments were indexed at the time of the last flush.

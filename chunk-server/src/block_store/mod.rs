@@ -5,7 +5,7 @@
 //!
 //! - [`disk`] is the interface to a disk, and [`file_disk`] is the real implementation, with `direct_io` for large
 //!   writes.
-//! - [`record`] defines the on-disk format, and [`scan`] iterates over records.
+//! - [`record`] defines the on-disk format, `record_body` finds data in a record, and [`scan`] iterates over records.
 //! - [`index`] maps blocks to records, and `index_directory` keeps a damaged index until it has been rebuilt.
 //! - [`recovery`] brings the index up to date with the segments after a crash.
 //! - `committer`, which runs on the thread of `writer`, is the only code that appends records.
@@ -47,6 +47,7 @@ mod reader;
 mod reclaim;
 mod reclaim_pace;
 pub mod record;
+mod record_body;
 pub mod recovery;
 mod rewrite;
 pub mod scan;
@@ -63,5 +64,5 @@ pub use index_listing::HeldRecord;
 pub use options::StoreOptions;
 pub use prepared::PreparedBlock;
 pub use progress::Progress;
-pub use reader::ReadOutcome;
+pub use reader::{Accepted, ReadOutcome};
 pub use store::{DiskStore, StoreError, StoreReport, StoreUsage};

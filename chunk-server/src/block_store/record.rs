@@ -1,7 +1,7 @@
 //! The on-disk record that stores a block. A record contains everything that is needed to rebuild the index. All of its
 //! content is covered by a checksum or a hash, so corruption is detected and never returned as data.
 //!
-//! # Layout, version 1
+//! # Layout
 //!
 //! A record begins at a multiple of 64 bytes from the start of its segment and is padded with zeros
 //! to a multiple of 64. Integers are little endian.
@@ -9,9 +9,9 @@
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 8 | magic `CAIRNREC` |
-//! | 8 | 1 | version, 1 |
-//! | 9 | 1 | encoding: 0 plain (lz4 and zstd will be 1 and 2) |
-//! | 10 | 1 | shard of erasure coding; 0 |
+//! | 8 | 1 | version: 2 for a compressed block or a shard, otherwise 1 |
+//! | 9 | 1 | encoding: 0 plain, 1 compressed ([`cairn_proto::compression`]) |
+//! | 10 | 1 | 0 for a block; for a shard, its position plus 1 |
 //! | 11 | 1 | binary logarithm of the verification group size: 14 (16 KiB) |
 //! | 12 | 2 | pool |
 //! | 14 | 2 | zero |
@@ -20,15 +20,15 @@
 //! | 32 | 8 | batch: the group commit that wrote the record |
 //! | 40 | 8 | garbage collection generation |
 //! | 48 | 4 | key id; 0 = not encrypted |
-//! | 52 | 4 | logical length: bytes after decoding |
+//! | 52 | 4 | logical length: plain bytes of the whole block; unused in version 1 |
 //! | 56 | 4 | stored length: bytes of the payload |
 //! | 60 | 4 | zero |
 //! | 64 | 32 | block hash |
-//! | 96 | 32 | BLAKE3 of the payload (equal to the block hash if the shard is 0) |
+//! | 96 | 32 | BLAKE3 of the payload for parity, otherwise the block hash |
 //! | 128 | 16 | UUID of the disk |
 //! | 144 | 32 | zero |
 //! | 176 | 16 | checksum: BLAKE3 of bytes 0..176, its first 16 bytes |
-//! | 192 | 32 per group | chaining values of the groups; none if there is only one group |
+//! | 192 | 32 per group | chaining values of all groups of the block; none if there is only one group |
 //! | … | stored length | payload |
 //!
 //! The header contains the record's own location: the disk, segment and offset. If a user's file happens to contain a
@@ -36,7 +36,7 @@
 //! applies to stale data on the disk. A batch starts only after the previous batch is durable. After a crash, the batch
 //! number therefore distinguishes two kinds of damage. A torn record belongs to a put that was never acknowledged. A
 //! corrupt record was once durable and was damaged later. The chaining values need no checksum of their own, because
-//! they must combine to the payload's hash. Later versions must keep the magic number, the version and the checksum at
+//! they must combine to the block hash. Later versions must keep the magic number, the version and the checksum at
 //! the same offsets.
 
 use cairn_proto::block::{BlockHash, BlockId};
@@ -54,7 +54,6 @@ pub const RECORD_ALIGN: u64 = 64;
 /// The magic number at the start of a record.
 pub const MAGIC: [u8; 8] = *b"CAIRNREC";
 
-const VERSION: u8 = 1;
 const CHECKSUM_AT: usize = 176;
 const GROUP_LOG2: u8 = VERIFY_GROUP_BYTES.trailing_zeros() as u8;
 
@@ -86,7 +85,7 @@ pub struct RecordHeader {
     pub batch: u64,
     /// The block ID.
     pub block: BlockId,
-    /// The erasure coding shard, which is currently always 0.
+    /// The position of a shard plus 1, or 0 for a block.
     pub shard: u8,
     /// The garbage collection generation, which is raised when a block is stored again after it was marked for
     /// deletion.
@@ -95,11 +94,11 @@ pub struct RecordHeader {
     pub encoding: Encoding,
     /// The ID of the encryption key, or 0 if the payload is not encrypted.
     pub key_id: u32,
-    /// The length of the data after decoding, in bytes.
+    /// The plain length of the whole block, in bytes. Version 1 does not use it.
     pub logical_bytes: u32,
     /// The length of the stored payload, in bytes.
     pub stored_bytes: u32,
-    /// The BLAKE3 hash of the payload.
+    /// The BLAKE3 hash of the payload if that is parity. Otherwise the block hash, which verifies the payload.
     pub stored_hash: BlockHash,
 }
 
@@ -108,7 +107,7 @@ impl RecordHeader {
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8] = VERSION;
+        bytes[8] = version(self.encoding, self.shard);
         bytes[9] = encoding_byte(self.encoding);
         bytes[10] = self.shard;
         bytes[11] = GROUP_LOG2;
@@ -134,7 +133,7 @@ impl RecordHeader {
         if bytes[..8] != MAGIC || bytes[CHECKSUM_AT..] != checksum(bytes) {
             return Err(HeaderError::NotAHeader);
         }
-        if bytes[8] != VERSION {
+        if !matches!(bytes[8], 1 | 2) {
             return Err(HeaderError::Version(bytes[8]));
         }
         if bytes[11] != GROUP_LOG2 {
@@ -154,7 +153,10 @@ impl RecordHeader {
             stored_bytes: u32::from_le_bytes(field(bytes, 56)),
             stored_hash: BlockHash(field(bytes, 96)),
         };
-        if header.stored_bytes == 0 || header.stored_bytes as usize > MAX_BLOCK_BYTES {
+        if bytes[8] != version(header.encoding, header.shard) || header.shard != shard_byte(&header.block) {
+            return Err(HeaderError::Field("form"));
+        }
+        if header.block_bytes() == 0 || header.block_bytes().max(header.stored_bytes) as usize > MAX_BLOCK_BYTES {
             return Err(HeaderError::Field("length"));
         }
         Ok(header)
@@ -167,24 +169,45 @@ impl RecordHeader {
 
     /// Returns the size of the whole record in bytes, including padding.
     pub fn record_bytes(&self) -> u64 {
-        record_bytes(self.stored_bytes)
+        record_bytes(self.block_bytes(), self.stored_bytes)
+    }
+
+    /// Returns the plain length of the whole block.
+    pub fn block_bytes(&self) -> u32 {
+        if version(self.encoding, self.shard) == 1 { self.stored_bytes } else { self.logical_bytes }
+    }
+
+    /// Returns the size of the chaining values and the payload, in bytes.
+    pub fn body_bytes(&self) -> usize {
+        groups_bytes(self.block_bytes()) + self.stored_bytes as usize
     }
 }
 
-/// Returns the size of the chaining values for a payload of this length, in bytes.
-pub fn groups_bytes(stored_bytes: u32) -> usize {
-    stored_group_count(stored_bytes) as usize * CHAINING_VALUE_BYTES
+/// Returns the size of the chaining values for a block of this length, in bytes.
+pub fn groups_bytes(block_bytes: u32) -> usize {
+    stored_group_count(block_bytes) as usize * CHAINING_VALUE_BYTES
 }
 
-/// Returns the size of a record with a payload of this length, in bytes and including padding.
-pub fn record_bytes(stored_bytes: u32) -> u64 {
-    (HEADER_BYTES as u64 + groups_bytes(stored_bytes) as u64 + u64::from(stored_bytes)).next_multiple_of(RECORD_ALIGN)
+/// Returns the size of a record in bytes, including padding.
+pub fn record_bytes(block_bytes: u32, stored_bytes: u32) -> u64 {
+    (HEADER_BYTES as u64 + groups_bytes(block_bytes) as u64 + u64::from(stored_bytes)).next_multiple_of(RECORD_ALIGN)
+}
+
+/// Returns the version of a record and of its index entry. Releases before 0.4.0 read only version 1.
+pub(super) fn version(encoding: Encoding, shard: u8) -> u8 {
+    if encoding == Encoding::Plain && shard == 0 { 1 } else { 2 }
+}
+
+/// Returns the value of the field `shard` for a name.
+pub(super) fn shard_byte(name: &BlockId) -> u8 {
+    name.pool.shard().map_or(0, |(_, position)| position + 1)
 }
 
 /// Returns the byte that represents an encoding in records and in the index.
 pub(super) fn encoding_byte(encoding: Encoding) -> u8 {
     match encoding {
         Encoding::Plain => 0,
+        Encoding::Lz4 => 1,
     }
 }
 
@@ -192,6 +215,7 @@ pub(super) fn encoding_byte(encoding: Encoding) -> u8 {
 pub(super) fn encoding_of_byte(byte: u8) -> Option<Encoding> {
     match byte {
         0 => Some(Encoding::Plain),
+        1 => Some(Encoding::Lz4),
         _ => None,
     }
 }
@@ -269,10 +293,10 @@ mod tests {
     #[test]
     fn a_newer_version_is_told_from_damage() {
         let mut bytes = header().encode();
-        bytes[8] = 2;
+        bytes[8] = 3;
         let sum = checksum(&bytes);
         bytes[CHECKSUM_AT..].copy_from_slice(&sum);
-        assert_eq!(RecordHeader::decode(&bytes), Err(HeaderError::Version(2)));
+        assert_eq!(RecordHeader::decode(&bytes), Err(HeaderError::Version(3)));
     }
 
     #[test]
@@ -286,10 +310,10 @@ mod tests {
 
     #[test]
     fn records_are_padded() {
-        assert_eq!(record_bytes(1), 256);
-        assert_eq!(record_bytes(64), 256);
-        assert_eq!(record_bytes(65), 320);
-        assert_eq!(record_bytes(16 << 10), 192 + (16 << 10));
-        assert_eq!(record_bytes((16 << 10) + 64), 192 + 64 + (16 << 10) + 64);
+        assert_eq!(record_bytes(1, 1), 256);
+        assert_eq!(record_bytes(64, 64), 256);
+        assert_eq!(record_bytes(65, 65), 320);
+        assert_eq!(record_bytes(16 << 10, 16 << 10), 192 + (16 << 10));
+        assert_eq!(record_bytes((16 << 10) + 64, (16 << 10) + 64), 192 + 64 + (16 << 10) + 64);
     }
 }

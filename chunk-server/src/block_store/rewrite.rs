@@ -15,7 +15,7 @@ use cairn_runtime::telemetry::metric_names;
 use super::disk::SegmentId;
 use super::index_entry::IndexEntry;
 use super::prepared::PreparedBlock;
-use super::record::{HEADER_BYTES, RecordHeader, groups_bytes};
+use super::record::{HEADER_BYTES, RecordHeader};
 use super::scan::{Scan, ScanError};
 use super::shared::Shared;
 use super::writer::WriteHandle;
@@ -125,12 +125,11 @@ fn copy_portion(
             break;
         }
         offset = header.offset + header.record_bytes();
-        let payload_at = header.offset + (HEADER_BYTES + groups_bytes(header.stored_bytes)) as u64;
         if is_live(shared, &header) {
-            let data = file.read_at(payload_at, header.stored_bytes as usize).map_err(io(offset))?;
+            let body = file.read_at(header.offset + HEADER_BYTES as u64, header.body_bytes()).map_err(io(offset))?;
             // A damaged record is not copied, so it stays in the old segment until the block is repaired. The scrub or
             // a read will request the repair.
-            if let Some(copy) = copy_of(&header, data) {
+            if let Some(copy) = copy_of(&header, body) {
                 bytes += header.record_bytes();
                 copies.push(copy);
             }
@@ -149,8 +148,8 @@ fn is_live(shared: &Shared, header: &RecordHeader) -> bool {
     entry.is_some_and(|entry| !entry.damaged && entry.same_record(&IndexEntry::of(header, false)))
 }
 
-fn copy_of(header: &RecordHeader, data: Vec<u8>) -> Option<PreparedBlock> {
-    let copy = PreparedBlock::check(header.block, header.encoding, header.logical_bytes, data.into())?;
+fn copy_of(header: &RecordHeader, body: Vec<u8>) -> Option<PreparedBlock> {
+    let copy = PreparedBlock::of_record(header, &body.into())?;
     let generation = Generation(header.generation);
     Some(copy.using_reserve(true).stamped(generation, Generation(0)).moved_from(IndexEntry::of(header, false)))
 }

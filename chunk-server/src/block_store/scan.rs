@@ -3,12 +3,12 @@
 
 use std::io;
 
-use cairn_proto::block::BlockHash;
-use cairn_proto::block_tree::{BlockTree, CHAINING_VALUE_BYTES};
+use bytes::Bytes;
 use cairn_proto::ids::DiskUuid;
 
 use super::disk::{SegmentFile, SegmentId, is_shortage};
-use super::record::{HEADER_BYTES, HeaderError, MAGIC, RECORD_ALIGN, RecordHeader, groups_bytes};
+use super::prepared::PreparedBlock;
+use super::record::{HEADER_BYTES, HeaderError, MAGIC, RECORD_ALIGN, RecordHeader};
 
 /// The number of bytes that are read at a time while searching for the next record.
 const SEARCH_BYTES: usize = 1 << 20;
@@ -122,16 +122,10 @@ impl Scan<'_> {
     }
 
     fn condition(&self, header: &RecordHeader) -> Result<Condition, ScanError> {
-        let groups = groups_bytes(header.stored_bytes);
-        let body = groups + header.stored_bytes as usize;
-        match self.file.read_at(header.offset + HEADER_BYTES as u64, body) {
+        match self.file.read_at(header.offset + HEADER_BYTES as u64, header.body_bytes()).map(Bytes::from) {
             Err(error) if is_shortage(&error) => Err(self.io(header.offset, error)),
             Err(_) => Ok(Condition::Unreadable),
-            Ok(bytes)
-                if bytes.len() == body && body_is_whole(&header.stored_hash, &bytes[..groups], &bytes[groups..]) =>
-            {
-                Ok(Condition::Whole)
-            }
+            Ok(body) if PreparedBlock::is_intact(header, &body) => Ok(Condition::Whole),
             Ok(_) => Ok(Condition::Damaged),
         }
     }
@@ -155,10 +149,4 @@ impl Scan<'_> {
     fn io(&self, offset: u64, error: io::Error) -> ScanError {
         ScanError::Io { segment: self.segment, offset, error }
     }
-}
-
-/// Returns whether the chaining values and the payload match this hash.
-fn body_is_whole(hash: &BlockHash, groups: &[u8], payload: &[u8]) -> bool {
-    let tree = BlockTree::of(payload);
-    tree.hash == *hash && tree.groups.as_flattened() == groups && groups.len().is_multiple_of(CHAINING_VALUE_BYTES)
 }

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use super::disk::SegmentId;
 use super::index_entry::{IndexEntry, Table};
-use super::record::record_bytes;
 
 const VERSION: u8 = 1;
 const VALUE_BYTES: usize = 17;
@@ -29,12 +28,12 @@ pub(super) type UsageBySegment = BTreeMap<SegmentId, SegmentUsage>;
 impl SegmentUsage {
     pub(super) fn add(&mut self, entry: &IndexEntry) {
         self.records += 1;
-        self.bytes += record_bytes(entry.stored_bytes);
+        self.bytes += entry.record_bytes();
     }
 
     pub(super) fn remove(&mut self, entry: &IndexEntry) {
         self.records = self.records.saturating_sub(1);
-        self.bytes = self.bytes.saturating_sub(record_bytes(entry.stored_bytes));
+        self.bytes = self.bytes.saturating_sub(entry.record_bytes());
     }
 
     /// Encodes the usage as a value for the index. Returns `None` if the segment has no live records, because the index

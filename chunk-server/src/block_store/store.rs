@@ -32,7 +32,7 @@ use super::occupancy::Occupancy;
 use super::options::{StoreOptions, Threads};
 use super::prepared::PreparedBlock;
 use super::progress::Progress;
-use super::reader::{self, ReadOutcome};
+use super::reader::{self, Accepted, ReadOutcome};
 use super::reclaim::Reclaimer;
 use super::recovery::{Recovered, RecoveryError, recover};
 use super::segments::Segments;
@@ -226,13 +226,33 @@ impl DiskStore {
 
     /// Reads and verifies the groups of a block that cover `length` bytes starting at `offset`. Blocks on I/O.
     pub fn read(&self, block: &BlockId, offset: u32, length: u32) -> ReadOutcome {
+        self.read_as(block, offset, length, Accepted::Plain)
+    }
+
+    /// Works like [`Self::read`], but may leave the groups compressed.
+    pub fn read_as(&self, block: &BlockId, offset: u32, length: u32, accepted: Accepted) -> ReadOutcome {
         self.served(length.into());
-        reader::read(&self.shared, block, offset, length)
+        reader::read(&self.shared, block, (offset, length), accepted)
+    }
+
+    /// Reads a range of a shard together with all chaining values, and verifies what can be verified. Blocks on I/O.
+    pub fn read_shard(&self, name: &BlockId, offset: u32, length: u32) -> ReadOutcome {
+        self.served(length.into());
+        reader::read_shard(&self.shared, name, (offset, length))
     }
 
     /// Returns whether the disk has an intact replica, after verifying its data and its chaining values. A corrupt
     /// replica is marked as damaged. Blocks on I/O.
     pub fn verify(&self, block: &BlockId) -> bool {
+        if block.pool.shard().is_some() {
+            let is_found = || {
+                matches!(
+                    self.read_shard(block, 0, u32::MAX),
+                    ReadOutcome::Found { .. } | ReadOutcome::Compressed { .. }
+                )
+            };
+            return self.has(block) && is_found();
+        }
         // A whole block needs no proof. The proofs of any two groups together depend on every chaining value.
         let reads = [(0, u32::MAX), (0, 1), (VERIFY_GROUP_BYTES as u32, 1)];
         let is_found = |(offset, length)| matches!(self.read(block, offset, length), ReadOutcome::Found { .. });
@@ -356,6 +376,11 @@ impl DiskStore {
             dead_bytes: occupancy.total().saturating_sub(live_bytes),
             returned_bytes: occupancy.returned(),
         }
+    }
+
+    /// Returns the number of bytes that compression saves on this disk.
+    pub fn saved_bytes(&self) -> u64 {
+        self.shared.index.saved_bytes()
     }
 
     /// Returns the intact blocks of a partition. See [`Index::list`].

@@ -3,6 +3,7 @@
 //! therefore does not need to store tasks. Client requests take priority over repair.
 
 mod pull;
+mod sources;
 pub mod traffic;
 
 use std::collections::{HashMap, HashSet};
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+pub(crate) use sources::Sources;
 pub use traffic::Traffic;
 
 use crate::collector::Generations;
@@ -41,7 +43,7 @@ const FIRST_FAILURE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Runs repair tasks.
 pub struct Replicator {
-    transport: Arc<dyn Transport>,
+    sources: Sources,
     disks: Arc<DiskSet>,
     tables: Arc<TableKeeper>,
     traffic: Arc<Traffic>,
@@ -89,7 +91,7 @@ impl Replicator {
         generations: Arc<Generations>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            transport,
+            sources: Sources::new(transport, tables.clone()),
             disks,
             tables,
             traffic,
@@ -100,9 +102,9 @@ impl Replicator {
         })
     }
 
-    /// Returns the transport to the other chunk servers.
-    pub(crate) fn transport(&self) -> &dyn Transport {
-        &*self.transport
+    /// Returns the other chunk servers, as sources of data.
+    pub(crate) fn sources(&self) -> &Sources {
+        &self.sources
     }
 
     /// Starts the tasks that are not already in progress, up to the limit on accepted tasks.

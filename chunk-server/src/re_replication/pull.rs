@@ -1,24 +1,17 @@
 //! Runs one repair task. It checks the local replica, tries the sources in turn, verifies the data against the block
-//! hash, and stores it.
+//! hash, and stores it. A shard that no source has is computed from the other shards of its block.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use cairn_net::transport::request;
 use cairn_proto::block::BlockId;
-use cairn_proto::ids::{DiskId, Generation, PoolId, RequestId};
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkRequest, Encoding, GetRange, GotRange, PutOutcome};
+use cairn_proto::ids::{DiskId, Generation};
+use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_proto::protocol::chunk_control::RepairTask;
-use cairn_proto::typed;
+use cairn_runtime::telemetry::metric_names;
 
 use super::Replicator;
 use crate::block_store::health_reports::BlockHealth;
 use crate::block_store::{DiskStore, PreparedBlock};
-
-/// The timeout for fetching a whole block from one source.
-const SOURCE_BOUND: Duration = Duration::from_secs(10);
 
 /// The reason why a repair task cannot be completed now.
 #[derive(Debug, thiserror::Error)]
@@ -53,27 +46,36 @@ impl Replicator {
         if store.failure().is_some() {
             return Err(PullError::NoDisk(task.disk));
         }
+        let is_shard = task.block.pool.shard().is_some();
         if is_whole(store.clone(), task.block).await? {
-            store.health_reports().add(task.block, BlockHealth::Repaired);
+            // An intact record of a shard may still be wrong, if a client has supplied it. Without enough other shards,
+            // nothing better can be stored.
+            match if is_shard { self.sources.rebuild(task.block).await.ok() } else { None } {
+                Some(right) => self.store(&store, right).await?,
+                None => store.health_reports().add(task.block, BlockHealth::Repaired),
+            }
             return Ok(false);
         }
         let mut tried = Vec::new();
         for source in task.sources.iter().filter(|source| **source != task.disk) {
-            match self.fetch(task.block, task.block.pool, *source).await {
+            match self.sources.fetch(task.block, task.block.pool, *source).await {
                 Ok(prepared) => {
-                    let prepared = prepared.stamped(self.generations.floor(), Generation(0));
-                    // The source's response does not say how the data is encoded. That is not needed, because only one
-                    // encoding exists.
-                    return match store.put(vec![prepared]).await.first() {
-                        Some(PutOutcome::Durable) => {
-                            store.health_reports().add(task.block, BlockHealth::Repaired);
-                            tracing::info!(block = %task.block, disk = %task.disk, from = %source, "repaired");
-                            Ok(true)
-                        }
-                        outcome => Err(PullError::NotStored(outcome.copied().unwrap_or(PutOutcome::NoDisk))),
-                    };
+                    self.store(&store, prepared).await?;
+                    tracing::info!(block = %task.block, disk = %task.disk, from = %source, "repaired");
+                    return Ok(true);
                 }
                 Err(reason) => tried.push(format!("disk {source}: {reason}")),
+            }
+        }
+        if is_shard {
+            match self.sources.rebuild(task.block).await {
+                Ok(shard) => {
+                    self.store(&store, shard).await?;
+                    metrics::counter!(metric_names::REPAIR_REBUILT_SHARDS).increment(1);
+                    tracing::info!(block = %task.block, disk = %task.disk, "rebuilt a shard");
+                    return Ok(true);
+                }
+                Err(reason) => tried.push(reason),
             }
         }
         Err(PullError::NoSource(if tried.is_empty() {
@@ -83,36 +85,14 @@ impl Replicator {
         }))
     }
 
-    /// Fetches a block's data from a disk that has a replica in `pool`, and verifies the data against the block hash.
-    pub(crate) async fn fetch(&self, block: BlockId, pool: PoolId, disk: DiskId) -> Result<PreparedBlock, String> {
-        let whole = GetRange { block: BlockId { pool, ..block }, disk, offset: 0, length: u32::MAX };
-        let (got, data) = self.get(disk, vec![whole], SOURCE_BOUND).await?;
-        if !matches!(got[..], [GotRange::Found { data_offset: 0, .. }]) {
-            return Err(format!("{} responded with {got:?}", self.server_of(disk)));
+    /// Stores a replica or a shard, and reports it as repaired.
+    async fn store(&self, store: &DiskStore, prepared: PreparedBlock) -> Result<(), PullError> {
+        let (block, prepared) = (prepared.block(), prepared.trusted().stamped(self.generations.floor(), Generation(0)));
+        match store.put(vec![prepared]).await.first().copied().unwrap_or(PutOutcome::NoDisk) {
+            PutOutcome::Durable => store.health_reports().add(block, BlockHealth::Repaired),
+            outcome => return Err(PullError::NotStored(outcome)),
         }
-        let prepare = move || PreparedBlock::check(block, Encoding::Plain, data.len() as u32, data);
-        let prepared = cairn_runtime::blocking::run(prepare).await.map_err(|_| "the server is shutting down")?;
-        prepared.ok_or_else(|| format!("{} sent data that does not match the block hash", self.server_of(disk)))
-    }
-
-    /// Requests ranges of blocks from a disk. The caller must verify the data.
-    pub(crate) async fn get(
-        &self,
-        disk: DiskId,
-        ranges: Vec<GetRange>,
-        timeout: Duration,
-    ) -> Result<(Vec<GotRange>, Bytes), String> {
-        let address = self.tables.current().disks.get(&disk).ok_or("not in the partition table")?.address;
-        let (id, get) = (RequestId::random(), typed!(ChunkRequest::Get { ranges }));
-        let response = request(&*self.transport, address, Service::Chunk, id, timeout, &get.message, Vec::new());
-        let (reply, data) = response.await.map_err(|error| error.to_string())?;
-        Ok((get.expected.of(reply).map_err(|error| format!("{}: {error}", self.server_of(disk)))?, data))
-    }
-
-    /// Names the server of a disk in an error message.
-    fn server_of(&self, disk: DiskId) -> String {
-        let table = self.tables.current();
-        table.disks.get(&disk).map_or_else(|| "the server".to_owned(), |at| format!("{} ({})", at.name, at.address))
+        Ok(())
     }
 }
 

@@ -227,8 +227,9 @@ fn gather(
         metrics::gauge!(metric_names::CHUNK_DISK_FAILED, "disk" => label.clone()).set(has_failed);
         metrics::gauge!(metric_names::CHUNK_DISK_FREE_BYTES, "disk" => label.clone()).set(report.free_bytes as f64);
         metrics::gauge!(metric_names::CHUNK_DISK_CAPACITY_BYTES, "disk" => label).set(report.capacity_bytes as f64);
-        if let Some(usage) = slot.store().map(|store| store.usage()) {
-            let label = slot.uuid.to_string();
+        if let Some(store) = slot.store() {
+            let (usage, label) = (store.usage(), slot.uuid.to_string());
+            metrics::gauge!(metric_names::CHUNK_SAVED_BYTES, "disk" => label.clone()).set(store.saved_bytes() as f64);
             metrics::gauge!(metric_names::CHUNK_LIVE_BYTES, "disk" => label.clone()).set(usage.live_bytes as f64);
             metrics::gauge!(metric_names::CHUNK_DEAD_BYTES, "disk" => label).set(usage.dead_bytes as f64);
         }

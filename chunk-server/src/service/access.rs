@@ -30,14 +30,14 @@ impl Need {
     /// Returns the requirement for a request, or `None` if the role must never send it.
     fn of(role: Role, request: &ChunkRequest) -> Option<Self> {
         let (mount, chunk, metadata) = match request {
-            ChunkRequest::Get { .. } => (Some(Self::Grant), Some(Self::Registration), None),
+            ChunkRequest::Get { .. } | ChunkRequest::GetShard(_) => (Some(Self::Grant), Some(Self::Registration), None),
             // `local_attachment` applies the specific rules for the two local sockets.
             ChunkRequest::AttachLocal(_) => (Some(Self::Grant), None, None),
             ChunkRequest::Put { .. }
             | ChunkRequest::PutNewer { .. }
             | ChunkRequest::Stage { .. }
             | ChunkRequest::StoreStaged { .. } => (Some(Self::SpaceReservation), None, None),
-            ChunkRequest::GetStaged { .. } => (None, Some(Self::Registration), None),
+            ChunkRequest::GetStaged { .. } | ChunkRequest::PutShard { .. } => (None, Some(Self::Registration), None),
             ChunkRequest::Fetch { .. } => (Some(Self::SpaceReservation), None, Some(Self::Nothing)),
             ChunkRequest::Has { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), None),
             ChunkRequest::Held { .. } => (Some(Self::SpaceReservation), Some(Self::Registration), Some(Self::Nothing)),
@@ -48,6 +48,9 @@ impl Need {
             | ChunkRequest::Inventory { .. }
             | ChunkRequest::Convert { .. }
             | ChunkRequest::Compose { .. }
+            | ChunkRequest::Encode { .. }
+            | ChunkRequest::CheckParity { .. }
+            | ChunkRequest::Compression
             | ChunkRequest::Describe => (None, None, Some(Self::Nothing)),
         };
         match role {

@@ -9,6 +9,7 @@ use cairn_proto::ids::{DiskId, Generation, TableEpoch};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock, MAX_DELETES, MAX_INVENTORY_PAGE};
 use cairn_proto::protocol::chunk::ChunkReply;
+use cairn_proto::protocol::classes::Compression;
 use cairn_runtime::blocking;
 
 use super::{ChunkService, ending};
@@ -67,6 +68,19 @@ impl ChunkService {
         let disks = self.disks.clone();
         let space = blocking::run(move || space(&disks)).await.map_err(ending)?;
         Answer::message(&ChunkReply::Collected { run: self.generations.run(), done, space })
+    }
+
+    /// Returns the space that blocks use on the working disks, and what compression saves there.
+    pub(super) async fn compression(&self) -> Result<Compression, ServiceError> {
+        let disks = self.disks.clone();
+        let sum = move || {
+            let stores = disks.slots().iter().filter_map(|slot| slot.store()).filter(|store| store.failure().is_none());
+            stores.fold(Compression::default(), |sum, store| Compression {
+                stored_bytes: sum.stored_bytes + store.usage().live_bytes,
+                saved_bytes: sum.saved_bytes + store.saved_bytes(),
+            })
+        };
+        blocking::run(sum).await.map_err(ending)
     }
 
     pub(super) async fn inventory(

@@ -17,9 +17,10 @@ use cairn_proto::protocol::chunk::{ChunkReply, GetRange, GotRange};
 use cairn_runtime::blocking;
 use futures::StreamExt;
 
+use super::put::refuse_shard;
 use super::{ChunkService, ending};
 use crate::block_store::PreparedBlock;
-use crate::re_replication::Replicator;
+use crate::re_replication::Sources;
 
 /// The maximum number of source blocks that one request reads concurrently.
 const PARALLEL_SOURCES: usize = 4;
@@ -46,18 +47,21 @@ impl ChunkService {
         let (mut data, sources) = lay_out(&pieces).ok_or_else(|| ServiceError::Invalid {
             reason: format!("the pieces do not form a block of 1 to {MAX_BLOCK_BYTES} bytes"),
         })?;
-        let (replicator, newest) = (self.replicator()?, self.generations.newest());
+        let (servers, newest) = (self.sources()?, self.generations.newest());
         let table = self.confirm_table(epoch).await?;
         self.traffic.quiet().await;
-        let reads = futures::stream::iter(sources).map(|source| self.read_source(replicator, &table, source));
+        let reads = futures::stream::iter(sources).map(|source| self.read_source(servers, &table, source));
         let mut reads = reads.buffer_unordered(PARALLEL_SOURCES);
         while let Some(parts) = reads.next().await {
             for (at, bytes) in parts.map_err(|reason| ServiceError::Unavailable { reason })? {
                 data[at..at + bytes.len()].copy_from_slice(&bytes);
             }
         }
-        let prepared = blocking::run(move || PreparedBlock::composed(pool, data.into())).await.map_err(ending)?;
+        let may_compress = table.allows_compression;
+        let compose = move || PreparedBlock::composed(pool, &data.into(), may_compress);
+        let prepared = blocking::run(compose).await.map_err(ending)?;
         let block = prepared.block();
+        refuse_shard(&block)?;
         let owner = owners(&table, &block).into_iter().find_map(|disk| Some((disk, self.disks.store(disk)?)));
         let Some((disk, store)) = owner else { return Ok(ChunkReply::Composed { block, stored: None }) };
         let outcomes = store.put_stamped(vec![prepared.stamped(newest, at_least)]).await;
@@ -68,18 +72,25 @@ impl ChunkService {
     /// Returns the verified parts of a source, each with its offset in the new block. Tries each owner in turn.
     async fn read_source(
         &self,
-        replicator: &Replicator,
+        servers: &Sources,
         table: &PartitionTable,
         source: Source,
     ) -> Result<Vec<(usize, Bytes)>, String> {
         let (block, length, groups) = (source.block, source.length, source.groups());
+        if block.pool.code().is_some() {
+            let (data, _) = servers.restore(block).await?;
+            return match data.len() == length as usize {
+                true => Ok(source.cut(std::slice::from_ref(&(0..length)), &[data])),
+                false => Err(format!("block {block} has {} bytes, but an extent says {length}", data.len())),
+            };
+        }
         let mut disks = owners(table, &block);
         disks.sort_by_key(|disk| self.disks.store(*disk).is_none());
         let mut tried = Vec::new();
         for disk in disks {
             let get = |group: &Range<u32>| GetRange { block, disk, offset: group.start, length: group.len() as u32 };
             let ranges = groups.iter().map(get).collect();
-            let read = match replicator.get(disk, ranges, SOURCE_TIMEOUT).await {
+            let read = match servers.get(disk, ranges, SOURCE_TIMEOUT).await {
                 Ok((got, payload)) => {
                     let groups = groups.clone();
                     let verify = move || verified(block, length, &groups, &got, payload);
@@ -164,15 +175,10 @@ fn verified(
 ) -> Result<Vec<Bytes>, String> {
     let mut all = Vec::new();
     for (number, group) in groups.iter().enumerate() {
-        let proof_bytes = match got.get(number) {
-            Some(GotRange::Found { proof_bytes, .. }) => *proof_bytes as usize,
-            other => return Err(format!("the server responded with {other:?}")),
-        };
-        if payload.len() < group.len() + proof_bytes {
-            return Err("the response is too short".to_owned());
-        }
-        let (data, proof) = (payload.split_to(group.len()), payload.split_to(proof_bytes));
-        block_tree::verify(&block.hash, length, group.start, &data, &proof).map_err(|error| error.to_string())?;
+        let part = got.get(number).and_then(|got| got.take(&mut payload));
+        let part = part.ok_or_else(|| format!("the server responded with {:?}", got.get(number)))?;
+        let data = part.plain().filter(|data| data.len() == group.len()).ok_or("the response has the wrong length")?;
+        block_tree::verify(&block.hash, length, group.start, &data, &part.proof).map_err(|error| error.to_string())?;
         all.push(data);
     }
     Ok(all)

@@ -7,11 +7,14 @@ use std::sync::Arc;
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, PoolId, TableEpoch};
+use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::PutOutcome;
 
-use super::ChunkService;
-use crate::re_replication::Replicator;
+use super::put::refuse_shard;
+use super::{ChunkService, ending};
+use crate::block_store::PreparedBlock;
+use crate::re_replication::{Replicator, Sources};
 
 /// The source of a block's data.
 #[derive(Clone, Copy)]
@@ -29,9 +32,12 @@ impl ChunkService {
         Self { replicator: Some(replicator), ..self }
     }
 
-    pub(super) fn replicator(&self) -> Result<&Replicator, ServiceError> {
+    pub(super) fn sources(&self) -> Result<&Sources, ServiceError> {
         let reason = "this server does not fetch blocks from other servers";
-        self.replicator.as_deref().ok_or_else(|| ServiceError::Unavailable { reason: reason.to_owned() })
+        self.replicator
+            .as_deref()
+            .map(Replicator::sources)
+            .ok_or_else(|| ServiceError::Unavailable { reason: reason.to_owned() })
     }
 
     /// Fetches and stores a block. Returns the outcome and the generation of the replica.
@@ -42,33 +48,58 @@ impl ChunkService {
         at_least: Generation,
         from: Source,
     ) -> Result<(PutOutcome, Generation), ServiceError> {
-        let unavailable = |reason: String| ServiceError::Unavailable { reason };
-        let replicator = self.replicator()?;
+        refuse_shard(&block)?;
         let newest = self.generations.newest();
         let table = self.confirm_table(epoch).await?;
         let store = match self.owning_store(&table, disk, &block) {
             Ok(store) => store,
             Err(refusal) => return Ok((refusal, Generation(0))),
         };
-        let (pool, mut sources, reserve) = match from {
-            Source::Owner { disk, reserve } => (block.pool, vec![disk], reserve),
+        let (prepared, _turn) = match from {
+            Source::Owner { disk, reserve } => {
+                (self.fetch_from_disks(block, block.pool, vec![disk]).await?.using_reserve(reserve), None)
+            }
             Source::Pool(pool) => {
-                self.traffic.quiet().await;
-                (pool, table.row_of(&BlockId { pool, ..block }).map(|row| row.write_set()).unwrap_or_default(), false)
+                let turn = self.conversion_turn().await;
+                (self.fetch_from_pool(&table, block, pool).await?, turn)
             }
         };
-        sources.sort_by_key(|source| self.disks.store(*source).is_none());
+        let stored = store.put_stamped(vec![prepared.stamped(newest, at_least)]).await;
+        Ok(stored.first().copied().unwrap_or((PutOutcome::NoDisk, Generation(0))))
+    }
+
+    /// Returns a replica for `block` with the data that another pool has under the same hash.
+    pub(super) async fn fetch_from_pool(
+        &self,
+        table: &PartitionTable,
+        block: BlockId,
+        pool: PoolId,
+    ) -> Result<PreparedBlock, ServiceError> {
+        let source = BlockId { pool, ..block };
+        if pool.code().is_none() {
+            return self.fetch_from_disks(block, pool, table.owners(source).map(|(_, disk)| disk).collect()).await;
+        }
+        let (plain, tree) =
+            self.sources()?.restore(source).await.map_err(|reason| ServiceError::Unavailable { reason })?;
+        cairn_runtime::blocking::run(move || PreparedBlock::verified(block.pool, &plain, tree, true))
+            .await
+            .map_err(ending)
+    }
+
+    async fn fetch_from_disks(
+        &self,
+        block: BlockId,
+        pool: PoolId,
+        mut disks: Vec<DiskId>,
+    ) -> Result<PreparedBlock, ServiceError> {
+        disks.sort_by_key(|disk| self.disks.store(*disk).is_none());
         let mut tried = Vec::new();
-        for source in sources {
-            match replicator.fetch(block, pool, source).await {
-                Ok(prepared) => {
-                    let stored =
-                        store.put_stamped(vec![prepared.using_reserve(reserve).stamped(newest, at_least)]).await;
-                    return Ok(stored.first().copied().unwrap_or((PutOutcome::NoDisk, Generation(0))));
-                }
-                Err(reason) => tried.push(format!("disk {source}: {reason}")),
+        for disk in disks {
+            match self.sources()?.fetch(block, pool, disk).await {
+                Ok(prepared) => return Ok(prepared),
+                Err(reason) => tried.push(format!("disk {disk}: {reason}")),
             }
         }
-        Err(unavailable(format!("no source returned the block: {}", tried.join("; "))))
+        Err(ServiceError::Unavailable { reason: format!("no source returned the block: {}", tried.join("; ")) })
     }
 }

@@ -16,7 +16,7 @@ use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcom
 use cairn_proto::protocol::{Service, ServiceError};
 use cairn_proto::typed;
 
-use super::put::{check_length, count_refused, cut, owns};
+use super::put::{check_length, count_refused, cut, owns, refuse_shard};
 use super::{ChunkService, ending};
 use crate::block_store::PreparedBlock;
 
@@ -33,6 +33,7 @@ impl ChunkService {
         payload: Bytes,
     ) -> Result<Result<(), PutOutcome>, ServiceError> {
         cut(std::slice::from_ref(&put), &payload)?;
+        refuse_shard(&put.block)?;
         let table = self.confirm_table(epoch).await?;
         let checked = match self.owning_store(&table, put.disk, &put.block) {
             Ok(_) => verify(&put, payload).await?.ok_or(PutOutcome::HashMismatch),
@@ -55,6 +56,7 @@ impl ChunkService {
         from: DiskId,
     ) -> Result<Option<(PutOutcome, Generation)>, ServiceError> {
         check_length(&put, MAX_BLOCK_BYTES)?;
+        refuse_shard(&put.block)?;
         // The request is small, so the transport's budget does not cover the block. A holder of these permits waits
         // only for its disk and for `get_staged`, which needs none. The semaphore is never closed.
         let _room = self.storing.acquire_many(put.stored_bytes).await;
@@ -100,7 +102,8 @@ impl ChunkService {
             }
         };
         let has_length = block.data().len() == put.stored_bytes as usize;
-        if has_length { Ok(block) } else { Err("the block has another length than the request says".to_owned()) }
+        let block = has_length.then(|| block.within(table.allows_compression)).flatten();
+        block.ok_or_else(|| "the block has another length than the request says".to_owned())
     }
 
     async fn pull(
@@ -110,8 +113,8 @@ impl ChunkService {
         from: DiskId,
         address: SocketAddr,
     ) -> Result<PreparedBlock, String> {
-        let replicator = self.replicator().map_err(|error| error.to_string())?;
-        let (transport, timeout) = (replicator.transport(), FIRST_OWNER_TIMEOUT);
+        let sources = self.sources().map_err(|error| error.to_string())?;
+        let (transport, timeout) = (sources.transport(), FIRST_OWNER_TIMEOUT);
         let time_limit = || TransferTimeout::new(transport, Some(address), timeout);
         let silence = || format!("{address} sent no data for {timeout:?}");
         let get = typed!(ChunkRequest::GetStaged { block: put.block, taker: put.disk });
@@ -119,7 +122,7 @@ impl ChunkService {
         let (reply, data) = time_limit().wait(asking).await.ok_or_else(silence)?.map_err(|error| error.to_string())?;
         if !get.expected.of(reply).map_err(|error| error.to_string())? {
             // The first owner was short of memory. By now it has usually stored its own replica.
-            return time_limit().wait(replicator.fetch(put.block, put.block.pool, from)).await.ok_or_else(silence)?;
+            return time_limit().wait(sources.fetch(put.block, put.block.pool, from)).await.ok_or_else(silence)?;
         }
         let verified = verify(put, data).await.map_err(|error| error.to_string())?;
         verified.ok_or_else(|| format!("{address} sent data that does not match the block hash"))

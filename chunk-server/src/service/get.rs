@@ -15,21 +15,28 @@ use cairn_runtime::telemetry::metric_names;
 
 use super::{ChunkService, ending};
 use crate::block_store::health_reports::BlockHealth;
-use crate::block_store::{ClientReads, DiskStore, ReadOutcome};
+use crate::block_store::{Accepted, ClientReads, DiskStore, ReadOutcome};
 
 impl ChunkService {
-    pub(super) async fn get(&self, role: Role, ranges: Vec<GetRange>) -> Result<Answer, ServiceError> {
+    pub(super) async fn get(
+        &self,
+        role: Role,
+        ranges: Vec<GetRange>,
+        accepted: Accepted,
+    ) -> Result<Answer, ServiceError> {
         let stores: Vec<_> = ranges.iter().map(|range| self.disks.store(range.disk)).collect();
         let table = self.tables.current();
         // Client reads keep all their data in memory at once, so they are used only if the ranges fit into a response.
         if role != Role::Mount || most_bytes(&ranges) > MAX_PAYLOAD_BYTES {
-            let read = |store: &DiskStore, range: &GetRange| store.read(&range.block, range.offset, range.length);
+            let read = move |store: &DiskStore, range: &GetRange| {
+                store.read_as(&range.block, range.offset, range.length, accepted)
+            };
             return self.on_reading_thread(move || respond(role, &table, &ranges, &stores, read)).await?;
         }
         let mut reads = ClientReads::default();
         for (range, store) in ranges.iter().zip(&stores) {
             if let Some(store) = store {
-                reads.push(store.clone(), range.block, range.offset, range.length);
+                reads.push(store.clone(), range.block, range.offset, range.length, accepted);
             }
         }
         reads.poll().await;
@@ -37,6 +44,17 @@ impl ChunkService {
             if reads.is_complete() { reads.finish() } else { self.on_reading_thread(|| reads.finish()).await? };
         let mut outcomes = outcomes.into_iter();
         respond(role, &table, &ranges, &stores, |_, _| outcomes.next().unwrap_or(ReadOutcome::Failed))
+    }
+
+    /// Returns a range of a shard with all chaining values. The data is verified here as far as possible, because such
+    /// reads are rare, and the reader may not be able to tell which shard was wrong.
+    pub(super) async fn get_shard(&self, role: Role, range: GetRange) -> Result<Answer, ServiceError> {
+        if range.block.pool.shard().is_none() {
+            return Err(ServiceError::Invalid { reason: format!("{} is not the name of a shard", range.block) });
+        }
+        let (stores, table) = ([self.disks.store(range.disk)], self.tables.current());
+        let read = |store: &DiskStore, range: &GetRange| store.read_shard(&range.block, range.offset, range.length);
+        self.on_reading_thread(move || respond(role, &table, &[range], &stores, read)).await?
     }
 
     async fn on_reading_thread<T: Send + 'static>(
@@ -70,25 +88,21 @@ fn respond(
             got.push(GotRange::NoDisk);
             continue;
         };
+        let mut found = |got: GotRange, is_whole: bool, pieces: [Bytes; 2]| {
+            payload_bytes += got.payload_bytes();
+            payload.extend(pieces.into_iter().filter(|piece| !piece.is_empty()));
+            (if is_whole { "whole" } else { "part" }, got)
+        };
         let (outcome, answer) = match read(store, range) {
             ReadOutcome::Found { block_bytes, data_offset, data, proof } => {
-                let found = GotRange::Found {
-                    block_bytes,
-                    data_offset,
-                    data_bytes: data.len() as u32,
-                    proof_bytes: proof.len() as u32,
-                };
-                payload_bytes += data.len() + proof.len();
-                if payload_bytes > MAX_PAYLOAD_BYTES {
-                    return Err(ServiceError::Invalid {
-                        reason: format!(
-                            "the requested ranges exceed {MAX_PAYLOAD_BYTES} bytes: request fewer ranges at once"
-                        ),
-                    });
-                }
-                let outcome = if data.len() == block_bytes as usize { "whole" } else { "part" };
-                payload.extend([data, proof].into_iter().filter(|piece| !piece.is_empty()));
-                (outcome, found)
+                let (data_bytes, proof_bytes) = (data.len() as u32, proof.len() as u32);
+                let got = GotRange::Found { block_bytes, data_offset, data_bytes, proof_bytes };
+                found(got, data_bytes == block_bytes, [data, proof])
+            }
+            ReadOutcome::Compressed { block_bytes, data_offset, data_bytes, data, proof } => {
+                let (compressed_bytes, proof_bytes) = (data.len() as u32, proof.len() as u32);
+                let got = GotRange::Compressed { block_bytes, data_offset, data_bytes, compressed_bytes, proof_bytes };
+                found(got, data_bytes == block_bytes, [data, proof])
             }
             ReadOutcome::Missing => {
                 // Peers request only blocks that a file references, so a disk that owns the partition should have the
@@ -103,6 +117,10 @@ fn respond(
             ReadOutcome::Damaged => ("damaged", GotRange::Damaged),
             ReadOutcome::Failed => ("failed", GotRange::NoDisk),
         };
+        if payload_bytes > MAX_PAYLOAD_BYTES {
+            let reason = format!("the requested ranges exceed {MAX_PAYLOAD_BYTES} bytes: request fewer ranges at once");
+            return Err(ServiceError::Invalid { reason });
+        }
         metrics::counter!(metric_names::CHUNK_GETS, "outcome" => outcome).increment(1);
         got.push(answer);
     }

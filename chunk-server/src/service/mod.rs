@@ -10,6 +10,7 @@ mod forward;
 mod get;
 mod inventory;
 mod put;
+mod shards;
 mod staging;
 
 use std::sync::Arc;
@@ -22,12 +23,13 @@ use cairn_proto::ids::Incarnation;
 use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest};
 use cairn_proto::protocol::programs::Program;
-use cairn_proto::protocol::{Role, Service, ServiceError};
-use tokio::sync::Semaphore;
+use cairn_proto::protocol::{Role, Service, ServiceError, WireVersion};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::JoinError;
 
 use self::block_gc::Collection;
 use self::staging::Staging;
+use crate::block_store::Accepted;
 use crate::collector::Generations;
 use crate::compat;
 use crate::disk_set::DiskSet;
@@ -36,6 +38,8 @@ use crate::report::TableKeeper;
 
 /// The maximum number of requests that read from disks concurrently. Further requests wait.
 const PARALLEL_READS: usize = 128;
+/// The maximum number of blocks that this server converts concurrently. Further requests wait.
+const PARALLEL_CONVERSIONS: usize = 8;
 /// The maximum total size of the staged blocks that are being fetched and stored. Further requests wait.
 const STORING_BYTES: usize = 128 << 20;
 
@@ -46,6 +50,7 @@ pub struct ChunkService {
     traffic: Arc<Traffic>,
     generations: Arc<Generations>,
     reads: Semaphore,
+    conversions: Semaphore,
     staging: Staging,
     /// One permit for each byte of `STORING_BYTES`.
     storing: Semaphore,
@@ -72,6 +77,7 @@ impl ChunkService {
             traffic,
             generations,
             reads,
+            conversions: Semaphore::new(PARALLEL_CONVERSIONS),
             staging: Staging::default(),
             storing: Semaphore::new(STORING_BYTES),
             replicator: None,
@@ -95,6 +101,15 @@ impl ChunkService {
     /// Sets the incarnation of the data directory, with which the server identifies itself to the metadata leader.
     pub fn introduced_as(self, incarnation: Incarnation) -> Self {
         Self { incarnation: Some(incarnation), ..self }
+    }
+
+    /// Waits until the server may convert another block, and briefly for client requests to finish. The holder of a
+    /// turn must not send requests that need one.
+    async fn conversion_turn(&self) -> Option<SemaphorePermit<'_>> {
+        // The semaphore is never closed.
+        let turn = self.conversions.acquire().await.ok();
+        self.traffic.quiet().await;
+        turn
     }
 
     async fn answer(&self, peer: &Arc<PeerIdentity>, incoming: Incoming) -> Result<Answer, ServiceError> {
@@ -148,8 +163,24 @@ impl ChunkService {
             ChunkRequest::Inventory { disk, after, limit } => self.inventory(disk, after, limit).await,
             ChunkRequest::Get { ranges } => {
                 check_count(ranges.len())?;
-                self.get(peer.role, ranges).await
+                let accepted = if incoming.version >= WireVersion::V4 { Accepted::Any } else { Accepted::Plain };
+                self.get(peer.role, ranges, accepted).await
             }
+            ChunkRequest::GetShard(range) => self.get_shard(peer.role, range).await,
+            ChunkRequest::PutShard { table, shard, at_least } => {
+                self.confirm_generations(peer.role, [at_least]).await?;
+                Answer::message(&ChunkReply::PutNewer(self.put_shard(table, shard, at_least, incoming.payload).await?))
+            }
+            ChunkRequest::Encode { table, block, at_least, from } => {
+                self.confirm_generations(peer.role, [at_least]).await?;
+                self.encode(table, block, at_least, from).await?;
+                Answer::message(&ChunkReply::Encoded)
+            }
+            ChunkRequest::CheckParity { table, shard, disk, repair } => {
+                let is_wrong = self.check_parity(table, (shard, disk), repair).await?;
+                Answer::message(&ChunkReply::ParityChecked { is_wrong })
+            }
+            ChunkRequest::Compression => Answer::message(&ChunkReply::Compression(self.compression().await?)),
             ChunkRequest::Has { disk, blocks } => {
                 check_count(blocks.len())?;
                 self.has(disk, blocks).await
@@ -200,6 +231,7 @@ impl RequestHandler for ChunkService {
         let message = if incoming.payload.is_empty() { incoming.message().ok() } else { None };
         match message {
             Some(ChunkRequest::Get { ranges }) => get::most_bytes(&ranges).min(MAX_PAYLOAD_BYTES),
+            Some(ChunkRequest::GetShard(range)) => get::most_bytes(&[range]),
             Some(ChunkRequest::GetStaged { .. }) => MAX_BLOCK_BYTES,
             _ => 0,
         }

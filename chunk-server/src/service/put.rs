@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, TableEpoch};
-use cairn_proto::limits::MAX_BLOCK_BYTES;
+use cairn_proto::limits::{MAX_BLOCK_BYTES, MAX_PAYLOAD_BYTES};
 use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{PutBlock, PutOutcome};
@@ -37,6 +37,11 @@ impl ChunkService {
         }
         let newest = self.generations.newest();
         let pieces = cut(&blocks, &payload)?;
+        let plain_bytes: usize = blocks.iter().map(PutBlock::plain_bytes).sum();
+        if plain_bytes > MAX_PAYLOAD_BYTES {
+            let reason = format!("the blocks decompress to {plain_bytes} bytes, but the limit is {MAX_PAYLOAD_BYTES}");
+            return Err(ServiceError::Invalid { reason });
+        }
         let table = self.confirm_table(epoch).await?;
         let mut outcomes = vec![(PutOutcome::NoDisk, Generation(0)); blocks.len()];
         let mut accepted = Vec::new();
@@ -46,10 +51,11 @@ impl ChunkService {
                 Err(refusal) => outcomes[index].0 = refusal,
             }
         }
-        let prepared = if payload.len() <= HASH_INLINE_BYTES {
-            prepare(accepted)
+        let allows_compression = table.allows_compression;
+        let prepared = if plain_bytes <= HASH_INLINE_BYTES {
+            prepare(accepted, allows_compression)
         } else {
-            cairn_runtime::blocking::run(move || prepare(accepted)).await.map_err(ending)?
+            cairn_runtime::blocking::run(move || prepare(accepted, allows_compression)).await.map_err(ending)?
         };
         let mut by_disk: BTreeMap<DiskId, (Vec<usize>, Vec<PreparedBlock>)> = BTreeMap::new();
         for (index, disk, block) in prepared {
@@ -87,6 +93,16 @@ impl ChunkService {
     }
 }
 
+/// Refuses a request that handles only whole replicas if it names a shard or a coded block.
+pub(super) fn refuse_shard(block: &BlockId) -> Result<(), ServiceError> {
+    match block.pool.whole().code() {
+        Some(code) => {
+            Err(ServiceError::Invalid { reason: format!("{block} is in a {code} pool, which has no replicas") })
+        }
+        None => Ok(()),
+    }
+}
+
 /// Adds to the metric of refused blocks.
 pub(super) fn count_refused(blocks: usize) {
     if blocks > 0 {
@@ -97,7 +113,7 @@ pub(super) fn count_refused(blocks: usize) {
 /// Returns the length of a block. Fails if it is not valid for a block, or if it exceeds `available`.
 pub(super) fn check_length(block: &PutBlock, available: usize) -> Result<usize, ServiceError> {
     let length = block.stored_bytes as usize;
-    if length == 0 || length > MAX_BLOCK_BYTES.min(available) {
+    if length == 0 && block.block.pool.shard().is_none() || length > MAX_BLOCK_BYTES.min(available) {
         return Err(ServiceError::Invalid {
             reason: format!("block {} has an invalid length of {length} bytes", block.block),
         });
@@ -122,16 +138,21 @@ pub(super) fn cut(blocks: &[PutBlock], payload: &Bytes) -> Result<Vec<Bytes>, Se
     Ok(pieces)
 }
 
-/// Returns whether the partition table allows the disk to store the block. An empty table allows every block.
+/// Returns whether the partition table allows the disk to store the block. An empty table allows every block, except in
+/// the pools of storage classes.
 pub(super) fn owns(table: &PartitionTable, disk: DiskId, block: &BlockId) -> bool {
-    table.row_of(block).is_none_or(|row| row.owns(disk))
+    table.row_of(block).map_or(!block.pool.needs_classes(), |row| row.owns(disk))
 }
 
-fn prepare(accepted: Vec<(usize, PutBlock, Bytes)>) -> Vec<(usize, DiskId, Option<PreparedBlock>)> {
+fn prepare(
+    accepted: Vec<(usize, PutBlock, Bytes)>,
+    allows_compression: bool,
+) -> Vec<(usize, DiskId, Option<PreparedBlock>)> {
     accepted
         .into_iter()
         .map(|(index, put, data)| {
             let block = PreparedBlock::check(put.block, put.encoding, put.logical_bytes, data);
+            let block = block.and_then(|block| block.within(allows_compression || put.block.pool.shard().is_some()));
             (index, put.disk, block.map(|block| block.using_reserve(put.reserve)))
         })
         .collect()

@@ -90,7 +90,7 @@ mod tests {
     const TAKERS: [DiskId; 2] = [DiskId(1), DiskId(2)];
 
     fn block(bytes: usize, seed: u8) -> PreparedBlock {
-        PreparedBlock::composed(PoolId::DEFAULT, vec![seed; bytes].into())
+        PreparedBlock::composed(PoolId::DEFAULT, &vec![seed; bytes].into(), false)
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use crate::support::{
 use cairn_chunk::block_store::disk::SegmentId;
 use cairn_chunk::block_store::health_reports::BlockHealth;
 use cairn_chunk::block_store::index_entry::IndexEntry;
-use cairn_chunk::block_store::record::{HEADER_BYTES, groups_bytes, record_bytes};
+use cairn_chunk::block_store::record::{HEADER_BYTES, groups_bytes};
 use cairn_chunk::block_store::{DiskStore, ReadOutcome, StoreOptions};
 use cairn_proto::protocol::chunk::PutOutcome;
 
@@ -69,7 +69,7 @@ async fn a_rebuild_over_flipped_bits_keeps_all_other_blocks() {
     }
     let victim = entry_of(&store, &blocks[1]);
     drop(store);
-    let record = record_bytes(victim.stored_bytes) as usize;
+    let record = victim.record_bytes() as usize;
     // In the header: not readable, so not even known. Behind it: known as damaged.
     for (place, readable) in
         [(0, false), (70, false), (HEADER_BYTES - 1, false), (HEADER_BYTES + 5, true), (record - 500, true)]

@@ -306,14 +306,14 @@ fn mostly_dead_segments_are_rewritten() {
         let store = open(&disk, &index).unwrap();
         assert!(kept.iter().all(|(index, _)| is_found(&read_whole(&store, &blocks[*index]))));
         assert!(gone.iter().all(|name| !store.has(name)));
-        assert_eq!(store.usage().live_bytes, 120 * cairn_chunk::block_store::record::record_bytes(1500));
+        assert_eq!(store.usage().live_bytes, 120 * cairn_chunk::block_store::record::record_bytes(1500, 1500));
     }
 }
 
 /// Stores 200 blocks, 20 in each segment, on a disk whose holes free nothing. The disk is then full if `is_full`. Deletes
 /// the first `deleted` blocks of each segment, and returns the bytes that this has freed.
 fn freed_without_holes(deleted: usize, is_full: bool) -> u64 {
-    let record = cairn_chunk::block_store::record::record_bytes(70_000);
+    let record = cairn_chunk::block_store::record::record_bytes(70_000, 70_000);
     let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
     disk.keep_space_of_holes();
     let (segment_bytes, reserve) = (20 * record, 160 * record);
@@ -366,7 +366,7 @@ fn a_restart_does_not_search_holes_for_dead_records() {
 /// Acknowledged writes need the reserve, and a rewritten segment is removed only after the next flush of the index.
 #[test]
 fn rewriting_borrows_from_the_reserve_for_one_segment_at_a_time() {
-    let record = cairn_chunk::block_store::record::record_bytes(70_000);
+    let record = cairn_chunk::block_store::record::record_bytes(70_000, 70_000);
     let (disk, index) = (FaultyDisk::default(), ForgetfulIndex::default());
     disk.forbid_holes();
     let (segment_bytes, reserve_bytes) = (5 * record, Some(40 * record));

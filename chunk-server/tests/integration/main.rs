@@ -11,6 +11,8 @@ mod direct_writes;
 mod forward;
 mod group_commit;
 mod index_kept;
+mod mixed_records;
 mod rebuild;
 mod server;
+mod shards;
 mod support;

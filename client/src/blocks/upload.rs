@@ -14,6 +14,7 @@ use cairn_proto::extent::{BlockReference, Extent, ExtentContent, NewExtent};
 use cairn_proto::ids::{Generation, PoolId, RequestId, TableEpoch};
 use cairn_proto::limits::CALL_TIMEOUT;
 use cairn_proto::protocol::FsError;
+use cairn_proto::tunables::tunables;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -117,11 +118,13 @@ impl Upload {
             let _slot = slots.take(self.bytes.len()).await;
             let hash = hash(self.bytes.clone()).await?;
             let (mut block, begun, mut placed) = (BlockId { pool, hash }, Instant::now(), None);
-            if pool != PoolId::DEFAULT && !needs_default_pool {
+            for pool in self.directory_pools(backend, pool).filter(|_| !needs_default_pool) {
+                block.pool = pool;
                 placed = backend.try_put(request, block, self.bytes.clone(), terms.at_least).await;
-                if placed.is_none() {
-                    discards.add(block);
+                if placed.is_some() {
+                    break;
                 }
+                discards.add(block);
             }
             let placed = match placed {
                 Some(placed) => placed,
@@ -135,6 +138,14 @@ impl Upload {
             Ok(Stored { block, placed })
         };
         stored.get_or_try_init(put).await.map(|_| ())
+    }
+
+    /// Returns the pools to try before the default pool. Only a full block is written as shards, because a shorter one
+    /// is likely to be merged or replaced soon.
+    fn directory_pools(&self, backend: &dyn Backend, wanted: PoolId) -> impl Iterator<Item = PoolId> + use<> {
+        let is_suitable = wanted.code().is_none() || self.bytes.len() as u64 >= tunables().block_bytes;
+        let replicated = wanted.code().map(|_| wanted.replicated(backend.partition_table().replicas));
+        is_suitable.then_some(wanted).into_iter().chain(replicated).filter(|pool| *pool != PoolId::DEFAULT)
     }
 
     async fn put(

@@ -14,8 +14,9 @@ use tokio::time::Instant;
 
 use super::chunk_client::{ChunkClient, Shared};
 use super::error::ClientError;
-use super::held;
+use super::put_content::PutContent;
 use super::put_queue::PutJob;
+use super::{held, shard_write};
 use cairn_net::transport::TransportError;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_proto::block::BlockId;
@@ -24,6 +25,7 @@ use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::PutOutcome;
 use cairn_runtime::backoff::Backoff;
+use cairn_runtime::telemetry::metric_names::MOUNT_CODED_BLOCKS;
 
 /// The initial and the maximum delay between two rounds. In one round, the client sends the block to each owner that
 /// has not confirmed it.
@@ -84,7 +86,7 @@ struct Put<'a> {
     shared: &'a Arc<Shared>,
     request: RequestId,
     block: BlockId,
-    bytes: Bytes,
+    content: PutContent,
     room: SpaceAllowance,
     at_least: Generation,
     /// The owners that the block is sent to.
@@ -123,11 +125,11 @@ impl ChunkClient {
         terms: PutTerms,
         room: SpaceAllowance,
     ) -> Result<Placed, ClientError> {
-        let refused = terms.newer_than;
+        let (refused, content) = (terms.newer_than, self.shared.content_of(bytes).await);
         let waited = self.shared.settings.call_timeout;
         let begun = Instant::now();
         let time_limit = TransferTimeout::new(&*self.shared.transport, None, waited);
-        let mut put = Put::new(&self.shared, request, block, bytes, terms.at_least, room);
+        let mut put = Put::new(&self.shared, request, block, content, terms.at_least, room);
         let mut backoff = BACKOFF;
         let mut pause = refused.is_none();
         loop {
@@ -190,7 +192,7 @@ impl ChunkClient {
     }
 
     /// Makes one short attempt to put a block that can fall back to another pool. The attempt requires a quorum of
-    /// healthy owners and does not use the write reserve.
+    /// healthy owners, or all owners of a coded block, and does not use the write reserve.
     pub async fn try_put(
         &self,
         request: RequestId,
@@ -199,10 +201,17 @@ impl ChunkClient {
         at_least: Generation,
     ) -> Option<Placed> {
         let (table, health) = (self.shared.tables.table(), &self.shared.health);
+        if block.pool.code().is_some() {
+            let stored =
+                shard_write::try_put(&self.shared, request, (block, bytes), at_least, &table, FALLBACK_TIMEOUT).await;
+            metrics::counter!(MOUNT_CODED_BLOCKS, "stored" => stored.map_or("replicas", |_| "shards")).increment(1);
+            return Some(Placed { table: table.epoch, missed: Vec::new(), generation: stored? });
+        }
         let address = |disk| table.disks.get(&disk).map(|at| at.address);
         let is_well = |disk| address(disk).is_some_and(|address| !health.is_suspect(address));
         let row = table.row_of(&block).filter(|row| row.is_quorum(is_well))?;
-        let mut put = Put::new(&self.shared, request, block, bytes, at_least, SpaceAllowance::Free);
+        let content = self.shared.content_of(bytes).await;
+        let mut put = Put::new(&self.shared, request, block, content, at_least, SpaceAllowance::Free);
         let time_limit = TransferTimeout::new(&*self.shared.transport, None, FALLBACK_TIMEOUT);
         if let Round::Quorum(missed) = put.round(&table, row, &time_limit).await {
             return Some(put.placed(&table, missed));
@@ -219,17 +228,17 @@ impl<'a> Put<'a> {
         shared: &'a Arc<Shared>,
         request: RequestId,
         block: BlockId,
-        bytes: Bytes,
+        content: PutContent,
         at_least: Generation,
         room: SpaceAllowance,
     ) -> Self {
-        let ask_first = at_least > Generation(0) || shared.duplicates.are_likely(bytes.len());
+        let ask_first = at_least > Generation(0) || shared.duplicates.are_likely(content.block_bytes as usize);
         let (row, confirmed, tried, forbidden) = Default::default();
         Self {
             shared,
             request,
             block,
-            bytes,
+            content,
             room,
             at_least,
             row,
@@ -265,7 +274,7 @@ impl<'a> Put<'a> {
             table,
             block: self.block,
             disk,
-            bytes: self.bytes.clone(),
+            content: self.content.clone(),
             reserve: self.room == SpaceAllowance::Reserve,
             at_least: self.at_least,
             outcome,

@@ -17,6 +17,7 @@ use super::error::ClientError;
 use super::forwarding::Forwarding;
 use super::get_queue::GetQueues;
 use super::hedges::Hedges;
+use super::put_content::PutContent;
 use super::put_queue::PutQueues;
 use super::server_health::ServerHealth;
 use cairn_net::short_circuit::LocalBlocks;
@@ -58,6 +59,8 @@ pub struct ChunkClientSettings {
     pub hedge_after: Duration,
     /// Whether blocks on chunk servers of this machine are read directly from the servers' files.
     pub reads_local_files: bool,
+    /// Whether blocks are compressed, once the cluster's feature level allows that.
+    pub compresses: bool,
 }
 
 impl Default for ChunkClientSettings {
@@ -69,6 +72,7 @@ impl Default for ChunkClientSettings {
             straggler_grace: Duration::from_millis(250),
             hedge_after: Duration::from_millis(100),
             reads_local_files: false,
+            compresses: true,
         }
     }
 }
@@ -130,6 +134,12 @@ impl Shared {
     /// read its files. A client that is set not to bypass the network treats all servers as remote.
     pub(super) fn is_here(&self, server: SocketAddr) -> bool {
         self.settings.reads_local_files && self.health.is_here(server)
+    }
+
+    /// Returns a block in the form in which it is sent.
+    pub(super) async fn content_of(&self, block: Bytes) -> PutContent {
+        let may_compress = self.settings.compresses && self.tables.table().allows_compression;
+        PutContent::of_block(block, may_compress).await
     }
 
     /// Reports a bad replica in the background, unless it was reported recently.

@@ -53,7 +53,7 @@ impl Forwarding {
     /// shares a request with other blocks and a further round trip would cost more than its bytes.
     pub(super) fn deliver(self: &Arc<Self>, deliveries: Vec<Delivery>) {
         match &deliveries[..] {
-            [(_, job), _, ..] if job.bytes.len() > tunables().forwarded_above_bytes => {
+            [(_, job), _, ..] if job.content.sent_bytes() > tunables().forwarded_above_bytes => {
                 tokio::spawn(self.clone().forward(deliveries));
             }
             _ => self.send_directly(deliveries),
@@ -84,7 +84,7 @@ impl Forwarding {
     async fn stage_somewhere(&self, deliveries: &mut Vec<Delivery>) -> Option<(SocketAddr, DiskId)> {
         let (_, job) = deliveries.first()?;
         // The hash spreads the role of the first owner evenly.
-        let (bytes, turn) = (job.bytes.len(), usize::from(job.block.hash.0[31]) % deliveries.len());
+        let (bytes, turn) = (job.content.sent_bytes(), usize::from(job.block.hash.0[31]) % deliveries.len());
         deliveries.rotate_left(turn);
         // The semaphore is never closed.
         let _window = self.window.acquire_many(bytes.min(WINDOW_BYTES) as u32).await;
@@ -124,7 +124,7 @@ impl Forwarding {
         takers: Vec<DiskId>,
     ) -> Result<Result<(), PutOutcome>, TransportError> {
         let stage = typed!(ChunkRequest::Stage { table: job.table, block: job.description(), takers });
-        let reply = self.puts.ask(address, job.request, &stage.message, vec![job.bytes.clone()]).await?;
+        let reply = self.puts.ask(address, job.request, &stage.message, job.content.payload().collect()).await?;
         match stage.expected.of(reply) {
             Ok(Err(PutOutcome::Durable)) => Err(TransportError::invalid(address, "a refusal reports success")),
             staged => staged.map_err(|error| TransportError::invalid(address, error)),

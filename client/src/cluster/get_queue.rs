@@ -94,7 +94,7 @@ impl GetQueues {
                 let mut rest = &payload[..];
                 for (job, got) in batch.into_iter().zip(outcomes) {
                     let part;
-                    (part, rest) = rest.split_at(payload_bytes(got).min(rest.len()));
+                    (part, rest) = rest.split_at(got.payload_bytes().min(rest.len()));
                     // A slice would keep the whole payload in memory for as long as any reader keeps its part.
                     let _ = job.result.send(Ok((got, Bytes::copy_from_slice(part))));
                 }
@@ -122,13 +122,5 @@ impl GetQueues {
         };
         let (reply, payload) = response?;
         Ok((one_per_block(address, get.expected.of(reply), count)?, payload))
-    }
-}
-
-/// Returns the number of bytes of the payload that belong to a range.
-fn payload_bytes(got: GotRange) -> usize {
-    match got {
-        GotRange::Found { data_bytes, proof_bytes, .. } => data_bytes as usize + proof_bytes as usize,
-        GotRange::Missing | GotRange::Damaged | GotRange::NoDisk => 0,
     }
 }

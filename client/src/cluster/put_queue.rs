@@ -14,14 +14,15 @@ use tokio::sync::oneshot;
 
 use super::compat;
 use super::error::one_per_block;
+use super::put_content::PutContent;
 use super::server_health::ServerHealth;
 use cairn_net::transport::transfer_timeout::TransferTimeout;
 use cairn_net::transport::{Transport, TransportError, request};
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId, TableEpoch};
 use cairn_proto::limits::{MAX_BLOCKS_PER_REQUEST, MAX_PAYLOAD_BYTES};
-use cairn_proto::protocol::Service;
-use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, PutBlock, PutOutcome};
+use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, PutBlock, PutOutcome};
+use cairn_proto::protocol::{Service, Versioned, WireVersion};
 use cairn_proto::typed;
 use cairn_runtime::persistent;
 use cairn_runtime::telemetry::metric_names::MOUNT_PUT_BYTES;
@@ -30,7 +31,7 @@ use cairn_runtime::telemetry::metric_names::MOUNT_PUT_BYTES;
 pub(crate) const SMALL_BLOCK_BYTES: usize = 128 << 10;
 /// The maximum number of concurrent requests from one queue.
 const REQUESTS_PER_QUEUE: usize = 6;
-/// The maximum total size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
+/// The maximum total plain size of the blocks in one request, in bytes. A larger block is sent in a request of its own.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// The lowest garbage collection generation that a replica can have.
@@ -48,7 +49,7 @@ pub struct PutJob {
     /// The disk.
     pub disk: DiskId,
     /// The content of the block.
-    pub bytes: Bytes,
+    pub content: PutContent,
     /// Whether the block may use the disk's write reserve.
     pub reserve: bool,
     /// The minimum garbage collection generation. The server raises an older existing replica to this generation.
@@ -63,9 +64,9 @@ impl PutJob {
         PutBlock {
             block: self.block,
             disk: self.disk,
-            encoding: Encoding::Plain,
-            logical_bytes: self.bytes.len() as u32,
-            stored_bytes: self.bytes.len() as u32,
+            encoding: self.content.encoding,
+            logical_bytes: self.content.block_bytes,
+            stored_bytes: self.content.sent_bytes() as u32,
             reserve: self.reserve,
         }
     }
@@ -108,7 +109,7 @@ impl PutQueues {
     /// Queues a block for a server. The block is sent immediately unless its queue already has the maximum number of
     /// requests in flight.
     pub fn push(self: &Arc<Self>, address: SocketAddr, job: PutJob) {
-        let key = QueueKey { address, has_small_blocks: job.bytes.len() <= SMALL_BLOCK_BYTES };
+        let key = QueueKey { address, has_small_blocks: job.content.sent_bytes() <= SMALL_BLOCK_BYTES };
         let mut queues = self.queues.lock();
         let queue = queues.entry(key).or_default();
         queue.waiting.retain(|waiting| !waiting.outcome.is_closed());
@@ -140,30 +141,44 @@ impl PutQueues {
         }
     }
 
-    async fn send(&self, address: SocketAddr, batch: Vec<PutJob>) {
+    async fn send(&self, address: SocketAddr, mut batch: Vec<PutJob>) {
+        let mut outcomes = self.put(address, &batch).await;
+        if outcomes.as_ref().is_err_and(TransportError::is_unsupported) {
+            batch.iter_mut().for_each(|job| job.content.decompress());
+            outcomes = self.put(address, &batch).await;
+        }
+        match outcomes {
+            Ok(outcomes) => {
+                batch.into_iter().zip(outcomes).for_each(|(job, stored)| self.finish(address, job, Ok(stored)));
+            }
+            Err(error) => {
+                tracing::debug!(request = %batch[0].request, %error, blocks = batch.len(), "cannot store a batch of blocks");
+                batch.into_iter().for_each(|job| self.finish(address, job, Err(error.clone())));
+            }
+        }
+    }
+
+    async fn put(
+        &self,
+        address: SocketAddr,
+        batch: &[PutJob],
+    ) -> Result<Vec<(PutOutcome, Generation)>, TransportError> {
         // A request has only one request ID and one table epoch, so both values are taken from the first block.
         let (id, table) = (batch[0].request, batch[0].table);
         let blocks: Vec<PutBlock> = batch.iter().map(PutJob::description).collect();
-        let payload: Vec<Bytes> = batch.iter().map(|job| job.bytes.clone()).collect();
+        let payload: Vec<Bytes> = batch.iter().flat_map(|job| job.content.payload()).collect();
         let at_least: Vec<Generation> = batch.iter().map(|job| job.at_least).collect();
+        let is_plain = blocks.wire_version() == WireVersion::V1;
         let put = typed!(ChunkRequest::PutNewer { table, blocks, at_least });
         let reply = match (self.ask(address, id, &put.message, payload.clone()).await, put.message) {
-            (Err(error), ChunkRequest::PutNewer { table, blocks, at_least }) if error.is_unsupported() => {
+            (Err(error), ChunkRequest::PutNewer { table, blocks, at_least }) if is_plain && error.is_unsupported() => {
                 let newest = Generation(self.newest.load(Ordering::Relaxed));
                 let send = |message, payload| async move { self.ask(address, id, &message, payload).await };
                 compat::put(address, compat::Put { table, blocks, at_least, payload }, newest, send).await
             }
             (reply, _) => reply,
         };
-        match reply.and_then(|reply| one_per_block(address, put.expected.of(reply), batch.len())) {
-            Ok(outcomes) => {
-                batch.into_iter().zip(outcomes).for_each(|(job, stored)| self.finish(address, job, Ok(stored)));
-            }
-            Err(error) => {
-                tracing::debug!(request = %id, %error, blocks = batch.len(), "cannot store a batch of blocks");
-                batch.into_iter().for_each(|job| self.finish(address, job, Err(error.clone())));
-            }
-        }
+        one_per_block(address, put.expected.of(reply?), batch.len())
     }
 
     /// Passes a server's response to the job's caller, and records what it says about the server.
@@ -220,14 +235,14 @@ fn next_batch(waiting: &mut VecDeque<PutJob>) -> Vec<PutJob> {
     let mut batch: Vec<PutJob> = Vec::new();
     let mut bytes = 0;
     while let Some(job) = waiting.front() {
-        let full = batch.len() == MAX_BLOCKS_PER_REQUEST || bytes + job.bytes.len() > BATCH_BYTES;
+        let full = batch.len() == MAX_BLOCKS_PER_REQUEST || bytes + job.description().plain_bytes() > BATCH_BYTES;
         let other_table = batch.first().is_some_and(|first| first.table != job.table);
         if !batch.is_empty() && (full || other_table) {
             break;
         }
         let Some(job) = waiting.pop_front() else { break };
         if !job.outcome.is_closed() {
-            bytes += job.bytes.len();
+            bytes += job.description().plain_bytes();
             batch.push(job);
         }
     }
@@ -256,7 +271,7 @@ mod tests {
                 table: TableEpoch(1),
                 block: BlockId { pool: PoolId::DEFAULT, hash: BlockHash([0; 32]) },
                 disk: DiskId(1),
-                bytes: vec![0; length].into(),
+                content: PutContent::of_block(vec![0; length].into(), false).await,
                 reserve: false,
                 at_least: FIRST_GENERATION,
                 outcome,

@@ -88,11 +88,12 @@ fn locate(extents: &[Extent], covered: Range<u64>, table: &PartitionTable) -> Ve
     locations
 }
 
-/// Returns the servers of an extent's block. The future owners of a moving partition may lack the block, so they are
+/// Returns the servers of an extent's block, or of its data shards. The future owners of a moving partition may lack the block, so they are
 /// left out.
 fn owners(extent: &Extent, table: &PartitionTable) -> Vec<SocketAddr> {
     let ExtentContent::Block(reference) = &extent.content else { return Vec::new() };
-    let disks = table.row_of(&reference.block).into_iter().flat_map(|row| &row.current);
+    let with_data = reference.block.parts().take(reference.block.pool.code().map_or(1, |code| code.data().into()));
+    let disks = with_data.filter_map(|name| table.row_of(&name)).flat_map(|row| &row.current);
     let mut servers = Vec::new();
     for address in disks.filter_map(|disk| Some(table.disks.get(disk)?.address)) {
         if !servers.contains(&address) {

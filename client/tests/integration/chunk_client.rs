@@ -80,6 +80,7 @@ fn table(epoch: u64, owners: [u32; 3]) -> PartitionTable {
         epoch: TableEpoch(epoch),
         pool: PoolId::DEFAULT,
         folder_pools: Default::default(),
+        allows_compression: false,
         replicas: 3,
         rows: vec![PartitionRow { current: owners.map(DiskId).to_vec(), next: Vec::new() }],
         disks: (1..=4).map(|disk| (DiskId(disk), location(disk))).collect::<BTreeMap<_, _>>(),
@@ -127,6 +128,7 @@ impl Servers {
             straggler_grace: Duration::from_millis(100),
             hedge_after: Duration::from_millis(40),
             reads_local_files: false,
+            compresses: true,
         };
         ChunkClient::new(self.transport.clone(), self.clone(), settings)
     }
@@ -466,6 +468,19 @@ async fn an_old_server_counts_as_new_as_was_known_before_the_put() {
     servers.moods(&[1, 3], Mood::Well);
     put(2).await;
     assert_eq!(put(3).await.generation, NEWEST, "the other servers have told it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_does_not_support_compression_gets_the_plain_block() {
+    let (servers, client) = Servers::with_client();
+    *servers.table.lock() = Arc::new(PartitionTable { allows_compression: true, ..table(1, [1, 2, 3]) });
+    servers.moods(&[1, 2, 3], Mood::Old);
+    for length in [5000, 1 << 20] {
+        let bytes = Bytes::from(vec![7; length]);
+        let id = BlockId { pool: PoolId::DEFAULT, hash: BlockHash::of(&bytes) };
+        assert_eq!(missed(&client, id, bytes.clone()).await, Ok(Vec::new()));
+        assert_eq!(servers.blocks.lock()[&(2, id)], bytes);
+    }
 }
 
 #[tokio::test(start_paused = true)]

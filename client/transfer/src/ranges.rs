@@ -17,6 +17,17 @@ pub(crate) struct Mismatch {
     pub(crate) new: Option<ExtentContent>,
 }
 
+/// Returns whether two pieces of equal length have the same content. Blocks with one hash have the same bytes in every
+/// pool, so a conversion to another storage class is no change.
+pub(crate) fn have_same_source(one: &Piece, other: &Piece) -> bool {
+    match (&one.content, &other.content) {
+        (Some(ExtentContent::Block(one)), Some(ExtentContent::Block(other))) => {
+            (one.block.hash, one.block_offset) == (other.block.hash, other.block_offset)
+        }
+        (one, other) => one == other,
+    }
+}
+
 /// Returns the mismatches in the first part of a range that is not empty, and the end of that part. A missing old file
 /// counts as one hole, and so does everything beyond the end of a file.
 pub(crate) async fn mismatches(
@@ -30,7 +41,7 @@ pub(crate) async fn mismatches(
     while !rest.is_empty() {
         let (before, after) = old.pair(&mut new, rest.clone()).await?;
         rest.start = after.range.end;
-        if before.content != after.content {
+        if !have_same_source(&before, &after) {
             found.push(Mismatch { range: after.range, new: after.content });
         }
     }
@@ -51,7 +62,7 @@ pub(crate) async fn are_equal(old: &mut Cursor<'_>, new: &mut Cursor<'_>, ranges
         while !rest.is_empty() {
             let (before, after) = old.pair(new, rest.clone()).await?;
             rest.start = after.range.end;
-            if before.content != after.content && (has_data(&before) || has_data(&after)) {
+            if !have_same_source(&before, &after) && (has_data(&before) || has_data(&after)) {
                 bytes += after.range.end - after.range.start;
                 page.push((before, after));
             }

@@ -80,7 +80,10 @@ async fn may_bridge(old: &mut Cursor<'_>, source: &mut Cursor<'_>, mut gap: Rang
             extents += 1;
             bytes += after.range.end - after.range.start;
         }
-        if before.content != after.content || extents > tunables().bridged_extents || bytes > tunables().block_bytes {
+        if !crate::ranges::have_same_source(&before, &after)
+            || extents > tunables().bridged_extents
+            || bytes > tunables().block_bytes
+        {
             return Ok(false);
         }
     }

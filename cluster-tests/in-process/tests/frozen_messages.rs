@@ -16,6 +16,7 @@ use cairn_meta::raft::records::{
 };
 use cairn_meta::raft::wire::{Envelope, RaftReply, RaftRequest};
 use cairn_proto::extent::ExtentContent;
+use cairn_proto::pools::DiskLabel;
 use cairn_proto::posix_acl::AclKind;
 use cairn_proto::protocol::access_list::{AccessEntry, RecordPolicy};
 use cairn_proto::protocol::admin::{AdminReply, AdminRequest, LeasesOf, NodeState};
@@ -88,6 +89,7 @@ fn service_messages() -> Tracer {
         Role,
         FsError,
         AclKind,
+        DiskLabel,
         ServiceError,
         ExtentContent,
         LockKind,
@@ -159,6 +161,7 @@ fn log_entries() -> Tracer {
         Role,
         FsError,
         AclKind,
+        DiskLabel,
         ExtentContent,
         LockKind,
         NodeKind,

@@ -29,12 +29,12 @@ pub(crate) fn small_limits(seed: u64, cell_bytes: usize) -> Tunables {
     limits
 }
 
-/// Returns the replication factor of a block's pool.
+/// Returns the replication factor of a block's pool. A shard has one replica.
 pub(crate) fn replicas(block: &BlockId) -> usize {
-    block.pool.replicas().unwrap_or(REPLICAS).into()
+    block.pool.copies(REPLICAS).into()
 }
 
-/// Returns the number of replicas that must exist before a commit references the block.
+/// Returns the number of replicas of a block or a shard that must exist before a commit references the block.
 pub(crate) fn quorum(block: &BlockId) -> usize {
     replicas(block) / 2 + 1
 }

@@ -45,7 +45,9 @@ pub(crate) struct Client {
 impl Client {
     /// Returns the backend of a session.
     pub(crate) fn backend(&self, client: MetadataClient) -> Arc<dyn Backend> {
-        let settings = ChunkClientSettings { call_timeout: CALL_TIMEOUT, ..ChunkClientSettings::default() };
+        // Equal blocks thus arrive in both forms.
+        let compresses = !client.session().0.is_multiple_of(3);
+        let settings = ChunkClientSettings { call_timeout: CALL_TIMEOUT, compresses, ..ChunkClientSettings::default() };
         let tables: Arc<dyn TableSource> = Arc::new(client.clone());
         Arc::new(Cluster::new(client, ChunkClient::new(self.transport.clone(), tables, settings)))
     }

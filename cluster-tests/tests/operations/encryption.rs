@@ -24,7 +24,10 @@ const LARGE: &str = "marker-in-a-large-file";
 const DIRECTORIES: [(&str, Policy); 3] = [("meta1", Policy::V2), ("chunk1", Policy::V1), ("disk", Policy::V2)];
 
 fn files() -> [(&'static str, String); 2] {
-    [(NAME, SMALL.to_owned()), ("large", (0..200_000).map(|number| format!("{LARGE} {number}\n")).collect())]
+    // The digits keep the file large enough for direct I/O after compression.
+    let line =
+        |number: u128| format!("{LARGE} {:032x}\n", number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835));
+    [(NAME, SMALL.to_owned()), ("large", (0..200_000).map(line).collect())]
 }
 
 /// Starts a cluster with all directories of its servers on the disk, writes the markers, and stops it.

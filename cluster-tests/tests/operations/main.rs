@@ -52,4 +52,5 @@ mod soak;
 mod space_returns;
 mod stalls;
 mod status_page;
+mod storage_classes;
 mod unmounting;

@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    PauseMeter, drop_cached_pages, is_alive, names, program, released_programs, run, wait_for, wait_until,
+    PauseMeter, drop_cached_pages, is_alive, names, program, released_programs, run, wait_for, wait_until, write_synced,
 };
 use serde_json::Value;
 
@@ -195,5 +195,17 @@ fn a_cluster_is_updated_from_0_3_0_while_it_is_used() {
         );
     }
     cluster.check_quota_of_old_mount(ErrorKind::QuotaExceeded);
+    // The servers decompress blocks for the old mount, but it could not read shards.
+    let (text, coded) = ("a line\n".repeat(1_000_000), ["class", "set", "--wait", "/", "2+1"]);
+    write_synced(cluster.path("mount2/text"), &text);
+    assert!(fs::read(cluster.path("mount1/text")).expect("read") == text.as_bytes());
+    let refused = cluster.call(&coded);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("update it"), "{refused:?}");
     cluster.update_mount();
+    cluster.now(&coded);
+    let late = cluster.path("late");
+    let mounted = cluster
+        .command(&cluster.old.join("cairnctl"), &["dev", "mount", "--mount", late.to_str().expect("UTF-8")])
+        .output();
+    assert!(!mounted.expect("cairnctl starts").status.success(), "an old client has mounted a cluster with shards");
 }

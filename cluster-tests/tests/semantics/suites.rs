@@ -93,6 +93,19 @@ fn fsx_finds_no_wrong_byte() {
     }
 }
 
+#[test]
+fn fsx_finds_no_wrong_byte_in_coded_directories() {
+    let (seed, cluster) =
+        (Seed::new("fsx with shards"), DevCluster::with_shape(Shape { meta: 1, chunk: 6, ..Shape::STANDARD }));
+    // Clients write the shards of the first directory, and chunk servers those of the second.
+    for (run, delay) in (0..).zip([&[][..], &["--after", "1s"]]) {
+        let directory = cluster.mount(1).join(run.to_string());
+        fs::create_dir(&directory).expect("mkdir");
+        cluster.administer(&[&["class", "set", "--wait", &format!("/{run}"), "4+2"], delay].concat());
+        fsx(seed, run, size("CAIRN_FSX_CODED", (40, 500)), "fsx-large.toml", &directory);
+    }
+}
+
 /// Runs `work` with a path that alternates between two mounts, so each open of a file below it may use either mount.
 fn on_two_mounts(cluster: &DevCluster, work: impl FnOnce(&Path) + Send) {
     let folders = [cluster.mount(1), cluster.add_mount()];

@@ -4,5 +4,6 @@ pub mod compat;
 pub mod exit_status;
 pub mod identity;
 pub mod membership;
+pub mod shards;
 pub mod short_circuit;
 pub mod transport;

@@ -1,5 +1,5 @@
-//! Block IDs. A block is identified by its pool and by the BLAKE3 hash of its bytes. The hash covers the bytes in the
-//! form in which they are sent and stored. Identical data in one pool therefore has the same ID.
+//! Block IDs. A block is identified by its pool and by the BLAKE3 hash of its bytes. The hash covers the plain bytes,
+//! however they are stored. Identical data in one pool therefore has the same ID.
 
 use std::fmt;
 
@@ -40,11 +40,22 @@ impl fmt::Debug for BlockHash {
 pub struct BlockId {
     /// The pool that the block belongs to.
     pub pool: PoolId,
-    /// Hash of the stored bytes.
+    /// Hash of the plain bytes.
     pub hash: BlockHash,
 }
 
 impl BlockId {
+    /// Returns the block of a shard's name, and any other block itself. Extents reference only such blocks.
+    #[must_use]
+    pub fn whole(self) -> Self {
+        Self { pool: self.pool.whole(), ..self }
+    }
+
+    /// Returns the names under which disks store the block: those of its shards if it is coded, or else its own.
+    pub fn parts(self) -> impl Iterator<Item = Self> + Clone {
+        self.pool.parts().map(move |pool| Self { pool, ..self })
+    }
+
     /// Returns the partition that the block belongs to. `partitions` is the number of partitions of the default pool.
     pub fn partition(&self, partitions: u32) -> PartitionId {
         let of_pool = self.pool.partitions(partitions);

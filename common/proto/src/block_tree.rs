@@ -130,6 +130,14 @@ pub fn proof(groups: &[ChainingValue], block_bytes: u32, data: &Range<u32>) -> V
     proof
 }
 
+/// Returns the proof for adjacent ranges from the proofs of the first and the last of them, each with its offset.
+pub fn joined_proof(first: (u32, &[u8]), last: (u32, &[u8])) -> Vec<u8> {
+    // The subtrees to the left of a range correspond to the bits of the number of its first group.
+    let left =
+        |(offset, proof): (u32, &[u8])| proof.len().min((offset / GROUP).count_ones() as usize * CHAINING_VALUE_BYTES);
+    [&first.1[..left(first)], &last.1[left(last)..]].concat()
+}
+
 /// Checks that `data` is the content at `data_offset` of the block with the given `hash` and a length of `block_bytes`.
 /// Verifying a whole block costs one ordinary hash computation.
 pub fn verify(
@@ -452,6 +460,19 @@ mod tests {
                 let end = (group + VERIFY_GROUP_BYTES).min(data.len());
                 prop_assert!(!group_is_whole(&tree.hash, &tree.groups, range.start + group as u32, &data[group..end]));
             }
+        }
+    }
+
+    #[test]
+    fn the_proofs_of_adjacent_ranges_join() {
+        let length = 11 * GROUP - 3;
+        let groups = BlockTree::of(&Vec::from_iter((0..length).map(|at| (at / 251) as u8))).groups;
+        let of = |from: u32, to: u32| proof(&groups, length, &(from * GROUP..length.min(to * GROUP)));
+        for (from, middle, to) in
+            (0..11).flat_map(|a| (a + 1..11).flat_map(move |b| (b + 1..12).map(move |c| (a, b, c))))
+        {
+            let joined = joined_proof((from * GROUP, &of(from, middle)), (middle * GROUP, &of(middle, to)));
+            assert_eq!(joined, of(from, to), "{from}, {middle}, {to}");
         }
     }
 }

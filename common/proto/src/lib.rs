@@ -2,10 +2,13 @@
 //! that both the client and the servers apply. This crate does not use the network or the disk.
 
 pub mod block;
+pub mod block_part;
 pub mod block_tree;
 pub mod charge;
 pub mod clock;
 pub mod codec;
+pub mod compression;
+pub mod erasure;
 pub mod extent;
 pub mod grant_rules;
 pub mod ids;
@@ -20,4 +23,5 @@ pub mod posix_acl;
 pub mod printable;
 pub mod protocol;
 pub mod rooted_ids;
+pub mod storage_class;
 pub mod tunables;

@@ -103,11 +103,21 @@ pub struct PartitionTable {
     /// `cairn/1` protocol does not support these pools, so the rows are sent only as part of a [`WholeTable`].
     #[serde(skip)]
     pub folder_pools: BTreeMap<PoolId, Vec<PartitionRow>>,
+    /// Whether the cluster's feature level allows compressed blocks. The kind of the response conveys this.
+    #[serde(skip)]
+    pub allows_compression: bool,
 }
 
 /// The wire format of a table that includes its directory pools.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WholeTable(PartitionTable, BTreeMap<PoolId, Vec<PartitionRow>>);
+
+impl WholeTable {
+    /// Returns the table of a cluster that allows compressed blocks.
+    pub fn with_compression(self) -> PartitionTable {
+        PartitionTable { allows_compression: true, ..self.into() }
+    }
+}
 
 impl From<PartitionTable> for WholeTable {
     fn from(mut table: PartitionTable) -> Self {
@@ -125,25 +135,40 @@ impl From<WholeTable> for PartitionTable {
 impl Default for PartitionTable {
     /// Returns the empty table of a cluster in which no disk has registered yet.
     fn default() -> Self {
-        let (rows, disks, folder_pools) = Default::default();
-        Self { epoch: TableEpoch(0), pool: PoolId::DEFAULT, replicas: 0, rows, disks, folder_pools }
+        let (rows, disks, folder_pools, allows_compression) = Default::default();
+        Self { epoch: TableEpoch(0), pool: PoolId::DEFAULT, replicas: 0, rows, disks, folder_pools, allows_compression }
     }
 }
 
 impl PartitionTable {
-    /// Returns the pools of the table, in order.
+    /// Returns the pools that have rows, in order.
     pub fn pools(&self) -> impl Iterator<Item = PoolId> {
         [self.pool].into_iter().chain(self.folder_pools.keys().copied())
     }
 
-    /// Returns the replication factor of a pool.
+    /// Returns the pools that extents name, in order. A coded pool stands for its shard pools.
+    pub fn block_pools(&self) -> impl Iterator<Item = PoolId> {
+        self.pools().filter(|pool| pool.shard().is_none_or(|(_, position)| position == 0)).map(PoolId::whole)
+    }
+
+    /// Returns whether disks have been assigned to a pool.
+    pub fn contains(&self, pool: PoolId) -> bool {
+        pool.parts().all(|part| !self.rows_of(part).is_empty())
+    }
+
+    /// Returns the replication factor of a pool, or its equivalent ([`PoolId::copies`]).
     pub fn replicas_of(&self, pool: PoolId) -> u8 {
-        pool.replicas().unwrap_or(self.replicas)
+        pool.copies(self.replicas)
     }
 
     /// Returns the highest replication factor of all pools.
     pub fn most_replicas(&self) -> u8 {
-        self.pools().filter_map(PoolId::replicas).fold(self.replicas, u8::max)
+        self.block_pools().map(|pool| self.replicas_of(pool)).fold(self.replicas, u8::max)
+    }
+
+    /// Returns the highest number of servers over which any pool spreads a block.
+    pub fn most_servers(&self) -> u8 {
+        self.block_pools().map(|pool| pool.width(self.replicas)).fold(self.replicas, u8::max)
     }
 
     /// Returns the rows of a pool, which are empty if the table does not contain the pool.
@@ -169,7 +194,7 @@ impl PartitionTable {
 
     /// Returns how much of the [remaining capacity](Self::capacity_for_owners) the rows of a new pool would use.
     pub fn capacity_needed_by_pool(&self, pool: PoolId) -> usize {
-        self.capacity_at_rest(pool, self.rows.len() as u32)
+        pool.parts().map(|part| self.capacity_at_rest(part, self.rows.len() as u32)).sum()
     }
 
     fn capacity_at_rest(&self, pool: PoolId, partitions: u32) -> usize {
@@ -192,6 +217,12 @@ impl PartitionTable {
     pub fn row_of(&self, block: &BlockId) -> Option<&PartitionRow> {
         let rows = self.rows_of(block.pool);
         rows.len().is_power_of_two().then(|| &rows[block.hash.part(rows.len() as u32) as usize])
+    }
+
+    /// Returns the current and future owners of a block or of all its shards, each with the name that it stores.
+    pub fn owners(&self, block: BlockId) -> impl Iterator<Item = (BlockId, DiskId)> {
+        let disks = |name| self.row_of(&name).map(PartitionRow::write_set).unwrap_or_default();
+        block.parts().flat_map(move |name| disks(name).into_iter().map(move |disk| (name, disk)))
     }
 
     /// Returns whether the disk is a current or future owner of the block.

@@ -77,6 +77,11 @@ tunables! {
     /// The maximum number of extents or directory entries that one command examines while files are converted to a new
     /// replication factor. This limit affects the replicated state.
     conversion_step: usize = 1024, small 2..=8;
+    /// A shorter block is not converted to shards. This limit affects the replicated state.
+    coded_min_bytes: u32 = 256 << 10, small 16..=2048;
+    /// A new replicated block is converted to shards after this many seconds, unless its class has a delay of its own.
+    /// Until then it may be merged or deleted cheaply. This limit affects the replicated state.
+    coding_delay_s: u32 = 3600, small 0..=4;
     /// Defragmentation merges a file's extents within aligned ranges of this size. This affects the replicated state.
     defrag_range_bytes: u64 = limits::MAX_BLOCK_BYTES as u64, small 4096..=65_536;
     /// The maximum number of extents that defragmentation scans at once or moves to one new block. This limit affects

@@ -42,6 +42,9 @@ pub(crate) struct FsckArguments {
     /// Recreate missing and damaged replicas by copying intact replicas.
     #[arg(long)]
     repair: bool,
+    /// Also compute all parity shards again, and compare them with the stored ones. This reads all coded data.
+    #[arg(long)]
+    parity: bool,
     /// Print the output as JSON.
     #[arg(long)]
     json: bool,
@@ -82,6 +85,12 @@ struct DiskFindings {
     missing: u64,
     /// The number of corrupt replicas.
     damaged: u64,
+    /// The number of parity shards that were computed again, with `--parity`.
+    parity_checked: u64,
+    /// How many of these shards were wrong. `--repair` has replaced them.
+    parity_wrong: u64,
+    /// How many of these shards could not be compared, because their block could not be read.
+    parity_unverified: u64,
     /// The number of blocks that no file references. The cluster deletes them automatically.
     unreferenced: u64,
     unreferenced_bytes: u64,
@@ -94,7 +103,13 @@ struct DiskFindings {
 }
 
 impl DiskFindings {
-    fn add(&mut self, page: &CheckedPage) {
+    fn add(&mut self, page: &CheckedPage, is_of_parity: bool) {
+        if is_of_parity {
+            self.parity_checked += page.blocks;
+            self.parity_wrong += page.damaged;
+            self.parity_unverified += page.missing;
+            return;
+        }
         self.blocks += page.blocks;
         self.missing += page.missing;
         self.damaged += page.damaged;
@@ -105,7 +120,7 @@ impl DiskFindings {
     }
 
     fn is_intact(&self) -> bool {
-        self.missing == 0 && self.damaged == 0 && self.problem.is_none()
+        self.missing + self.damaged + self.parity_wrong + self.parity_unverified == 0 && self.problem.is_none()
     }
 }
 
@@ -117,6 +132,12 @@ impl fmt::Display for DiskFindings {
         }
         if self.damaged > 0 {
             write!(f, ", {} DAMAGED", output::quantity(self.damaged, "replica is", "replicas are"))?;
+        }
+        if self.parity_checked > 0 {
+            write!(f, ", {} checked", counted(self.parity_checked, "parity shard"))?;
+        }
+        if self.parity_wrong + self.parity_unverified > 0 {
+            write!(f, " ({} WRONG, {} of unreadable blocks)", self.parity_wrong, self.parity_unverified)?;
         }
         if self.unreferenced > 0 {
             write!(f, ", {} unreferenced ({})", self.unreferenced, bytes(self.unreferenced_bytes))?;
@@ -173,12 +194,12 @@ impl fmt::Display for Findings {
 /// Checks the cluster. The exit code indicates whether a problem was found.
 pub(crate) async fn run(arguments: &FsckArguments) -> Result<ExitCode, ControlError> {
     let client = arguments.target.client()?;
-    let findings = check(&client, arguments.repair).await?;
+    let findings = check(&client, arguments.repair, arguments.parity).await?;
     output::show(&findings, arguments.json);
     Ok(if findings.sound { ExitCode::SUCCESS } else { ExitCode::from(EXIT_PROBLEM_FOUND) })
 }
 
-async fn check(client: &AdminClient, repair: bool) -> Result<Findings, ControlError> {
+async fn check(client: &AdminClient, repair: bool, parity: bool) -> Result<Findings, ControlError> {
     let (_, status) = client.status(STATUS_TIMEOUT).await?;
     let redundancy = count_replicas(client).await;
     let mut findings = Findings {
@@ -196,7 +217,11 @@ async fn check(client: &AdminClient, repair: bool) -> Result<Findings, ControlEr
     let mut progress = Progress::new();
     let mut files = lost_files(&redundancy);
     progress.step(format!("checking {}", counted(findings.disks.len() as u64, "disk")));
-    files.extend(check_disks(client, &mut progress, &mut findings.disks, repair).await);
+    files.extend(check_disks(client, &mut progress, &mut findings.disks, repair, false).await);
+    if parity {
+        progress.step("checking parity");
+        files.extend(check_disks(client, &mut progress, &mut findings.disks, repair, true).await);
+    }
     if !files.is_empty() {
         progress.step("looking up the paths of the affected files");
         findings.files = paths(client, &files).await?;
@@ -242,9 +267,13 @@ async fn check_disks(
     progress: &mut Progress,
     disks: &mut [DiskFindings],
     repair: bool,
+    is_of_parity: bool,
 ) -> BTreeSet<InodeId> {
     let ask = |index: usize, disk: u32, after| async move {
-        let request = typed!(AdminRequest::Check { disk: DiskId(disk), after, repair });
+        let request = match is_of_parity {
+            true => typed!(AdminRequest::CheckParity { disk: DiskId(disk), after, repair }),
+            false => typed!(AdminRequest::Check { disk: DiskId(disk), after, repair }),
+        };
         (index, client.query("check a disk", &request, PAGE_TIMEOUT).await)
     };
     let (mut waiting, mut pages) = (0..disks.len(), FuturesUnordered::new());
@@ -257,7 +286,7 @@ async fn check_disks(
         steps[index] = STEPS_PER_DISK;
         match page {
             Ok(page) => {
-                disks[index].add(&page);
+                disks[index].add(&page, is_of_parity);
                 files.extend(page.findings.iter().flat_map(|finding| &finding.files));
                 if let Some(next) = page.next {
                     // Block hashes are uniformly distributed and are checked in order, so the next hash indicates how
@@ -338,7 +367,7 @@ mod tests {
         for (count, seconds) in [(9, 2), (10, 4), (41, 10)] {
             let mut disks: Vec<_> = (0..count).map(|disk| DiskFindings { disk, ..DiskFindings::default() }).collect();
             let begun = Instant::now();
-            check_disks(&client(Duration::ZERO), &mut Progress::new(), &mut disks, false).await;
+            check_disks(&client(Duration::ZERO), &mut Progress::new(), &mut disks, false, false).await;
             assert_eq!(begun.elapsed().as_secs(), seconds);
             assert!(disks.remove(3).problem.is_some());
             assert!(disks.iter().all(|disk| disk.is_intact() && disk.blocks == 2 * u64::from(disk.disk)), "{disks:?}");
@@ -347,8 +376,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_incomplete_count_is_not_sound() {
-        assert!(check(&client(STATUS_TIMEOUT / 2), false).await.unwrap().sound);
-        let findings = check(&client(STATUS_TIMEOUT * 2), false).await.unwrap();
+        assert!(check(&client(STATUS_TIMEOUT / 2), false, false).await.unwrap().sound);
+        let findings = check(&client(STATUS_TIMEOUT * 2), false, false).await.unwrap();
         assert!(!findings.sound && findings.to_string().contains("could not count all blocks"), "{findings}");
     }
 

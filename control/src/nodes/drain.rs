@@ -16,6 +16,7 @@ use crate::admin::{AdminClient, POLL_INTERVAL, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::output::progress::Progress;
+use crate::storage::class;
 use crate::target::Target;
 
 /// `cairnctl node drain`
@@ -81,6 +82,11 @@ pub(crate) enum DiskCommand {
         #[arg(long)]
         wait: bool,
     },
+    /// Label disks as hard disks or SSDs, or remove their label.
+    ///
+    /// A labelled disk stores only the data of the storage classes that name its label. Other data moves off it.
+    #[command(after_help = examples(&[("Label disks 7 and 8 as hard disks", "cairnctl disk label 7 8 hdd")]))]
+    Label(class::LabelArguments),
     /// Allow drained disks to store data again.
     #[command(after_help = examples(&[("Cancel the drain of disk 7", "cairnctl disk undrain 7")]))]
     Undrain {
@@ -131,6 +137,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<(), ControlError> {
             }
             Ok(())
         }
+        DiskCommand::Label(arguments) => class::label(arguments).await,
         DiskCommand::Add(arguments) => run_add(arguments).await,
         DiskCommand::Remove(arguments) => run_remove(arguments).await,
         DiskCommand::Undrain { target, disks } => cancel_drain(&target.client()?, of(disks)).await,

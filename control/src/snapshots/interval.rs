@@ -4,14 +4,14 @@
 const UNITS: [(char, u64); 5] = [('w', 7 * 86_400), ('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 
 /// Returns the number of seconds in an interval.
-pub(super) fn parse(text: &str) -> Result<u64, String> {
+pub(crate) fn parse(text: &str) -> Result<u64, String> {
     let seconds = |(unit, length): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(length);
     let found = UNITS.into_iter().find_map(seconds).filter(|seconds| *seconds > 0);
     found.ok_or_else(|| "expected a positive whole number followed by s, m, h, d or w, such as 10m".to_owned())
 }
 
 /// Formats an interval in the longest unit that divides it.
-pub(super) fn text(seconds: u64) -> String {
+pub(crate) fn text(seconds: u64) -> String {
     let (unit, length) = UNITS.into_iter().find(|(_, length)| seconds.is_multiple_of(*length)).unwrap_or(('s', 1));
     format!("{}{unit}", seconds / length)
 }

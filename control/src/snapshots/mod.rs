@@ -4,7 +4,7 @@ mod backup_health;
 mod connection;
 mod copies;
 mod holds;
-mod interval;
+pub(crate) mod interval;
 mod requests;
 mod session;
 mod view;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use cairn_admin::cluster_report::bytes;
 use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::printable::Printable;
+use cairn_proto::protocol::Typed;
 use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::folder_replicas::ReplicasReport;
 use cairn_proto::typed;
@@ -21,6 +22,9 @@ use crate::target::{Listing, Target};
 use crate::{output, snapshots};
 
 const LIST: &str = "list the replication factors";
+/// The warning about a directory with one replica.
+pub(super) const ONE_REPLICA: &str =
+    "with one replica, files are unreadable while their chunk server is down, and are lost if their disk fails";
 
 /// `cairnctl replicas …`
 #[derive(Subcommand)]
@@ -123,37 +127,47 @@ pub(crate) async fn run(command: &ReplicasCommand) -> Result<(), ControlError> {
 async fn change(folder: &DirectoryArguments, replicas: Option<u8>) -> Result<(), ControlError> {
     let (client, path) = (folder.target.client()?, path_bytes(&folder.path));
     let request = typed!(AdminRequest::SetReplicas { folder: path, replicas });
+    send_change(&client, "change the replication factor", &request).await?;
+    if replicas == Some(1) {
+        output::line(ONE_REPLICA);
+    }
+    if folder.wait {
+        wait_for_conversion(&client).await?;
+    }
+    show(&client, fetch_view(&client).await?, false).await
+}
+
+/// Sends a request that may create a pool.
+pub(super) async fn send_change(
+    client: &AdminClient,
+    what: &'static str,
+    request: &Typed<AdminRequest, ()>,
+) -> Result<(), ControlError> {
     // The leader needs to know the versions of the clients, and a client that has just connected takes a second to
     // report its version. Retry until it has done so.
-    let attempt = || client.request("change the replication factor", &request);
-    repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, |done| done.as_ref().is_err_and(ControlError::is_unavailable))
-        .await?;
-    if replicas == Some(1) {
-        output::line(
-            "with one replica, files are unreadable while their chunk server is down, and are lost if their disk fails",
-        );
-    }
-    let mut view = fetch_view(&client).await?;
-    if folder.wait {
-        let (mut progress, mut converted, mut reported) = (Progress::new(), 0, None);
-        progress.step("copying");
-        while view.pending > 0 {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let before = std::mem::replace(&mut view, fetch_view(&client).await?);
-            // The counter restarts from zero when the leader changes.
-            converted += view.converted_bytes.saturating_sub(before.converted_bytes);
-            let pending = output::quantity(view.pending, "file or directory", "files and directories");
-            progress.detail(&format!("{} done, {pending} remaining", bytes(converted)));
-            if view.waits_for == before.waits_for && view.waits_for != reported {
-                reported.clone_from(&view.waits_for);
-                reported
-                    .iter()
-                    .for_each(|reason| progress.note(&format!("part of the conversion is waiting: {reason}")));
-            }
+    let attempt = || client.request(what, request);
+    repeat(STATUS_TIMEOUT, POLL_INTERVAL, attempt, |done| done.as_ref().is_err_and(ControlError::is_unavailable)).await
+}
+
+/// Waits until everything that is due has been converted, and shows the progress.
+pub(super) async fn wait_for_conversion(client: &AdminClient) -> Result<(), ControlError> {
+    let mut view = fetch_view(client).await?;
+    let (mut progress, mut converted, mut reported) = (Progress::new(), 0, None);
+    progress.step("copying");
+    while view.pending > 0 {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let before = std::mem::replace(&mut view, fetch_view(client).await?);
+        // The counter restarts from zero when the leader changes.
+        converted += view.converted_bytes.saturating_sub(before.converted_bytes);
+        let pending = output::quantity(view.pending, "file or directory", "files and directories");
+        progress.detail(&format!("{} done, {pending} remaining", bytes(converted)));
+        if view.waits_for == before.waits_for && view.waits_for != reported {
+            reported.clone_from(&view.waits_for);
+            reported.iter().for_each(|reason| progress.note(&format!("part of the conversion is waiting: {reason}")));
         }
-        progress.finish();
     }
-    show(&client, view, false).await
+    progress.finish();
+    Ok(())
 }
 
 /// Adds the number of snapshots to the view, and prints it.

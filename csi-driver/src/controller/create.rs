@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use cairn_proto::ids::{InodeId, SnapshotId};
 use cairn_proto::name::Name;
-use cairn_proto::protocol::metadata::{AttributeChanges, NewNode};
+use cairn_proto::protocol::metadata::{AttributeChanges, NewNode, NodeKind};
 use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_transfer::{Directory, Progress, Tree};
 use tonic::Status;
 
 use super::capacity::{Capacity, set_quota};
 use super::mark::Mark;
-use super::parameters::Parameters;
+use super::parameters::{DIRECTORY, Parameters};
 use super::snapshots::{self, Found};
 use super::state::{CREATING, Controller};
 use crate::access::Access;
@@ -28,6 +28,7 @@ struct Wanted {
     name: String,
     capacity: Capacity,
     parameters: Parameters,
+    directory: Option<String>,
     source: Option<Source>,
 }
 
@@ -56,7 +57,23 @@ impl Wanted {
             Some(_) => return Err(Status::invalid_argument("the content source must be one snapshot or one volume")),
         };
         let capacity = Capacity::of(request.capacity_range.as_ref())?;
-        Ok(Self { name, capacity, parameters: Parameters::parse(&request.parameters)?, source })
+        let (parameters, directory) =
+            (Parameters::parse(&request.parameters)?, request.parameters.get(DIRECTORY).cloned());
+        Ok(Self { name, capacity, parameters, directory, source })
+    }
+
+    /// Returns the directory in which the volume belongs.
+    async fn parent(&self, files: &Files) -> Result<InodeId, Status> {
+        let Some(name) = &self.directory else { return Ok(InodeId::ROOT) };
+        match files.lookup(InodeId::ROOT, &entry_name(name)?).await? {
+            Some(found) if found.kind == NodeKind::Directory && Mark::read(files, found.inode).await?.is_none() => {
+                Ok(found.inode)
+            }
+            _ => Err(Status::invalid_argument(format!(
+                "the parameter directory names {name:?}, which is missing, is no directory or is a volume; create it in \
+                 the driver's directory, and give it a class with `cairnctl class set`"
+            ))),
+        }
     }
 
     fn quota(&self) -> Quota {
@@ -82,14 +99,15 @@ pub(super) async fn create_volume(
     let wanted = Wanted::of(&request)?;
     let _operation = controller.pending.begin(format!("the volume name {}", wanted.name))?;
     let files = controller.session.files().await?;
-    let (inode, bytes) = match files.lookup(InodeId::ROOT, &entry_name(&wanted.name)?).await? {
+    let parent = wanted.parent(&files).await?;
+    let (inode, bytes) = match files.lookup(parent, &entry_name(&wanted.name)?).await? {
         Some(found) => (found.inode, check_existing(&files, found.inode, &wanted).await?),
         None => {
-            let temporary = format!("{CREATING}{:032x}", rand::random::<u128>());
+            let temporary = format!("{CREATING}{:016x}{:016x}", parent.0, rand::random::<u64>());
             let building = controller.pending.begin(temporary.clone())?;
-            let built = build(&files, &wanted, &temporary).await;
+            let built = build(&files, &wanted, parent, &temporary).await;
             drop(building);
-            if built.is_err() || matches!(wanted.source, Some(Source::Volume(_))) {
+            if built.is_err() || parent != InodeId::ROOT || matches!(wanted.source, Some(Source::Volume(_))) {
                 controller.has_trash.notify_one();
             }
             (built?, wanted.capacity.bytes())
@@ -120,7 +138,7 @@ async fn check_existing(files: &Files, inode: InodeId, wanted: &Wanted) -> Resul
 }
 
 /// Creates a volume. The temporary snapshot, and the directory after an error, are removed in the background.
-async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeId, Status> {
+async fn build(files: &Files, wanted: &Wanted, parent: InodeId, temporary: &str) -> Result<InodeId, Status> {
     let source = match &wanted.source {
         None => None,
         Some(Source::Snapshot(id)) => Some(snapshots::find(files, id).await?.ok_or_else(|| no_snapshot(id))?),
@@ -130,12 +148,18 @@ async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeI
         }
     };
     let (client, name) = (files.client.for_purpose("create a volume"), entry_name(temporary)?);
-    let inode = client.make_node(InodeId::ROOT, name, NewNode::Directory, DEFAULT_MODE).await.map_err(status_of)?.inode;
+    if parent != InodeId::ROOT {
+        // The search for remains looks only in the root. This entry leads it to the parent, whose number is in the name.
+        client.make_node(InodeId::ROOT, name.clone(), NewNode::Directory, DEFAULT_MODE).await.map_err(status_of)?;
+    }
+    let inode = client.make_node(parent, name, NewNode::Directory, DEFAULT_MODE).await.map_err(status_of)?.inode;
     let (Parameters { mode, uid, gid, .. }, quota) = (wanted.parameters, wanted.quota());
     if let Some(source) = source {
         let allowed = quota_of_source(files, wanted, &source).await?;
         // The directory gets its quota afterwards, because the source may exceed its own.
-        copy(files, (source.1.id, source.0), temporary).await?;
+        let path =
+            wanted.directory.as_ref().map_or_else(|| temporary.to_owned(), |parent| format!("{parent}/{temporary}"));
+        copy(files, (source.1.id, source.0), &path).await?;
         check_fit(files.usage(inode).await?.used.unwrap_or_default(), quota, allowed)?;
     } else if (mode, uid, gid) != (None, None, None) {
         let changes = AttributeChanges { mode, uid, gid, ..AttributeChanges::default() };
@@ -143,7 +167,7 @@ async fn build(files: &Files, wanted: &Wanted, temporary: &str) -> Result<InodeI
     }
     wanted.mark(inode).write(files).await?;
     set_quota(files, inode, quota).await?;
-    if !files.rename((InodeId::ROOT, entry_name(temporary)?), (InodeId::ROOT, entry_name(&wanted.name)?)).await? {
+    if !files.rename((parent, entry_name(temporary)?), (parent, entry_name(&wanted.name)?)).await? {
         return Err(Status::aborted(format!("another client has just created {}", wanted.name)));
     }
     tracing::info!(name = wanted.name, %inode, bytes = quota.bytes, "created a volume");

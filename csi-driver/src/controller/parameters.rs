@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cairn_proto::name::Name;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -9,6 +10,8 @@ use crate::access::parse_id;
 
 /// The sidecars add parameters with this prefix.
 const KUBERNETES_PREFIX: &str = "csi.storage.k8s.io/";
+/// The parameter that names the subdirectory in which a volume is created, and whose storage class it therefore has.
+pub(super) const DIRECTORY: &str = "directory";
 
 /// The properties of a new volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,8 +40,12 @@ impl Parameters {
                     let inodes = value.parse().ok().filter(|inodes: &u64| *inodes > 0);
                     parameters.inodes = Some(inodes.ok_or_else(|| invalid("a positive number"))?);
                 }
+                DIRECTORY if value.starts_with('.') || Name::new(value.clone()).is_err() => {
+                    return Err(invalid("the name of a directory in the driver's directory, without a leading dot"));
+                }
+                DIRECTORY => {}
                 _ => {
-                    let remedy = "use only mode, uid, gid and inodes";
+                    let remedy = "use only mode, uid, gid, inodes and directory";
                     return Err(Status::invalid_argument(format!("the parameter {key:?} is unknown; {remedy}")));
                 }
             }

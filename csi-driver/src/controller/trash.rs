@@ -57,10 +57,18 @@ async fn empty(controller: &Controller) -> Result<(), Status> {
         }
     }
     for name in files.names_with_prefix(CREATING).await? {
-        if is_abandoned(&String::from_utf8_lossy(name.as_bytes()))
-            && let Some(found) = files.lookup(InodeId::ROOT, &name).await?
-        {
-            files.rename((InodeId::ROOT, name), (InodeId::ROOT, trash_name(found.inode))).await?;
+        let text = String::from_utf8_lossy(name.as_bytes()).into_owned();
+        if !is_abandoned(&text) {
+            continue;
+        }
+        // The first digits are the number of the directory in which the volume was built.
+        let parent = u64::from_str_radix(&text[CREATING.len()..][..16], 16).map_or(InodeId::ROOT, InodeId);
+        for parent in [parent, InodeId::ROOT] {
+            if files.directory(parent).await?.is_some()
+                && let Some(found) = files.lookup(parent, &name).await?
+            {
+                files.rename((parent, name.clone()), (InodeId::ROOT, trash_name(found.inode))).await?;
+            }
         }
     }
     for name in files.names_with_prefix(DELETING).await? {

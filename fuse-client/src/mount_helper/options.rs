@@ -67,6 +67,7 @@ pub(super) struct Options {
     pub(super) noexec: bool,
     pub(super) allow_other: bool,
     pub(super) nocache: bool,
+    pub(super) nocompress: bool,
     /// The client's log file.
     pub(super) log: Option<PathBuf>,
     pub(super) values: Vec<String>,
@@ -84,7 +85,7 @@ impl Options {
             return Err(format!(
                 "the option {option:?} is not known; the supported options are ro, rw, noatime, strictatime, \
                  nodiratime, lazytime, sync, dirsync, nosuid, nodev, noexec, nosymfollow, allow_other, nocache, \
-                 log=FILE, {}=…, and the options for mount(8) and systemd",
+                 nocompress, log=FILE, {}=…, and the options for mount(8) and systemd",
                 VALUES.join("=…, ")
             ));
         }
@@ -111,6 +112,7 @@ impl Options {
             ("noexec" | "exec", None) => self.noexec = key == "noexec",
             ("allow_other", None) => self.allow_other = true,
             ("nocache", None) => self.nocache = true,
+            ("nocompress" | "compress", None) => self.nocompress = key == "nocompress",
             ("log", Some(file)) => self.log = Some(PathBuf::from(file)),
             _ if OF_THE_KERNEL.contains(&key) => return self.remounts,
             _ => {
@@ -128,6 +130,7 @@ impl Options {
     pub(super) fn flags(&self) -> Vec<String> {
         let switches = [
             ("--read-only", self.read_only),
+            ("--nocompress", self.nocompress),
             ("--noatime", self.noatime),
             ("--strictatime", self.strictatime == Some(true)),
             ("--delay-names", self.delay_names == Some(true)),
@@ -161,6 +164,7 @@ impl Options {
             (Some(self.nodiratime), has("--nodiratime"), ["diratime", "nodiratime"]),
             (self.strictatime, has("--strictatime"), ["relatime", "strictatime"]),
             (self.nocache.then_some(true), has("--nocache"), ["cache", "nocache"]),
+            (self.nocompress.then_some(true), has("--nocompress"), ["compress", "nocompress"]),
         ];
         let switches = switches.into_iter().filter_map(|(wanted, is_on, names)| {
             wanted.filter(|wanted| *wanted != is_on).map(|wanted| names[usize::from(wanted)].to_owned())
@@ -187,6 +191,7 @@ mod tests {
         assert_eq!(flags("call-timeout-s=5,dirty_limit_mib=9"), "--call-timeout-s=5 --dirty-limit-mib=9");
         assert_eq!(flags("read_memory_mib=512,read_ahead_kb=64"), "--read-memory-mib=512 --read-ahead-kb=64");
         assert_eq!(flags("local_files=false"), "--local-files=false");
+        assert_eq!(flags("compress,nocompress"), "--nocompress");
         assert_eq!(flags("recovery_dir=/srv/lost_data"), "--recovery-dir=/srv/lost_data");
         let cache = "--nocache --cache-dir=/a_b --cache-size=1G --cache-free=5% --cached-files=500";
         assert_eq!(flags("cache_dir=/a_b,cache_size=1G,cache_free=5%,cached_files=500,nocache"), cache);

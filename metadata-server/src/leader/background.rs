@@ -20,6 +20,7 @@ use super::gc::inventory::Inventory;
 use super::leadership::{CurrentLeader, Leader, Term};
 use super::quotas::counting::UsageCount;
 use super::quotas::withdrawal::LeaseWithdrawal;
+use super::replication::block_conversion::BlockConversion;
 use super::replication::conversion::Conversion;
 use super::replication::placement::Placement;
 use super::replication::repair::RepairScan;
@@ -91,6 +92,7 @@ async fn lead(context: &Arc<Context>, current: &CurrentLeader, term: u64) -> Inf
         .with(Deleter::default())
         .with(Inventory::default())
         .with(Conversion)
+        .with(BlockConversion::default())
         .with(Defragmenter::default())
         .with(BackupExpiry::default())
         .with(Scheduler::new(&term))

@@ -11,11 +11,12 @@ use cairn_proto::ids::PoolId;
 use cairn_proto::ids::{
     ChunkNodeId, ClusterId, CommitSequence, DiskId, DiskUuid, Incarnation, InodeId, SessionEpoch, SessionId, TableEpoch,
 };
-use cairn_proto::limits::MAX_REPLICAS;
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use super::fault::corrupt;
+use super::feature_level::{Feature, Features};
 use super::keys::{self, CLUSTER_WIDE, Counter, KeyFields, ROWS_PER_CHUNK, Table, VOLUME};
 use super::ops::partition_chunk;
 use super::read::{self, Direction};
@@ -69,6 +70,8 @@ pub struct ChunkServerRecord {
     pub disks: Vec<(DiskId, DiskUuid, u64)>,
     /// For each disk with a reduced weight, the percentage of its capacity that placement uses.
     pub weights: BTreeMap<DiskId, u32>,
+    /// The label of each disk that has one.
+    pub labels: BTreeMap<DiskId, DiskLabel>,
 }
 
 impl ChunkServerRecord {
@@ -106,9 +109,12 @@ pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageErr
     let rows = rows_of(view, PoolId::DEFAULT, partitions)?;
     let mut folder_pools = BTreeMap::new();
     for pool in pools(view)? {
-        folder_pools.insert(pool, rows_of(view, pool, partitions)?);
+        let parts = pool.parts().map(|part| Ok((part, rows_of(view, part, partitions)?)));
+        let parts = parts.collect::<Result<Vec<_>, StorageError>>()?;
+        if parts.iter().all(|(_, rows)| !rows.is_empty()) {
+            folder_pools.extend(parts);
+        }
     }
-    folder_pools.retain(|_, rows| !rows.is_empty());
     let all = rows.iter().chain(folder_pools.values().flatten());
     let named: BTreeSet<DiskId> = all.flat_map(|row| row.current.iter().chain(&row.next)).copied().collect();
     let disks = named
@@ -122,6 +128,7 @@ pub fn partition_table(view: &dyn ReadView) -> Result<PartitionTable, StorageErr
         rows,
         disks,
         folder_pools,
+        allows_compression: Features::read(view)?.has(Feature::StorageClasses),
     })
 }
 
@@ -187,6 +194,7 @@ pub fn chunk_servers(view: &dyn ReadView) -> Result<Vec<ChunkServerRecord>, Stor
                 failure_domain: record.failure_domain,
                 disks,
                 weights,
+                labels: weights::labels(view, &record.disks)?,
             })
         })
         .collect()
@@ -364,5 +372,10 @@ pub fn file_has_garbage(view: &dyn ReadView, file: InodeId) -> Result<bool, Stor
 /// Returns the existing directory pools. If there are none, every block is already in the right pool.
 pub fn pools(view: &dyn ReadView) -> Result<Vec<PoolId>, StorageError> {
     let bits = read::counter(view, Counter::FolderPools, 0)?;
-    Ok((1..=MAX_REPLICAS).filter(|replicas| bits >> replicas & 1 == 1).map(PoolId::with_replicas).collect())
+    Ok(PoolId::directory_pools().filter(|(bit, _)| bits >> bit & 1 == 1).map(|(_, pool)| pool).collect())
+}
+
+/// Returns whether any pool has a disk label or an erasure code.
+pub fn has_class_pools(view: &dyn ReadView) -> Result<bool, StorageError> {
+    Ok(pools(view)?.into_iter().any(PoolId::needs_classes))
 }

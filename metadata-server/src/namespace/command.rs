@@ -14,6 +14,7 @@ use cairn_proto::ids::{
     SessionEpoch, SessionId, SnapshotId, SnapshotUuid, TableEpoch, TokenId,
 };
 use cairn_proto::partition_table::PartitionRow;
+use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::access::Grant;
 use cairn_proto::protocol::access_list::NamedKey;
@@ -26,6 +27,7 @@ use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_proto::protocol::revocation::Revocation;
 use cairn_proto::protocol::snapshots::Schedule;
 use cairn_proto::protocol::weights::Weighed;
+use cairn_proto::storage_class::StorageClass;
 use serde::{Deserialize, Serialize};
 
 use super::records::DirectorySettings;
@@ -407,6 +409,27 @@ pub enum Action {
     /// Performs a step of a restore. Outcome: `Done`, or `Fenced` if the session has ended or the directory is out of
     /// its reach.
     ChangeRestore(RestoreChange),
+    /// Works like `SetReplicas` for a class with a disk label or an erasure code. Outcome: `Done`.
+    SetClass {
+        /// The directory.
+        directory: InodeId,
+        /// The class.
+        class: StorageClass,
+    },
+    /// Sets or removes the label of disks. Outcome: `Done`.
+    LabelDisks {
+        /// The disks.
+        disks: Vec<DiskId>,
+        /// The label.
+        label: Option<DiskLabel>,
+    },
+    /// Points the references of waiting blocks at their copies, as far as these are stored. Outcome: `Done`.
+    ConvertBlocks {
+        /// The entries of the queue.
+        entries: Vec<WaitingBlock>,
+        /// The copies.
+        stored: ConvertedBlocks,
+    },
 }
 
 /// The extents in the first part of a range that is copied out of a snapshot.
@@ -584,6 +607,25 @@ pub enum DefragItem {
     },
     /// A block whose extents may be relocated.
     Block(BlockId),
+    /// Like `Range`, but gathers only the blocks that are too small to be coded, and joins no extents, so that snapshots
+    /// can follow. This item is never queued. It needs feature level 7.
+    SmallBlocks {
+        /// The file.
+        file: InodeId,
+        /// As in `Range`.
+        from: u64,
+    },
+}
+
+/// An entry of the queue of blocks that wait to be converted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingBlock {
+    /// The time at which the block is due, in seconds since the Unix epoch.
+    pub due_s: u64,
+    /// The block in its present pool.
+    pub block: BlockId,
+    /// The file whose references change.
+    pub inode: InodeId,
 }
 
 /// A new block for the data of an item. The block is on stable storage on all of its owners.

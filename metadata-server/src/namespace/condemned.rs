@@ -1,5 +1,5 @@
 //! Reads which blocks are condemned (marked for deletion). Also reads the generation that a replica needs in order to
-//! be safe from deletion.
+//! be safe from deletion. A shard shares the references and the deletion record of its block.
 
 use std::ops::ControlFlow;
 
@@ -33,7 +33,7 @@ pub(crate) fn oldest_that_stays(view: &dyn ReadView, block: &BlockId) -> Result<
 
 /// Returns the generation in which a block was last marked for deletion, if the block's deletion record still exists.
 pub(crate) fn recorded(view: &dyn ReadView, block: &BlockId) -> Result<Option<Generation>, StorageError> {
-    Ok(read::plain::<Number>(view, &keys::condemned(block))?.map(|generation| Generation(generation.0)))
+    Ok(read::plain::<Number>(view, &keys::condemned(&block.whole()))?.map(|generation| Generation(generation.0)))
 }
 
 /// Decides whether a commit may reference a block. `put` is the generation of the oldest replica that the commit relies
@@ -81,7 +81,7 @@ pub fn is_deleted(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageE
 
 /// Returns whether a file references the block.
 pub fn is_referenced(view: &dyn ReadView, block: &BlockId) -> Result<bool, StorageError> {
-    read::any(view, keys::backrefs_of(block))
+    read::any(view, keys::backrefs_of(&block.whole()))
 }
 
 /// Returns up to `limit` generations that still have deletion records, in ascending order starting at `from`.

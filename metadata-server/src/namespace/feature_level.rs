@@ -79,6 +79,9 @@ pub enum Feature {
     ProtectedNames,
     /// Buckets may allow anonymous reads and have lifecycle rules, and access keys may have restrictions.
     BucketSettings,
+    /// Blocks may be compressed, disks may have labels, and a directory may have a storage class with a label or an
+    /// erasure code.
+    StorageClasses,
 }
 
 impl Feature {
@@ -104,7 +107,8 @@ impl Feature {
             | Self::Restores
             | Self::BoundedSnapshotWork
             | Self::ProtectedNames
-            | Self::BucketSettings => 7,
+            | Self::BucketSettings
+            | Self::StorageClasses => 7,
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Read-only queries for the pool in which a file's blocks belong, and for files that may have blocks in another pool.
+//! Read-only queries for the storage class of a file, and for files that may have blocks in the wrong pool.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use cairn_proto::extent::{Extent, ExtentContent};
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::{InodeId, PoolId};
+use cairn_proto::storage_class::StorageClass;
+use cairn_proto::tunables::tunables;
 
 pub use super::cluster::pools;
 use super::keys::{self, KeyFields, Table, VOLUME};
@@ -17,48 +19,83 @@ use crate::storage::{ReadView, StorageError};
 /// links.
 const NAMES_MAX: usize = 64;
 
-/// Returns the directories that have their own replication factor.
-pub fn directories_with_replicas(view: &dyn ReadView) -> Result<Vec<(InodeId, u8)>, StorageError> {
+/// The bits of a stored class that hold the number of its pool. The bits above them hold its delay, so a class that has
+/// only a replication factor is stored as that factor.
+const POOL_BITS: u32 = 8;
+
+/// Returns the stored form of a class.
+pub(super) fn number_of(class: StorageClass) -> u64 {
+    u64::from(class.after_s) << POOL_BITS | u64::from(class.pool.0 - PoolId::with_replicas(0).0)
+}
+
+/// Returns the class that has this stored form.
+pub(super) fn class_from(number: u64) -> StorageClass {
+    let pool = PoolId(PoolId::with_replicas(0).0 + (number % (1 << POOL_BITS)) as u16);
+    StorageClass { pool, after_s: (number >> POOL_BITS) as u32 }
+}
+
+/// Returns the directories that have their own storage class.
+pub fn directories_with_classes(view: &dyn ReadView) -> Result<Vec<(InodeId, StorageClass)>, StorageError> {
     let mut all = Vec::new();
     read::scan(view, keys::table_range(Table::FolderReplicas, VOLUME), Direction::Forward, &mut |key, value| {
-        all.push((InodeId(KeyFields::of(key).u64()?), records::decode::<Number>(value)?.0 as u8));
+        all.push((InodeId(KeyFields::of(key).u64()?), class_from(records::decode::<Number>(value)?.0)));
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(all)
 }
 
-/// Returns a directory's own replication factor, if it has one.
-pub(super) fn own_replicas(view: &dyn ReadView, directory: InodeId) -> Result<Option<u8>, StorageError> {
-    Ok(read::plain::<Number>(view, &keys::folder_replicas(directory))?.map(|replicas| replicas.0 as u8))
+/// Returns a directory's own storage class, if it has one.
+pub(super) fn own_class(view: &dyn ReadView, directory: InodeId) -> Result<Option<StorageClass>, StorageError> {
+    Ok(read::plain::<Number>(view, &keys::folder_replicas(directory))?.map(|number| class_from(number.0)))
 }
 
-/// Returns the pool of a file, or of the files in a directory. For a file with several hard links, the highest
-/// replication factor applies. Returns `None` if the inode is not in any directory.
-pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, StorageError> {
-    let (Some(inode), Some(cluster)) = (read::inode(view, id)?, read::plain::<Cluster>(view, &keys::cluster())?) else {
-        return Ok(None);
-    };
+/// Returns the replication factor of the default pool, or 0 if the cluster is not initialized.
+pub(super) fn default_replicas(view: &dyn ReadView) -> Result<u8, StorageError> {
+    Ok(read::plain::<Cluster>(view, &keys::cluster())?.map_or(0, |cluster| cluster.replicas))
+}
+
+/// Returns the class of a file, or of the files in a directory. For a file with several hard links, the class that
+/// tolerates the most failures applies. Returns `None` if the inode is not in any directory.
+pub fn class_of(view: &dyn ReadView, id: InodeId) -> Result<Option<StorageClass>, StorageError> {
+    let (Some(inode), default @ 1..) = (read::inode(view, id)?, default_replicas(view)?) else { return Ok(None) };
     let directories = match inode.is_directory() {
         true => vec![id],
         false => ancestry::entries_of(view, id, NAMES_MAX)?.into_iter().map(|(parent, _)| parent).collect(),
     };
-    let mut highest = None;
+    let mut safest = None;
     for directory in directories {
-        let inherited = ancestry::search(view, directory, |at| own_replicas(view, at))?.found();
-        highest = highest.max(inherited.or(Some(cluster.replicas)));
+        let inherited = ancestry::search(view, directory, |at| own_class(view, at))?.found();
+        let class = inherited.unwrap_or(StorageClass::with_replicas(default));
+        safest = safest.max(Some((class.pool.copies(default), class)));
     }
-    Ok(highest
-        .map(|replicas| if replicas == cluster.replicas { PoolId::DEFAULT } else { PoolId::with_replicas(replicas) }))
+    Ok(safest.map(|(_, class)| class))
+}
+
+/// Returns the pool in which clients store the full blocks of a file, or of the files in a directory.
+pub fn pool_of(view: &dyn ReadView, id: InodeId) -> Result<Option<PoolId>, StorageError> {
+    let default = default_replicas(view)?;
+    Ok(class_of(view, id)?.map(|class| class.write_pool(default)))
+}
+
+/// Returns the default pool and the pools of the directories' classes.
+pub(super) fn required_pools(view: &dyn ReadView) -> Result<BTreeSet<PoolId>, StorageError> {
+    let default = default_replicas(view)?;
+    let of_class = |(_, class): (InodeId, StorageClass)| [class.first_pool(default), class.last_pool(default)];
+    Ok(directories_with_classes(view)?.into_iter().flat_map(of_class).chain([PoolId::DEFAULT]).collect())
 }
 
 /// Returns whether a pool is unused: no directory requires the pool, and none of the pool's blocks is referenced or
 /// awaits deletion or repair.
 pub fn is_unused(view: &dyn ReadView, pool: PoolId) -> Result<bool, StorageError> {
-    if directories_with_replicas(view)?.iter().any(|(_, replicas)| pool.replicas() == Some(*replicas)) {
+    // Defragmentation stores the data of a coded pool as replicas first.
+    let default = default_replicas(view)?;
+    let is_served = |coded: PoolId| coded.code().is_some() && coded.replicated(default) == pool;
+    if required_pools(view)?.contains(&pool) || pools(view)?.into_iter().any(is_served) {
         return Ok(false);
     }
-    for table in [Table::Condemned, Table::Backref, Table::Unreferenced, Table::Repair] {
-        if read::any(view, keys::of_pool(table, pool))? {
+    let of_blocks = [Table::Condemned, Table::Backref, Table::Unreferenced].map(|table| keys::of_pool(table, pool));
+    for range in of_blocks.into_iter().chain(pool.parts().map(|part| keys::of_pool(Table::Repair, part))) {
+        if read::any(view, range)? {
             return Ok(false);
         }
     }
@@ -87,31 +124,57 @@ pub fn queued(
     Ok(inodes)
 }
 
-/// The pool in which the blocks of a file belong.
+/// The pools in which the blocks of a file belong.
 pub(super) struct Target {
-    pub(super) pool: PoolId,
+    /// The pool of the blocks that are too recent or too small for `last`.
+    pub(super) first: PoolId,
+    /// The pool in which the other blocks end up.
+    pub(super) last: PoolId,
+    /// The delay of the class, in seconds.
+    pub(super) after_s: u32,
     /// Other pools in which the file's blocks may stay without being converted.
     tolerated: BTreeSet<PoolId>,
 }
 
 impl Target {
-    /// Returns the target pool of a file, or `None` if the cluster is not initialized. An open, unlinked file has no
-    /// directory from which to take a pool. The blocks of such a file stay in their current pool. They move to the root
-    /// directory's pool only when no directory uses their current pool any more.
+    /// Returns the target of a file, or `None` if the cluster is not initialized. An open, unlinked file has no
+    /// directory from which to take a class. The blocks of such a file stay in their current pool. They move to the root
+    /// directory's pools only when no directory uses their current pool any more.
     pub(super) fn of(view: &dyn ReadView, id: InodeId) -> Result<Option<Self>, StorageError> {
-        if let Some(pool) = pool_of(view, id)? {
-            return Ok(Some(Self { pool, tolerated: BTreeSet::new() }));
-        }
-        let required =
-            directories_with_replicas(view)?.into_iter().map(|(_, replicas)| PoolId::with_replicas(replicas));
-        let tolerated = required.chain([PoolId::DEFAULT]).collect();
-        Ok(pool_of(view, InodeId::ROOT)?.map(|pool| Self { pool, tolerated }))
+        let (class, tolerated) = match class_of(view, id)? {
+            Some(class) => (Some(class), BTreeSet::new()),
+            None => (class_of(view, InodeId::ROOT)?, required_pools(view)?),
+        };
+        let default = default_replicas(view)?;
+        Ok(class.map(|class| Self {
+            first: class.first_pool(default),
+            last: class.last_pool(default),
+            after_s: class.after_s,
+            tolerated,
+        }))
     }
 
-    /// Returns the pool of an extent's block if the block must move to another pool.
+    /// Returns whether blocks may be in a pool, at least for some time.
+    pub(super) fn accepts(&self, pool: PoolId) -> bool {
+        pool == self.first || pool == self.last || self.tolerated.contains(&pool)
+    }
+
+    /// Returns whether a block has yet to move to a last pool that differs from the first one.
+    pub(super) fn is_awaited(&self, pool: PoolId, block_bytes: u32) -> bool {
+        let is_suitable = self.last.code().is_none() || block_bytes >= tunables().coded_min_bytes;
+        self.first != self.last && is_suitable && pool != self.last && !self.tolerated.contains(&pool)
+    }
+
+    /// Returns an extent's block if it [is awaited](Self::is_awaited).
+    pub(super) fn awaited(&self, extent: &Extent) -> Option<BlockReference> {
+        let ExtentContent::Block(reference) = extent.content else { return None };
+        self.is_awaited(reference.block.pool, reference.block_length).then_some(reference)
+    }
+
+    /// Returns the pool of an extent's block if the block must move to the first pool.
     pub(super) fn wrong_pool(&self, extent: &Extent) -> Option<PoolId> {
         let ExtentContent::Block(reference) = &extent.content else { return None };
-        Some(reference.block.pool).filter(|pool| *pool != self.pool && !self.tolerated.contains(pool))
+        Some(reference.block.pool).filter(|pool| !self.accepts(*pool) && self.awaited(extent).is_none())
     }
 }
 
@@ -121,6 +184,8 @@ pub struct Misplaced {
     pub pool: PoolId,
     /// The extents whose blocks are in another pool.
     pub extents: Vec<Extent>,
+    /// The extents whose blocks are converted through the queue of waiting blocks instead.
+    pub awaited: Vec<Extent>,
     /// The offset at which the next step must continue examining the file.
     pub rest: Option<u64>,
 }
@@ -134,6 +199,7 @@ pub fn misplaced(view: &dyn ReadView, id: InodeId, left: &mut usize) -> Result<O
     };
     let (mut extents, end) = file_map::some_touching(view, id, &inode, (from, u64::MAX), *left)?;
     *left -= extents.len();
+    let awaited = extents.iter().filter(|extent| target.awaited(extent).is_some()).cloned().collect();
     extents.retain(|extent| target.wrong_pool(extent).is_some());
-    Ok(Some(Misplaced { pool: target.pool, extents, rest: (end < u64::MAX).then_some(end) }))
+    Ok(Some(Misplaced { pool: target.first, extents, awaited, rest: (end < u64::MAX).then_some(end) }))
 }

@@ -29,6 +29,19 @@ pub fn between(view: &dyn ReadView, first: &BlockId, last: &BlockId, visit: Visi
     by_block(view, (keys::repair(first, DiskId(0)), key_after(last)), visit)
 }
 
+/// Returns, for each name under which a block is stored ([`BlockId::parts`]), the disks that lack it.
+pub fn of_parts(view: &dyn ReadView, block: BlockId) -> Result<Vec<Vec<DiskId>>, StorageError> {
+    let of_name = |name| {
+        let mut lacking = Vec::new();
+        between(view, &name, &name, &mut |_, disks| {
+            lacking.extend(disks);
+            ControlFlow::Break(())
+        })?;
+        Ok(lacking)
+    };
+    block.parts().map(of_name).collect()
+}
+
 fn key_after(block: &BlockId) -> Vec<u8> {
     keys::end_of(&keys::repair(block, DiskId(u32::MAX)))
 }

@@ -44,6 +44,7 @@ mod state;
 pub(crate) mod tests;
 pub mod tokens;
 pub mod usage;
+pub mod waiting_blocks;
 pub mod weights;
 
 use cairn_proto::ids::InodeId;
@@ -119,6 +120,13 @@ fn perform(state: &mut State<'_, '_>, action: &Action) -> Result<Outcome, Storag
         Action::ReleaseBlocks { blocks } => kept_blocks::release(state, blocks).map(|()| Outcome::Done),
         Action::SetReplicas { folder, replicas } => {
             ops::set_replicas(state, *folder, *replicas).map(|()| Outcome::Done)
+        }
+        Action::SetClass { directory, class } => {
+            ops::set_class(state, *directory, Some(*class)).map(|()| Outcome::Done)
+        }
+        Action::LabelDisks { disks, label } => ops::label_disks(state, disks, *label).map(|()| Outcome::Done),
+        Action::ConvertBlocks { entries, stored } => {
+            ops::convert_blocks(state, entries, stored).map(|()| Outcome::Done)
         }
         Action::WalkFolders => ops::walk_directories(state).map(|()| Outcome::Done),
         Action::ConvertFiles { files, stored } => ops::convert_files(state, files, stored).map(|()| Outcome::Done),

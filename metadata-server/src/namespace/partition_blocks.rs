@@ -25,7 +25,8 @@ pub fn blocks_of_partition(
     blocks_of_partitions(view, partition.0..partition.0 + 1, partitions, after, limit)
 }
 
-/// Does the same as [`blocks_of_partition`] for a range of consecutive partitions of one pool.
+/// Does the same as [`blocks_of_partition`] for a range of consecutive partitions of one pool. For a shard
+/// pool, the result contains the shards of the referenced blocks.
 pub fn blocks_of_partitions(
     view: &dyn ReadView,
     range: Range<u32>,
@@ -33,6 +34,9 @@ pub fn blocks_of_partitions(
     after: Option<BlockId>,
     limit: usize,
 ) -> Result<Vec<BlockId>, StorageError> {
+    let pool = PartitionId(range.start).pool();
+    let start = PartitionId(range.start).in_pool(pool.whole()).0;
+    let (range, after) = (start..start + range.len() as u32, after.map(BlockId::whole));
     let to = before(&first_block(PartitionId(range.end), partitions));
     let mut from = match after {
         Some(block) => key_after(&block),
@@ -60,15 +64,15 @@ pub fn blocks_of_partitions(
         })?;
         match jump {
             Some(next) => from = next,
-            None => return Ok(blocks),
+            None => return Ok(blocks.into_iter().map(|block| BlockId { pool, ..block }).collect()),
         }
     }
 }
 
-/// Returns up to `limit` files that reference a block, in inode order. The list includes files that exist only in
-/// snapshots. It is empty if only backups reference the block.
+/// Returns up to `limit` files that reference a block or a shard's block, in inode order. The list includes files that
+/// exist only in snapshots. It is empty if only backups reference the block.
 pub fn users_of(view: &dyn ReadView, block: &BlockId, limit: usize) -> Result<Vec<InodeId>, StorageError> {
-    let mut users: Vec<InodeId> = Vec::new();
+    let (block, mut users) = (&block.whole(), Vec::<InodeId>::new());
     read::scan(view, (before(block), key_after(block)), Direction::Forward, &mut |key, _| {
         let mut fields = KeyFields::of(key);
         fields.block()?;

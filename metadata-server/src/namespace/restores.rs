@@ -35,7 +35,7 @@ pub(super) fn settings_of(view: &dyn ReadView, directory: InodeId) -> Result<Dir
     Ok(DirectorySettings {
         quota: rows::get(view, directory)?.map(|row| row.quota).unwrap_or_default(),
         schedule: snapshots::catalog::schedule_of(view, directory)?,
-        replicas: folder_pools::own_replicas(view, directory)?,
+        class: folder_pools::own_class(view, directory)?,
         is_bucket: catalog::bucket_of(view, directory)?.is_some(),
     })
 }
@@ -72,8 +72,8 @@ pub fn attachments(
     let grants = access::grants(live)?.into_iter().filter_map(|(_, grant, _)| grant);
     let (with_grants, mut found) = (BTreeSet::from_iter(grants.map(|grant| grant.folder)), Vec::new());
     for directory in directories.iter().copied() {
-        let DirectorySettings { quota, schedule, replicas, is_bucket: bucket } = last_in(live, &past, directory)?;
-        let settings = quota.is_set() || schedule.is_some() || replicas.is_some();
+        let DirectorySettings { quota, schedule, class, is_bucket: bucket } = last_in(live, &past, directory)?;
+        let settings = quota.is_set() || schedule.is_some() || class.is_some();
         let snapshots = snapshots::catalog::totals(live, directory)?.snapshots > 0;
         let grants = with_grants.contains(&directory);
         if (settings || snapshots || grants || bucket) && past.is_visible(directory, granted)? {

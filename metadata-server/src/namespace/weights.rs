@@ -1,8 +1,11 @@
-//! Read-only queries for the placement weights of chunk servers and disks, and for removed chunk servers.
+//! Read-only queries for the placement weights of chunk servers and disks, for disk labels, and for removed chunk
+//! servers.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use cairn_proto::ids::{ChunkNodeId, DiskId, Incarnation};
+use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use super::fault::corrupt;
@@ -39,6 +42,18 @@ pub fn weights(view: &dyn ReadView) -> Result<Vec<(Weighed, u32, u32)>, StorageE
 /// Returns the percentage of the capacity that placement uses.
 pub fn weight_of(view: &dyn ReadView, of: &Weighed) -> Result<u32, StorageError> {
     Ok(read::plain::<Weight>(view, &keys::weight(of))?.map_or(FULL_WEIGHT, |weight| weight.percent))
+}
+
+/// Returns the labels of those disks that have one.
+pub(super) fn labels(view: &dyn ReadView, disks: &[DiskId]) -> Result<BTreeMap<DiskId, DiskLabel>, StorageError> {
+    let mut labels = BTreeMap::new();
+    for disk in disks {
+        if let Some(Number(number)) = read::plain(view, &keys::disk_label(*disk))? {
+            let label = DiskLabel::CHOICES.get(number as usize).copied().flatten();
+            labels.insert(*disk, label.ok_or_else(|| corrupt(format!("disk {disk} has the unknown label {number}")))?);
+        }
+    }
+    Ok(labels)
 }
 
 /// Returns whether the chunk server with this incarnation was removed permanently.

@@ -4,7 +4,27 @@
 
 use std::collections::BTreeSet;
 
+use cairn_proto::pools::DiskLabel;
+
 use super::PlacementDisk;
+
+/// If a label has too few servers, the weights of the other disks are divided by this number. They then receive only
+/// what the label's disks cannot take.
+const STAND_IN_DIVISOR: u64 = 1 << 16;
+
+/// Returns the disks with the weights that they have in a pool for `label`, whose blocks are spread over `width`
+/// servers. A disk with another label is drained rather than left out, so it keeps its data until that has been copied.
+pub fn weighted_for(disks: &[PlacementDisk], label: Option<DiskLabel>, width: u8) -> Vec<PlacementDisk> {
+    let matching: Vec<PlacementDisk> =
+        disks.iter().filter(|disk| disk.weight > 0 && disk.label == label).cloned().collect();
+    let suffice = spread(&matching, width) == spread(disks, width);
+    let weight = |disk: &PlacementDisk| match disk.label == label {
+        true => disk.weight,
+        false if suffice => 0,
+        false => disk.weight.div_ceil(STAND_IN_DIVISOR),
+    };
+    disks.iter().map(|disk| PlacementDisk { weight: weight(disk), ..disk.clone() }).collect()
+}
 
 /// Returns the disks on which partitions may be placed.
 pub(super) fn eligible_disks(disks: &[PlacementDisk], replicas: u8) -> Vec<PlacementDisk> {

@@ -17,12 +17,14 @@ mod balance;
 mod eligibility;
 mod plan;
 mod rendezvous;
+mod shards;
 mod size_limit;
 mod topology;
 
 pub use assignment::assign;
-pub use eligibility::may_drain;
+pub use eligibility::{may_drain, weighted_for};
 pub use plan::plan;
+pub use shards::plan_shards;
 pub use size_limit::{Plan, fit, lacks_owner};
 pub use topology::PlacementDisk;
 

@@ -43,7 +43,7 @@ pub fn plan(
 
 /// Returns the disks that a partition should end up on. If one of these disks is gone, it is replaced by a current
 /// owner that was about to leave the partition. That owner already has the blocks.
-fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
+pub(super) fn goal(row: &PartitionRow, present: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let goal = if row.next.is_empty() { &row.current } else { &row.next };
     let mut spare = row.current.iter().copied().filter(|disk| present.contains(disk) && !goal.contains(disk));
     let stay = |disk: &DiskId| if present.contains(disk) { *disk } else { spare.next().unwrap_or(*disk) };

@@ -54,7 +54,7 @@ pub fn fit(table: &PartitionTable, wanted: Vec<Change>, present: &BTreeSet<DiskI
     }
     if !is_part {
         // A pool is usable only with all its rows.
-        for pool in new_rows.chunk_by(|a, b| a.0.pool() == b.0.pool()) {
+        for pool in new_rows.chunk_by(|a, b| a.0.pool().whole() == b.0.pool().whole()) {
             is_part |= !space.take(pool, CAPACITY_FOR_MOVES);
         }
         for change in others.chunks(1).filter(|change| !cancelled.contains(&change[0].0)) {

@@ -2,6 +2,7 @@
 //! of the replicas. The tree also records how many replicas of one partition may be in the same domain or node.
 
 use cairn_proto::ids::{ChunkNodeId, DiskId};
+use cairn_proto::pools::DiskLabel;
 
 use super::rendezvous::{name_seed, number_seed};
 use super::{CAP, FLOOR};
@@ -22,6 +23,8 @@ pub struct PlacementDisk {
     /// Whether the disk may receive new partitions. A disk whose server is unresponsive keeps its current partitions
     /// but receives no new partitions.
     pub gains: bool,
+    /// The label of the disk.
+    pub label: Option<DiskLabel>,
 }
 
 /// A domain, node or disk, with the data that is needed to choose among candidates.

@@ -14,8 +14,8 @@ use cairn_proto::protocol::{Role, ServiceError};
 
 use super::expected_transfers::expect_transfers;
 use super::{
-    access_report, block_report, folder_replicas, gateways, identities, lease_report, lock_report, management,
-    quota_admin, snapshot_admin, status, tokens,
+    access_report, block_report, classes, folder_replicas, gateways, identities, lease_report, lock_report, management,
+    parity_check, quota_admin, snapshot_admin, status, tokens,
 };
 use crate::errors::{forbidden, invalid};
 use crate::leader::cluster::{backups, feature_level, members};
@@ -262,8 +262,22 @@ pub(super) async fn handle(
                 request = incoming.request.0, by = peer.name, %folder, ?replicas,
                 "setting the replication factor of a directory"
             );
-            folder_replicas::set(context, &leader, incoming.request, folder, replicas).await?;
+            folder_replicas::set_replicas(context, &leader, incoming.request, folder, replicas).await?;
             Ok(AdminReply::Done)
+        }
+        AdminRequest::SetClass { path, class } => {
+            let directory = access_report::resolve_directory(context, &leader, &path).await?;
+            tracing::warn!(request = incoming.request.0, by = peer.name, %directory, ?class, "setting a storage class");
+            folder_replicas::set(context, &leader, incoming.request, directory, class).await.map(|()| AdminReply::Done)
+        }
+        AdminRequest::Classes => Ok(AdminReply::Classes(classes::report(context, &leader).await?)),
+        AdminRequest::LabelDisks { disks, label } => {
+            tracing::warn!(request = incoming.request.0, by = peer.name, ?disks, ?label, "labelling disks");
+            classes::label_disks(context, &leader, incoming.request, (disks, label)).await.map(|()| AdminReply::Done)
+        }
+        AdminRequest::Compression => Ok(AdminReply::Compression(classes::compression(context, &leader).await)),
+        AdminRequest::CheckParity { disk, after, repair } => {
+            Ok(AdminReply::Checked(Box::new(parity_check::check(context, &leader, (disk, after), repair).await?)))
         }
         AdminRequest::Replicas => Ok(AdminReply::Replicas(folder_replicas::report(context, &leader).await?)),
         AdminRequest::FeatureLevel { raise } => {
@@ -288,6 +302,7 @@ fn is_for_members(peer: &PeerIdentity, message: &AdminRequest) -> bool {
         | AdminRequest::Redundancy
         | AdminRequest::Certificates
         | AdminRequest::Space
+        | AdminRequest::Compression
         | AdminRequest::SlowDisks
         | AdminRequest::Availability { .. }
         | AdminRequest::Members

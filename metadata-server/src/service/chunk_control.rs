@@ -6,10 +6,10 @@ use std::sync::Arc;
 use cairn_net::transport::{Incoming, PeerIdentity};
 use cairn_proto::ids::{RequestId, TableEpoch};
 use cairn_proto::partition_table::{LOCATION_CAPACITY, PartitionTable};
-use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::admin::NodeState;
 use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, Registration};
+use cairn_proto::protocol::{ServiceError, WireVersion};
 
 use super::metadata::newer_table;
 use super::{admission, compat, heartbeats, status};
@@ -28,6 +28,7 @@ pub(super) async fn handle(
     incoming: &Incoming,
 ) -> Result<ChunkControlReply, ServiceError> {
     let leader = current.get()?;
+    compat::v3::check_pools(context, incoming.version)?;
     match incoming.message::<ChunkControlRequest>()? {
         ChunkControlRequest::Register(registration) => {
             register(context, &leader, peer, incoming.request, registration).await
@@ -41,7 +42,14 @@ pub(super) async fn handle(
         }
         ChunkControlRequest::MayStop => check_stop(context, &leader, &peer.name).await,
         ChunkControlRequest::WholeTable { known } => Ok(match table(context, &leader, known)? {
-            Some(table) => ChunkControlReply::WholeTable(Box::new(table.into())),
+            Some(table) if table.allows_compression && incoming.version >= WireVersion::V4 => {
+                ChunkControlReply::TableWithCompression(Box::new(table.into()))
+            }
+            Some(table) => {
+                // A class may have been set since the first check.
+                compat::v3::check_pools(context, incoming.version)?;
+                ChunkControlReply::WholeTable(Box::new(table.into()))
+            }
             None => ChunkControlReply::Table(None),
         }),
         ChunkControlRequest::Heartbeat(heartbeat) => {

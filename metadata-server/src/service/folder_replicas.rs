@@ -1,13 +1,15 @@
-//! Handles the requests about per-directory replication factors. Administrators set and list the factors, and clients
-//! query them.
+//! Handles the requests about the storage classes of directories, which include their replication factors.
+//! Administrators set them, and clients query them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use cairn_proto::ids::{InodeId, PoolId, RequestId};
 use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::folder_replicas::{MAX_FOLDERS, ReplicasReport};
+use cairn_proto::storage_class::StorageClass;
 
 use super::compat;
 use crate::errors::invalid;
@@ -16,77 +18,118 @@ use crate::leader::leadership::Leader;
 use crate::leader::replication::drain;
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
-use crate::namespace::{ancestry, folder_pools};
+use crate::namespace::{ancestry, folder_pools, waiting_blocks};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of queued files, and of queued directories, that a report counts.
-const COUNTED_MAX: usize = 100_000;
+pub(super) const COUNTED_MAX: usize = 100_000;
 
-/// Sets the replication factor of a directory, or removes the setting.
-pub(super) async fn set(
+/// Sets the replication factor of a directory, or removes its class.
+pub(super) async fn set_replicas(
     context: &Context,
     leader: &Leader,
     request: RequestId,
     folder: InodeId,
     replicas: Option<u8>,
 ) -> Result<(), ServiceError> {
-    context.require(Feature::DirectoryPools)?;
-    let folders = folder_pools::directories_with_replicas(&*context.group.view()).map_err(broken)?;
-    if replicas.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {
+    if let Some(replicas) = replicas.filter(|replicas| !(1..=MAX_REPLICAS).contains(replicas)) {
+        return Err(invalid(format!("the replication factor must be between 1 and {MAX_REPLICAS}, not {replicas}")));
+    }
+    set(context, leader, request, folder, replicas.map(StorageClass::with_replicas)).await
+}
+
+/// Sets or removes the storage class of a directory.
+pub(super) async fn set(
+    context: &Context,
+    leader: &Leader,
+    request: RequestId,
+    folder: InodeId,
+    class: Option<StorageClass>,
+) -> Result<(), ServiceError> {
+    let (new_kind, default) = (class.filter(|class| class.pool.needs_classes()), leader.cluster.replicas);
+    context.require(new_kind.map_or(Feature::DirectoryPools, |_| Feature::StorageClasses))?;
+    if !class.is_none_or(StorageClass::is_valid) {
+        return Err(invalid("there is no such storage class; a delay needs an erasure code or a disk label"));
+    }
+    let folders = folder_pools::directories_with_classes(&*context.group.view()).map_err(broken)?;
+    if class.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {
         return Err(invalid(format!(
-            "the limit of {MAX_FOLDERS} directories with their own replication factor is reached; set the factor \
-             on a common parent directory instead"
+            "the limit of {MAX_FOLDERS} directories with their own replication factor or storage class is reached; \
+             set it on a common parent directory instead"
         )));
     }
-    if let Some(replicas) = replicas.filter(|replicas| *replicas != leader.cluster.replicas) {
-        check_disks(context, leader, replicas)?;
-        compat::v1::check_absent(context, leader).await?;
+    if let Some(class) = class.filter(|class| class.last_pool(default) != PoolId::DEFAULT) {
+        check_disks(context, leader, class)?;
+        match new_kind {
+            Some(_) => compat::v3::check_absent(context, leader).await?,
+            None => compat::v1::check_absent(context, leader).await?,
+        }
     }
-    context.group.propose(request, Action::SetReplicas { folder, replicas }).await?;
+    let action = match new_kind {
+        Some(class) => Action::SetClass { directory: folder, class },
+        None => Action::SetReplicas { folder, replicas: class.and_then(|class| class.pool.replicas()) },
+    };
+    context.group.propose(request, action).await?;
     leader.disks_changed.notify_one();
     Ok(())
 }
 
-fn check_disks(context: &Context, leader: &Leader, replicas: u8) -> Result<(), ServiceError> {
-    if !(1..=MAX_REPLICAS).contains(&replicas) {
-        return Err(invalid(format!("the replication factor must be between 1 and {MAX_REPLICAS}, not {replicas}")));
-    }
+fn check_disks(context: &Context, leader: &Leader, class: StorageClass) -> Result<(), ServiceError> {
     let (disks, table) = (drain::placement_disks(context, leader)?, context.partition_table()?);
-    let servers = disks.iter().filter(|disk| disk.weight > 0).map(|disk| disk.node).collect::<BTreeSet<_>>().len();
-    if servers < replicas.into() || table.rows.is_empty() {
-        return Err(invalid(format!(
-            "only {servers} chunk servers accept data, but each replica needs its own server; add chunk servers \
-             first"
-        )));
+    let (default, label) = (leader.cluster.replicas, class.pool.label());
+    let usable = disks.iter().filter(|disk| disk.weight > 0 && (label.is_none() || disk.label == label));
+    let (servers, needed) = (usable.map(|disk| disk.node).collect::<BTreeSet<_>>().len(), class.pool.width(default));
+    if servers < needed.into() || table.rows.is_empty() {
+        let (word, part) = (DiskLabel::word(label), class.pool.code().map_or("replica", |_| "shard"));
+        return Err(invalid(match label {
+            None => format!(
+                "only {servers} chunk servers accept data, but each {part} needs its own server, so the class {class} \
+                 needs {needed}; add chunk servers first"
+            ),
+            Some(_) => format!(
+                "only {servers} chunk servers have a disk with the label {word}, but the class {class} needs {needed}; \
+                 label more disks with `cairnctl disk label` first"
+            ),
+        }));
     }
-    // The size of the partition table is limited. The table must have space for the new pool's owner lists twice: once
+    // The size of the partition table is limited. The table must have space for a new pool's owner lists twice: once
     // for the disks that own each partition, and once for the disks to which a partition may move.
-    let pool = PoolId::with_replicas(replicas);
-    if table.rows_of(pool).is_empty()
-        && table.capacity_for_owners(disks.len()) < 2 * table.capacity_needed_by_pool(pool)
-    {
+    let new = BTreeSet::from([class.first_pool(default), class.last_pool(default)])
+        .into_iter()
+        .filter(|pool| !table.contains(*pool));
+    if table.capacity_for_owners(disks.len()) < new.map(|pool| 2 * table.capacity_needed_by_pool(pool)).sum() {
         return Err(invalid(
-            "the partition table has no space for another replication factor; choose a factor that other directories \
-             already use, or wait until no partitions are moving",
+            "the partition table has no space for another replication factor or storage class; choose one that other \
+             directories already use, or wait until no partitions are moving",
         ));
     }
     Ok(())
 }
 
-/// Returns the directories that have their own replication factor, and the progress of converting their data.
+/// Returns the paths of the directories that have their own class, in order.
+pub(super) fn paths_with_classes(view: &dyn ReadView) -> Result<Vec<(Vec<u8>, StorageClass)>, StorageError> {
+    let mut paths = Vec::new();
+    for (directory, class) in folder_pools::directories_with_classes(view)? {
+        paths.extend(ancestry::path_of(view, directory)?.map(|path| (path, class)));
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+/// Returns the directories that have their own class with its equivalent in replicas, and the progress of converting their data.
 pub(super) async fn report(context: &Context, leader: &Leader) -> Result<ReplicasReport, ServiceError> {
     let view = context.fresh_view().await?;
+    let (default, now) = (leader.cluster.replicas, waiting_blocks::seconds(context.group.clock().now()));
     let (folders, pending) = read_state(move || {
-        let mut folders = Vec::new();
-        for (folder, replicas) in folder_pools::directories_with_replicas(&*view)? {
-            folders.extend(ancestry::path_of(&*view, folder)?.map(|path| (path, replicas)));
-        }
-        folders.sort();
+        let folders = paths_with_classes(&*view)?.into_iter().map(|(path, class)| (path, class.pool.copies(default)));
         let queued = |directories| folder_pools::queued(&*view, directories, InodeId(0), COUNTED_MAX);
-        Ok((folders, (queued(true)?.len() + queued(false)?.len()) as u64))
+        let due = waiting_blocks::due(&*view, None, now, COUNTED_MAX)?.into_iter().map(|entry| entry.inode);
+        let files: BTreeSet<InodeId> = due.chain(queued(false)?).collect();
+        Ok((folders.collect(), (queued(true)?.len() + files.len()) as u64))
     })
     .await?;
-    let waits_for = leader.conversion.waits_for.lock().clone().filter(|_| pending > 0);
+    let waits_for = leader.conversion.waits_for.lock().clone();
+    let waits_for = waits_for.or_else(|| leader.conversion.blocks_wait_for.lock().clone()).filter(|_| pending > 0);
     let converted_bytes = leader.conversion.bytes.load(Ordering::Relaxed);
     Ok(ReplicasReport { default: leader.cluster.replicas, folders, pending, converted_bytes, waits_for })
 }

@@ -125,6 +125,7 @@ async fn answer(
     let received = context.clock.monotonic();
     match message {
         MetadataRequest::OpenSession { client } => {
+            compat::v3::check_pools(context, incoming.version)?;
             let reply = sessions::open(context, leader, request, peer, client).await?;
             if let MetadataReply::Session { session, .. } = &reply {
                 leader.access.record_address(*session, incoming.from);
@@ -219,10 +220,17 @@ async fn answer(
             Ok(MetadataReply::Done)
         }
         MetadataRequest::PartitionTable { known } => compat::v1::client_table_reply(newer_table(context, known)?),
-        MetadataRequest::WholeTable { known } => Ok(match newer_table(context, known)? {
-            Some(table) => MetadataReply::WholeTable(Box::new(table.into())),
-            None => MetadataReply::Table(None),
-        }),
+        MetadataRequest::WholeTable { known } => {
+            let table = newer_table(context, known)?;
+            compat::v3::check_pools(context, incoming.version)?;
+            Ok(match table {
+                Some(table) if table.allows_compression && incoming.version >= WireVersion::V4 => {
+                    MetadataReply::TableWithCompression(Box::new(table.into()))
+                }
+                Some(table) => MetadataReply::WholeTable(Box::new(table.into())),
+                None => MetadataReply::Table(None),
+            })
+        }
         MetadataRequest::ReportDamage { damaged } => {
             repair::record_damage(context, request, damaged).await?;
             Ok(MetadataReply::Done)

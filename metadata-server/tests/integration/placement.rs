@@ -23,6 +23,7 @@ fn cluster(nodes: &[(u32, u64, u32, u32)]) -> Vec<PlacementDisk> {
                 failure_domain: format!("domain-{domain}"),
                 weight: *weight,
                 gains: true,
+                label: None,
             })
         })
         .collect()

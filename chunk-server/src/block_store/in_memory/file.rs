@@ -8,7 +8,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::block_store::disk::PAGE_BYTES;
-use crate::block_store::record::{HEADER_BYTES, RecordHeader, groups_bytes};
+use crate::block_store::prepared::PreparedBlock;
+use crate::block_store::record::{HEADER_BYTES, RecordHeader};
 
 /// The unit in which the kernel writes data back.
 const PAGE: usize = PAGE_BYTES as usize;
@@ -176,7 +177,7 @@ fn records(bytes: &[u8]) -> impl Iterator<Item = (usize, RecordHeader)> + '_ {
 /// Returns whether the block's record at this offset is intact. Torn records elsewhere do not matter.
 fn is_whole(content: &[u8], block: &BlockId, at: usize) -> bool {
     let Some((_, header)) = content.get(at..).and_then(|rest| records(rest).next()) else { return false };
-    let from = at + HEADER_BYTES + groups_bytes(header.stored_bytes);
-    let payload = content.get(from..from + header.stored_bytes as usize);
-    header.block == *block && payload.is_some_and(|payload| BlockHash::of(payload) == header.stored_hash)
+    let body = content.get(at + HEADER_BYTES..at + HEADER_BYTES + header.body_bytes());
+    header.block == *block
+        && body.is_some_and(|body| PreparedBlock::of_record(&header, &body.to_vec().into()).is_some())
 }

@@ -17,6 +17,7 @@ use cairn_net::transport::{Answer, Incoming, PeerIdentity, RequestHandler, Trans
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{ChunkNodeId, ClusterId, DiskId, PoolId, RequestId, TableEpoch};
 use cairn_proto::partition_table::{DiskLocation, PartitionRow, PartitionTable};
+use cairn_proto::pools::Code;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, Encoding, GetRange, GotRange, PutBlock, PutOutcome};
 use cairn_proto::protocol::chunk_control::{ChunkControlReply, ChunkControlRequest, RepairTask};
 use cairn_proto::protocol::{Role, Service, ServiceError};
@@ -38,6 +39,8 @@ pub(crate) struct LeaderState {
     pub epoch: u64,
     /// The only disk that owns anything; None: all do.
     pub owner: Option<DiskId>,
+    /// Whether the table allows compression, and has a 2+1 pool whose position n is on server n.
+    pub has_classes: bool,
     pub refuses_reports: bool,
     pub refused_reports: u32,
     pub table_requests: u32,
@@ -59,10 +62,14 @@ impl LeaderState {
             None => disks.keys().copied().collect(),
         };
         let rows = vec![PartitionRow { current, next: Vec::new() }; 4];
+        let of_position =
+            |(pool, disk): (PoolId, &DiskId)| (pool, vec![PartitionRow { current: vec![*disk], next: Vec::new() }; 4]);
+        let positions = PoolId::with_code(Code::ALL[0]).parts().zip(disks.keys()).filter(|_| self.has_classes);
         PartitionTable {
             epoch: TableEpoch(self.epoch),
             pool: PoolId::DEFAULT,
-            folder_pools: Default::default(),
+            folder_pools: positions.map(of_position).collect(),
+            allows_compression: false,
             replicas: 1,
             rows,
             disks,
@@ -109,7 +116,10 @@ impl RequestHandler for Leader {
             ChunkControlRequest::Revocations => ChunkControlReply::Revocations { count: 0, revoked: Vec::new() },
             ChunkControlRequest::PartitionTable { known } | ChunkControlRequest::WholeTable { known } => {
                 state.table_requests += 1;
-                ChunkControlReply::Table((known.0 < state.epoch).then(|| state.table()))
+                match (known.0 < state.epoch).then(|| state.table()) {
+                    Some(table) if state.has_classes => ChunkControlReply::TableWithCompression(Box::new(table.into())),
+                    table => ChunkControlReply::Table(table),
+                }
             }
         };
         Answer::message(&reply)

@@ -14,7 +14,7 @@ use cairn_proto::ids::{PartitionId, PoolId};
 /// The number of blocks listed at a time.
 const PAGE: usize = 1024;
 
-/// Returns all referenced blocks.
+/// Returns all referenced blocks, with the shards of a coded block in its place.
 fn referred(view: &dyn ReadView) -> Vec<BlockId> {
     let mut blocks = Vec::new();
     let Ok(Some(cluster)) = cluster::cluster(view) else { return blocks };
@@ -24,7 +24,7 @@ fn referred(view: &dyn ReadView) -> Vec<BlockId> {
         loop {
             let page = partition_blocks::blocks_of_partition(view, partition, cluster.partitions, after, PAGE);
             let page = page.unwrap_or_default();
-            blocks.extend_from_slice(&page);
+            blocks.extend(page.iter().flat_map(|block| block.parts()));
             after = page.last().copied();
             if page.len() < PAGE {
                 break;

@@ -49,8 +49,10 @@ impl DurableBlocks {
             ExtentContent::Block(reference) => Some(reference.block),
             _ => None,
         });
-        let lacking =
-            blocks.map(|block| (block, self.replicas(&block))).find(|(block, replicas)| *replicas < quorum(block));
+        let lacking = blocks
+            .flat_map(BlockId::parts)
+            .map(|block| (block, self.replicas(&block)))
+            .find(|(block, replicas)| *replicas < quorum(block));
         lacking.map(|(block, replicas)| {
             format!(
                 "durable blocks: session {session} committed block {block} of inode {inode}, which is durable on \

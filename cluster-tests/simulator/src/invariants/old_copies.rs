@@ -76,7 +76,11 @@ impl RequestHandler for OldCopies {
             Ok(ChunkRequest::Put { blocks, .. } | ChunkRequest::PutNewer { blocks, .. }) => {
                 blocks.iter().for_each(|put| self.allow(put.block, ANY));
             }
-            Ok(ChunkRequest::Fetch { block: put, .. } | ChunkRequest::StoreStaged { block: put, .. }) => {
+            Ok(
+                ChunkRequest::PutShard { shard: put, .. }
+                | ChunkRequest::Fetch { block: put, .. }
+                | ChunkRequest::StoreStaged { block: put, .. },
+            ) => {
                 self.allow(put.block, ANY);
             }
             Ok(ChunkRequest::Convert { block, .. }) => self.allow(block, ANY),

@@ -34,6 +34,8 @@ pub(crate) enum Story {
     FewContents,
     /// The replication factor of all files changes repeatedly, and a disk is replaced.
     FolderReplicas,
+    /// All files are given the class 2+1 and other classes in turn, and a disk is replaced.
+    StorageClasses,
     /// Files are defragmented while programs use them, and leaders are killed.
     Defragmentation,
     /// Programs repeatedly look up the same few names, and occasionally change one.
@@ -83,6 +85,7 @@ const DRAWN: &[Story] = &[
     Story::CrashedClient,
     Story::ServerOutage,
     Story::Quotas,
+    Story::StorageClasses,
 ];
 
 impl Story {
@@ -127,7 +130,9 @@ impl Story {
     pub(crate) fn layout(self, dice: &mut StdRng) -> Layout {
         let chunk = match self {
             Self::ReplacedDisks | Self::Defragmentation => dice.random_range(3..=4),
-            Self::MissingDisk | Self::LostServer | Self::ClonedServer | Self::FolderReplicas => 4,
+            Self::MissingDisk | Self::LostServer | Self::ClonedServer | Self::FolderReplicas | Self::StorageClasses => {
+                4
+            }
             _ => 3,
         };
         Layout { metadata: 3, chunk, clients: 3, has_twin: self == Self::ClonedServer }

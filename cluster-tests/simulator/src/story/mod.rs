@@ -18,6 +18,7 @@ mod removals_at_failover;
 mod replaced_disks;
 mod server_outage;
 mod slow_servers;
+mod storage_classes;
 mod streaming_writers;
 mod swapped_files;
 mod thin_links;
@@ -33,6 +34,7 @@ pub(crate) fn play(story: Story, run: &mut Run) -> Result<(), Over> {
     match story {
         Story::Plain | Story::Calm => Ok(()),
         Story::FolderReplicas => folder_replicas::play(run),
+        Story::StorageClasses => storage_classes::play(run),
         Story::Handovers => handovers::play(run),
         Story::Defragmentation => defragmentation::play(run),
         Story::ReplacedDisks => replaced_disks::play(run),

@@ -14,7 +14,7 @@ mod operation;
 mod roots;
 mod threads;
 
-use cairn_cluster_tests::harness::{Cases, DevCluster, Seed, allow_many_open_files};
+use cairn_cluster_tests::harness::{Cases, DevCluster, Seed, Shape, allow_many_open_files};
 
 use disruptions::expect_no_refused_operations;
 use roots::{MOUNTS, Roots};
@@ -39,19 +39,25 @@ const LARGE_CASES: &[(&str, Case)] = &[
 
 #[test]
 fn two_mounts_behave_like_ext4_beyond_the_limits() {
-    compare_with_ext4(CASES);
+    compare_with_ext4(&DevCluster::start(), CASES);
 }
 
 #[test]
 fn two_mounts_behave_like_ext4_beyond_the_largest_limits() {
-    compare_with_ext4(LARGE_CASES);
+    compare_with_ext4(&DevCluster::start(), LARGE_CASES);
 }
 
-fn compare_with_ext4(list: &[(&str, Case)]) {
+#[test]
+fn two_mounts_behave_like_ext4_with_an_erasure_code() {
+    let cluster = DevCluster::with_shape(Shape { chunk: 6, ..Shape::STANDARD });
+    cluster.administer(&["class", "set", "--wait", "/", "4+2", "--after", "1s"]);
+    compare_with_ext4(&cluster, CASES);
+}
+
+fn compare_with_ext4(cluster: &DevCluster, list: &[(&str, Case)]) {
     // Hundreds of threads have three descriptors each.
     allow_many_open_files();
     let seed = Seed::new("differential");
-    let cluster = DevCluster::start();
     let mounts = [cluster.mount(1), cluster.add_mount()];
     let mut cases = Cases::from_environment();
     for (number, (name, case)) in (0..).zip(list) {
@@ -62,10 +68,10 @@ fn compare_with_ext4(list: &[(&str, Case)]) {
             let reference = cluster.outside().join(folder);
             std::fs::create_dir(&reference).expect("mkdir on ext4");
             case(
-                &cluster,
+                cluster,
                 &Roots { seed, case: number, reference, mounts: mounts.each_ref().map(|root| root.join(folder)) },
             );
-            MOUNTS.into_iter().for_each(|mount| expect_no_refused_operations(&cluster, mount));
+            MOUNTS.into_iter().for_each(|mount| expect_no_refused_operations(cluster, mount));
         });
         if failure.is_some() {
             // The case may have ended while a server was down.

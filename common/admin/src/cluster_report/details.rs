@@ -10,6 +10,7 @@ use cairn_proto::protocol::availability::Availability;
 use cairn_proto::protocol::block_report::SpaceReport;
 use cairn_proto::protocol::catalog::{CatalogRequest, CatalogSummary};
 use cairn_proto::protocol::certificates::CertificateStatus;
+use cairn_proto::protocol::classes::Compression;
 use cairn_proto::protocol::losses::RecordedLoss;
 use cairn_proto::protocol::programs::Member;
 use cairn_proto::protocol::quotas::{QuotaRequest, QuotaSummary};
@@ -41,6 +42,8 @@ pub struct Details {
     pub certificates: Option<Vec<CertificateStatus>>,
     /// The disk space that blocks use.
     pub space: Option<SpaceReport>,
+    /// What compression saves.
+    pub compression: Option<Compression>,
     /// The disks that slow down writes.
     pub slow_disks: Option<Vec<SlowDisk>>,
     /// Whether files can be written.
@@ -85,6 +88,7 @@ impl Details {
             fetch(&ask, typed!(AdminRequest::Redundancy), &mut all.redundancy),
             fetch(&ask, typed!(AdminRequest::Certificates), &mut all.certificates),
             fetch(&ask, typed!(AdminRequest::Space), &mut all.space),
+            fetch(&ask, typed!(AdminRequest::Compression), &mut all.compression),
             fetch(&ask, typed!(AdminRequest::SlowDisks), &mut all.slow_disks),
             fetch(&ask, typed!(AdminRequest::Availability { without: Vec::new() }), &mut all.availability),
             fetch(&ask, typed!(AdminRequest::Members), &mut all.members),

@@ -278,7 +278,7 @@ impl Report {
             certificates: details.certificates.as_ref().map(|known| known.iter().map(CertificateView::of).collect()),
             access: details.access.as_ref().map(AccessView::of),
             write_reserve: Some(ReserveView::of(status.write_reserve)),
-            space: details.space.map(SpaceView::of),
+            space: details.space.map(|space| SpaceView::of(space).with(details.compression)),
             snapshots: details.snapshots.map(SnapshotsView::of),
             snapshot_health: details.snapshot_health.as_ref().map(SnapshotHealthView::of),
             failing_workers: details.failing_workers.clone(),

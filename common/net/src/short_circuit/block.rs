@@ -4,6 +4,7 @@
 
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +16,7 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use super::message::{Record, Replica};
 use cairn_proto::block::BlockId;
 use cairn_proto::block_tree::{CHAINING_VALUE_BYTES, covering_groups, group_is_whole, root_of, stored_group_count};
+use cairn_proto::compression::{decompress, locate, table_bytes};
 use cairn_proto::limits::VERIFY_GROUP_BYTES;
 
 /// A block that the client can read without contacting the chunk server.
@@ -28,6 +30,8 @@ pub struct LocalBlock {
     /// The hashes of the block's verification groups. The list is empty if the block has only one group. The value is
     /// `None` if the stored hashes are damaged.
     groups: Option<Vec<ChainingValue>>,
+    /// The table of the frames, if the block is compressed.
+    table: Option<Vec<u8>>,
     is_expected: AtomicBool,
 }
 
@@ -37,9 +41,12 @@ impl LocalBlock {
     pub(super) fn open(block: BlockId, bytes: u32, replica: Replica, record: &Record, file: Arc<OwnedFd>) -> Self {
         let mut groups = vec![[0; CHAINING_VALUE_BYTES]; stored_group_count(bytes) as usize];
         let is_read = read_all(&file, record.groups_at, groups.as_flattened_mut(), ReadWriteFlags::empty());
+        let mut table = record.is_compressed.then(|| vec![0; table_bytes(bytes as usize)]);
+        let is_read = is_read
+            && table.as_mut().is_none_or(|table| read_all(&file, record.bytes_at, table, ReadWriteFlags::empty()));
         let is_whole = is_read && record.bytes == bytes && (groups.is_empty() || root_of(&groups, bytes) == block.hash);
         let (groups, is_expected) = (is_whole.then_some(groups), AtomicBool::new(false));
-        Self { block, bytes, replica, file, bytes_at: record.bytes_at, groups, is_expected }
+        Self { block, bytes, replica, file, bytes_at: record.bytes_at, groups, table, is_expected }
     }
 
     /// Returns the replica that is being read.
@@ -52,18 +59,31 @@ impl LocalBlock {
     pub fn read(&self, offset: u32, target: &mut [u8], may_wait: bool) -> bool {
         let flags = if may_wait { ReadWriteFlags::empty() } else { ReadWriteFlags::NOWAIT };
         let Some(range) = covering_groups(self.bytes, offset, target.len() as u32) else { return target.is_empty() };
-        let at = self.bytes_at + u64::from(range.start);
-        if range.start == offset && range.len() == target.len() {
-            return read_all(&self.file, at, target, flags) && self.is_whole(offset, target);
+        if self.table.is_none() && range.start == offset && range.len() == target.len() {
+            return read_all(&self.file, self.bytes_at + u64::from(offset), target, flags)
+                && self.is_whole(offset, target);
         }
-        let mut bytes = vec![0; range.len()];
+        let bytes = self.read_groups(&range, flags).filter(|bytes| self.is_whole(range.start, bytes));
         let start = (offset - range.start) as usize;
-        let is_read = read_all(&self.file, at, &mut bytes, flags) && self.is_whole(range.start, &bytes);
-        match bytes.get(start..start + target.len()) {
-            Some(wanted) if is_read => target.copy_from_slice(wanted),
-            _ => return false,
+        let wanted = bytes.as_ref().and_then(|bytes| bytes.get(start..start + target.len()));
+        wanted.map(|wanted| target.copy_from_slice(wanted)).is_some()
+    }
+
+    /// Returns the plain bytes of whole groups, without verifying them.
+    fn read_groups(&self, range: &Range<u32>, flags: ReadWriteFlags) -> Option<Vec<u8>> {
+        let (table, stored) = self.locate(range)?;
+        let mut bytes = table.to_vec();
+        bytes.resize(table.len() + stored.len(), 0);
+        read_all(&self.file, self.bytes_at + stored.start as u64, &mut bytes[table.len()..], flags).then_some(())?;
+        if self.table.is_some() { decompress(&bytes, range.len()) } else { Some(bytes) }
+    }
+
+    /// Returns the part of the table for whole groups, and their position in the stored data.
+    fn locate(&self, range: &Range<u32>) -> Option<(&[u8], Range<usize>)> {
+        match &self.table {
+            Some(table) => locate(table, range),
+            None => Some((&[], range.start as usize..range.end as usize)),
         }
-        true
     }
 
     /// Returns whether [`Self::expect`] has been called.
@@ -76,7 +96,7 @@ impl LocalBlock {
     pub fn expect(&self) {
         if !self.is_expected.swap(true, Ordering::Relaxed) {
             // If the advice fails, reads are slower but still correct.
-            let length = NonZeroU64::new(self.bytes.into());
+            let length = NonZeroU64::new(self.locate(&(0..self.bytes)).map_or(1, |(_, stored)| stored.end as u64));
             let _ = rustix::fs::fadvise(&*self.file, self.bytes_at, length, Advice::WillNeed);
         }
     }

@@ -1,5 +1,8 @@
 //! The request and the response of short-circuit reads. Each is sent as a length byte, the encoded message, and zero
 //! padding up to a fixed size. A response that contains a record also carries the file descriptor of its segment.
+//!
+//! The last byte of the padding is a flag. In a request, it says that the client can read compressed records. In a
+//! response, it says that the record is compressed. Releases before 0.4.0 send a zero there and ignore what they receive.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -40,16 +43,24 @@ pub struct Record {
     pub groups_at: u64,
     /// The file offset of the block's data.
     pub bytes_at: u64,
-    /// The length of the block's data, in bytes.
+    /// The plain length of the block's data, in bytes.
     pub bytes: u32,
+    /// Whether the data is compressed. This is sent as the flag.
+    #[serde(skip)]
+    pub is_compressed: bool,
 }
 
-/// Sends a message, optionally with a file descriptor.
-pub(super) fn send(socket: BorrowedFd<'_>, message: &impl Serialize, file: Option<BorrowedFd<'_>>) -> io::Result<()> {
+/// Sends a message and its flag, optionally with a file descriptor.
+pub(super) fn send(
+    socket: BorrowedFd<'_>,
+    (message, flag): (&impl Serialize, bool),
+    file: Option<BorrowedFd<'_>>,
+) -> io::Result<()> {
     let encoded = codec::encode(message).map_err(io::Error::other)?;
     let mut bytes = [0; MESSAGE_BYTES];
     bytes[0] = encoded.len() as u8;
     bytes.get_mut(1..=encoded.len()).ok_or(io::ErrorKind::InvalidInput)?.copy_from_slice(&encoded);
+    bytes[MESSAGE_BYTES - 1] = flag.into();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut ancillary = SendAncillaryBuffer::new(&mut space);
     let files = file.as_slice();
@@ -60,8 +71,8 @@ pub(super) fn send(socket: BorrowedFd<'_>, message: &impl Serialize, file: Optio
     if sent == MESSAGE_BYTES { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
-/// Waits for a message. Returns None if the peer has closed the connection.
-pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Option<OwnedFd>)>> {
+/// Waits for a message and its flag. Returns None if the peer has closed the connection.
+pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, bool, Option<OwnedFd>)>> {
     let (mut bytes, mut space) = ([0; MESSAGE_BYTES], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::WAITALL;
@@ -76,7 +87,7 @@ pub(super) fn receive<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Opti
     }
     let encoded = bytes.get(1..=usize::from(bytes[0])).filter(|_| received.bytes == MESSAGE_BYTES);
     let message = codec::decode(encoded.ok_or(io::ErrorKind::InvalidData)?).map_err(io::Error::other)?;
-    Ok(Some((message, file)))
+    Ok(Some((message, bytes[MESSAGE_BYTES - 1] == 1, file)))
 }
 
 #[cfg(test)]
@@ -91,7 +102,7 @@ mod tests {
         let block = BlockId { pool: PoolId(1), hash: BlockHash([0xab; 32]) };
         let wanted = codec::encode(&BlockRequest { disk: DiskId(7), block }).unwrap();
         assert_eq!(wanted, [&[7, 1][..], &[0xab; 32]].concat());
-        let record = Record { segment: 2, groups_at: 192, bytes_at: 300, bytes: 70_000 };
+        let record = Record { segment: 2, groups_at: 192, bytes_at: 300, bytes: 70_000, is_compressed: true };
         let found = codec::encode(&Some(record)).unwrap();
         assert_eq!(found, [1, 2, 192, 251, 44, 1, 252, 112, 17, 1, 0]);
         assert_eq!(codec::encode(&None::<Record>).unwrap(), [0]);

@@ -66,10 +66,11 @@ async fn serve_mount(mount: tokio::net::UnixStream, locator: Arc<dyn BlockLocato
 }
 
 fn answer_all(mount: &UnixStream, locator: &dyn BlockLocator) -> io::Result<()> {
-    while let Some((BlockRequest { disk, block }, _)) = receive(mount)? {
-        let found = locator.find(disk, &block);
-        let (record, file) = found.unzip();
-        send(mount.as_fd(), &record, file.as_ref().map(AsFd::as_fd))?;
+    while let Some((BlockRequest { disk, block }, may_compress, _)) = receive(mount)? {
+        let (record, file) =
+            locator.find(disk, &block).filter(|(record, _)| may_compress || !record.is_compressed).unzip();
+        let is_compressed = record.is_some_and(|record| record.is_compressed);
+        send(mount.as_fd(), (&record, is_compressed), file.as_ref().map(AsFd::as_fd))?;
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ impl OneBlock {
         file.write_all(tree.groups.as_flattened()).unwrap();
         file.write_all(bytes).unwrap();
         let bytes_at = AHEAD + tree.groups.as_flattened().len() as u64;
-        let record = Record { segment: 1, groups_at: AHEAD, bytes_at, bytes: bytes.len() as u32 };
+        let record = Record { segment: 1, groups_at: AHEAD, bytes_at, bytes: bytes.len() as u32, is_compressed: false };
         Self { file, block: BlockId { pool: PoolId(1), hash: tree.hash }, record }
     }
 }

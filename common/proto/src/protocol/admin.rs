@@ -13,6 +13,7 @@ use crate::ids::{
     BackupId, ChunkNodeId, ClusterId, DiskId, Incarnation, InodeId, MetadataNodeId, SessionId, TableEpoch, TokenId,
 };
 use crate::name::Name;
+use crate::pools::DiskLabel;
 use crate::protocol::access::{GrantStatus, SessionOrigin};
 use crate::protocol::access_list::{AccessStatus, Identities, NamedKey};
 use crate::protocol::availability::Availability;
@@ -23,6 +24,7 @@ use crate::protocol::catalog::{
 };
 use crate::protocol::certificates::CertificateStatus;
 use crate::protocol::chunk_control::DiskReport;
+use crate::protocol::classes::{ClassReport, Compression};
 use crate::protocol::defrag::DefragStatus;
 use crate::protocol::join_token::JoinToken;
 use crate::protocol::joining::TokenStatus;
@@ -40,6 +42,7 @@ use crate::protocol::weights::{Weighed, WeightStatus};
 use crate::protocol::workers::{FailingWorker, WorkerStatus};
 use crate::protocol::write_reserve::ReserveStatus;
 use crate::protocol::{Role, Service};
+use crate::storage_class::StorageClass;
 
 /// A request from an administrator. The response is an [`AdminReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -305,6 +308,33 @@ pub enum AdminRequest {
     FailingWorkers,
     /// Counts the file ranges that are not defragmented because snapshots share them (leader only).
     SharedRanges,
+    /// Sets the storage class of a directory, and converts its existing files.
+    SetClass {
+        /// The path of the directory.
+        path: Vec<u8>,
+        /// The class. `None` inherits it from the parent directory.
+        class: Option<StorageClass>,
+    },
+    /// Lists the directories that have their own storage class.
+    Classes,
+    /// Sets or removes the label of disks.
+    LabelDisks {
+        /// The disks.
+        disks: Vec<DiskId>,
+        /// The label.
+        label: Option<DiskLabel>,
+    },
+    /// Asks what compression saves on the chunk servers that are up.
+    Compression,
+    /// Like `Check`, but computes a page of the disk's parity shards again. Wrong parity is reported as damaged.
+    CheckParity {
+        /// The disk.
+        disk: DiskId,
+        /// The page starts after this shard.
+        after: Option<BlockId>,
+        /// Whether to replace wrong parity.
+        repair: bool,
+    },
 }
 
 crate::requests! {
@@ -356,6 +386,10 @@ crate::requests! {
     V4 DirectoryHealth | ExpectTransfers -> DirectoryHealth: { DirectoryHealth(health) => *health }
     V4 FailingWorkers -> Vec<FailingWorker>: { FailingWorkers(workers) => workers }
     V4 SharedRanges -> u64: { SharedRanges(count) => count }
+    V4 SetClass | LabelDisks -> (): { Done => () }
+    V4 Classes -> ClassReport: { Classes(report) => report }
+    V4 Compression -> Compression: { Compression(compression) => compression }
+    V4 CheckParity -> CheckedPage: { Checked(page) => *page }
 }
 
 crate::requests! {
@@ -747,4 +781,8 @@ pub enum AdminReply {
     FailingWorkers(Vec<FailingWorker>),
     /// The number of ranges that snapshots share, at most `MAX_COUNTED`.
     SharedRanges(u64),
+    /// The directories that have their own storage class.
+    Classes(ClassReport),
+    /// What compression saves.
+    Compression(Compression),
 }

@@ -1,21 +1,19 @@
 //! The `Chunk` service, through which clients and other chunk servers access the blocks on a chunk server. The payload
 //! of a put request and of a get response consists of raw bytes, in the order in which the message lists the blocks.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::block::BlockId;
+use crate::block_part::BlockPart;
+pub use crate::compression::Encoding;
+use crate::erasure::{Shard, Stripe};
 use crate::extent::Extent;
 use crate::ids::{DiskId, Generation, Incarnation, PartitionId, PoolId, TableEpoch};
-use crate::protocol::Service;
 use crate::protocol::block_gc::{DeleteReplicas, DiskSpace, HeldBlock};
+use crate::protocol::classes::Compression;
 use crate::protocol::programs::Program;
-
-/// How a block's bytes are encoded on the wire and on the disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Encoding {
-    /// The bytes are exactly as the application wrote them.
-    Plain,
-}
+use crate::protocol::{Service, Versioned, WireVersion};
 
 /// A request to a chunk server. The response is a [`ChunkReply`] or a `ServiceError`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +27,7 @@ pub enum ChunkRequest {
         blocks: Vec<PutBlock>,
     },
     /// Reads ranges of blocks. For each range that was found, the payload of the response contains the verification
-    /// groups (see `GotRange`) followed by the proof.
+    /// groups (see `GotRange`) followed by the proof. A data shard returns the part of a range that it contains.
     Get {
         /// The ranges.
         ranges: Vec<GetRange>,
@@ -180,16 +178,54 @@ pub enum ChunkRequest {
         /// The disk that will store the block.
         taker: DiskId,
     },
+    /// Reads a range of a shard, for decoding. The offsets are those in the shard, and the range is empty if it lies
+    /// beyond the shard's end. All chaining values of the block take the place of the proof. Response: `Got`.
+    GetShard(GetRange),
+    /// Stores a shard that the sender has computed from the verified block. Unlike a client's shard, it replaces a
+    /// different shard of the same name. Only chunk servers send this. Response: `PutNewer`, with one outcome.
+    PutShard {
+        /// As in `Put`.
+        table: TableEpoch,
+        /// As in `Put`.
+        shard: PutBlock,
+        /// As in `PutNewer`.
+        at_least: Generation,
+    },
+    /// Reads a block from another pool, and stores its shards on all their owners. The server responds with an error
+    /// unless all of them are durable. Only the metadata leader sends this.
+    Encode {
+        /// The epoch of the partition table that names the owners.
+        table: TableEpoch,
+        /// The new block, which is in a coded pool.
+        block: BlockId,
+        /// The minimum generation of the shards.
+        at_least: Generation,
+        /// The pool to fetch the data from.
+        from: PoolId,
+    },
+    /// Computes a parity shard again, and compares it with the stored one. Only the metadata leader sends this.
+    CheckParity {
+        /// As in `Put`.
+        table: TableEpoch,
+        /// The name of the shard.
+        shard: BlockId,
+        /// The disk that stores it.
+        disk: DiskId,
+        /// Whether to replace wrong parity.
+        repair: bool,
+    },
+    /// Asks what compression saves on the server's working disks. Only the metadata leader sends this.
+    Compression,
 }
 
 crate::requests! {
     ChunkRequest => ChunkReply in Service::Chunk;
-    V1 Put -> Vec<PutOutcome>: { Put(outcomes) => outcomes }
+    V1 Put[blocks: Vec<PutBlock>] -> Vec<PutOutcome>: { Put(outcomes) => outcomes }
     V1 Get -> Vec<GotRange>: { Got(ranges) => ranges }
     V1 Has -> Vec<bool>: { Has(found) => found }
     V1 List -> (Vec<BlockId>, bool): { Listed { blocks, end } => (blocks, end) }
     V2 Identify -> Incarnation: { Identified { incarnation } => incarnation }
-    V2 PutNewer | Fetch | Convert -> Vec<(PutOutcome, Generation)>: { PutNewer(outcomes) => outcomes }
+    V2 PutNewer[blocks: Vec<PutBlock>] | Fetch | Convert -> Vec<(PutOutcome, Generation)>: { PutNewer(outcomes) => outcomes }
     V2 Held -> Vec<Option<Generation>>: { Held(generations) => generations }
     V2 Collect -> (u64, Vec<bool>, Vec<DiskSpace>): { Collected { run, done, space } => (run, done, space) }
     V2 Inventory -> (Vec<HeldBlock>, bool): { Inventory { blocks, end } => (blocks, end) }
@@ -199,6 +235,11 @@ crate::requests! {
     V4 Stage -> Result<(), PutOutcome>: { Staged(result) => result }
     V4 StoreStaged -> Option<(PutOutcome, Generation)>: { StoredStaged(stored) => stored }
     V4 GetStaged -> bool: { GotStaged(is_found) => is_found }
+    V4 GetShard -> Vec<GotRange>: { Got(ranges) => ranges }
+    V4 PutShard -> Vec<(PutOutcome, Generation)>: { PutNewer(outcomes) => outcomes }
+    V4 Encode -> (): { Encoded => () }
+    V4 CheckParity -> bool: { ParityChecked { is_wrong } => is_wrong }
+    V4 Compression -> Compression: { Compression(compression) => compression }
 }
 
 /// Identifies a connection to a local socket. The client and the server each compute this value, and their results must
@@ -214,7 +255,7 @@ pub struct LocalConnection {
     pub for_files: bool,
 }
 
-/// A block to store.
+/// A block or a shard to store. The data of a shard is preceded by all chaining values of its block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutBlock {
     /// The block ID. The server rejects data that does not match the hash in this ID.
@@ -223,12 +264,40 @@ pub struct PutBlock {
     pub disk: DiskId,
     /// How the bytes are encoded.
     pub encoding: Encoding,
-    /// Length of the decoded bytes.
+    /// The plain length of the whole block.
     pub logical_bytes: u32,
-    /// The length of the block's data in the payload, from 1 to `MAX_BLOCK_BYTES`.
+    /// The length of the block's data in the payload, at most `MAX_BLOCK_BYTES`. Only a shard may be empty.
     pub stored_bytes: u32,
     /// The client has already acknowledged this data to an application, so the server may use the disk's write reserve.
     pub reserve: bool,
+}
+
+impl PutBlock {
+    /// Describes a shard, whose payload consists of its `groups` and its `data`.
+    pub fn of_shard(name: BlockId, disk: DiskId, shard: &Shard) -> Self {
+        let (encoding, logical_bytes) = (shard.encoding, shard.block_bytes);
+        let stored_bytes = (shard.groups.len() + shard.data.len()) as u32;
+        Self { block: name, disk, encoding, logical_bytes, stored_bytes, reserve: false }
+    }
+
+    /// Returns the number of bytes that the server has to verify, or the length in the payload if that is greater.
+    pub fn plain_bytes(&self) -> usize {
+        let plain = match (self.block.pool.shard(), self.encoding) {
+            (_, Encoding::Plain) => 0,
+            (None, Encoding::Lz4) => self.logical_bytes,
+            (Some((code, position)), Encoding::Lz4) => {
+                Stripe { code, block_bytes: self.logical_bytes }.data_range(position).len() as u32
+            }
+        };
+        plain.max(self.stored_bytes) as usize
+    }
+}
+
+impl Versioned for Vec<PutBlock> {
+    fn wire_version(&self) -> WireVersion {
+        let is_new = |put: &PutBlock| put.encoding != Encoding::Plain || put.block.pool.shard().is_some();
+        if self.iter().any(is_new) { WireVersion::V4 } else { WireVersion::V1 }
+    }
 }
 
 /// A range of a block to read.
@@ -249,7 +318,7 @@ pub struct GetRange {
 pub enum PutOutcome {
     /// The block is on stable storage.
     Durable,
-    /// The data does not match the block hash.
+    /// The data does not match the block hash, or the disk has a different or a damaged shard of the same name.
     HashMismatch,
     /// The disk is full. The write reserve counts as free space only if the request is allowed to use the reserve.
     NoSpace,
@@ -281,6 +350,48 @@ pub enum GotRange {
     Damaged,
     /// This server does not have the disk, or the disk failed.
     NoDisk,
+    // The following variant was added in cairn/4, and is sent only on such a connection.
+    /// Like `Found`, but the groups are compressed ([`crate::compression`]).
+    Compressed {
+        /// As in `Found`.
+        block_bytes: u32,
+        /// As in `Found`.
+        data_offset: u32,
+        /// The total plain length of the groups, in bytes.
+        data_bytes: u32,
+        /// The length of the groups in the payload, in bytes.
+        compressed_bytes: u32,
+        /// As in `Found`.
+        proof_bytes: u32,
+    },
+}
+
+impl GotRange {
+    /// Returns the number of bytes of the response's payload that belong to this range.
+    pub fn payload_bytes(self) -> usize {
+        match self {
+            Self::Found { data_bytes: bytes, proof_bytes, .. }
+            | Self::Compressed { compressed_bytes: bytes, proof_bytes, .. } => bytes as usize + proof_bytes as usize,
+            Self::Missing | Self::Damaged | Self::NoDisk => 0,
+        }
+    }
+
+    /// Removes this range's bytes from the front of the response's payload. Returns `None` if the range was not found,
+    /// or if the payload is too short.
+    pub fn take(self, payload: &mut Bytes) -> Option<BlockPart> {
+        let (encoding, block_bytes, offset, plain_bytes, proof_bytes) = match self {
+            Self::Found { block_bytes, data_offset, data_bytes, proof_bytes } => {
+                (Encoding::Plain, block_bytes, data_offset, data_bytes, proof_bytes)
+            }
+            Self::Compressed { block_bytes, data_offset, data_bytes, proof_bytes, .. } => {
+                (Encoding::Lz4, block_bytes, data_offset, data_bytes, proof_bytes)
+            }
+            Self::Missing | Self::Damaged | Self::NoDisk => return None,
+        };
+        let mut data = (self.payload_bytes() <= payload.len()).then(|| payload.split_to(self.payload_bytes()))?;
+        let proof = data.split_off(data.len() - proof_bytes as usize);
+        Some(BlockPart { block_bytes, offset, plain_bytes, encoding, data, proof })
+    }
 }
 
 /// The response to a [`ChunkRequest`].
@@ -347,4 +458,13 @@ pub enum ChunkReply {
     StoredStaged(Option<(PutOutcome, Generation)>),
     /// Whether the block was staged. If so, the payload is its data.
     GotStaged(bool),
+    /// All shards of the block are durable.
+    Encoded,
+    /// The result of a `CheckParity` request.
+    ParityChecked {
+        /// Whether the disk had an intact record with the wrong parity.
+        is_wrong: bool,
+    },
+    /// What compression saves.
+    Compression(Compression),
 }

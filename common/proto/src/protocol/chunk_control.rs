@@ -36,7 +36,8 @@ pub enum ChunkControlRequest {
     },
     /// Fetches the revoked certificates.
     Revocations,
-    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable` or `Table(None)`.
+    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable`,
+    /// `TableWithCompression` or `Table(None)`.
     WholeTable {
         /// The epoch that the sender has.
         known: TableEpoch,
@@ -60,7 +61,11 @@ crate::requests! {
         HeardFrom { table, tasks, register, servers, .. } => (table, tasks, register, servers)
     }
     V2 Revocations -> (u64, Vec<Revocation>): { Revocations { count, revoked } => (count, revoked) }
-    V2 WholeTable -> Option<PartitionTable>: { WholeTable(table) => Some((*table).into()), Table(None) => None }
+    V2 WholeTable -> Option<PartitionTable>: {
+        WholeTable(table) => Some((*table).into()),
+        TableWithCompression(table) => Some(table.with_compression()),
+        Table(None) => None,
+    }
     V2 MayRemoveDisk -> (): { Removable => () }
     V3 MayStop -> (u8, Option<Availability>): { WithoutSender { replicas, availability } => (replicas, availability) }
 }
@@ -201,4 +206,7 @@ pub enum ChunkControlReply {
         /// other chunk server.
         availability: Option<Availability>,
     },
+    // The following variant was added in cairn/4.
+    /// Like `WholeTable`, in a cluster whose feature level allows compressed blocks.
+    TableWithCompression(Box<WholeTable>),
 }

@@ -218,7 +218,8 @@ pub enum MetadataRequest {
         /// The client's program version.
         program: Program,
     },
-    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable` or `Table(None)`.
+    /// Like `PartitionTable`, but includes the rows of directory pools. Response: `WholeTable`,
+    /// `TableWithCompression` or `Table(None)`.
     WholeTable {
         /// The epoch that the sender has.
         known: TableEpoch,
@@ -392,7 +393,11 @@ crate::requests! {
     V2 Discard | StillSending | Distances | Describe -> (): { Done => () }
     V2 MutateFor[mutation: Mutation] -> MutationAttempt: (Mutate)
     V2 Rights -> bool: { Rights { read_only } => read_only }
-    V2 WholeTable -> Option<PartitionTable>: { WholeTable(table) => Some((*table).into()), Table(None) => None }
+    V2 WholeTable -> Option<PartitionTable>: {
+        WholeTable(table) => Some((*table).into()),
+        TableWithCompression(table) => Some(table.with_compression()),
+        Table(None) => None,
+    }
     V2 PoolOf -> PoolId: { Pool(pool) => pool }
     V3 Grant -> KnownGrant: { Grant(grant) => grant }
     V3 MutateInTurn[mutation: Mutation] -> MutationAttempt: (Mutate)
@@ -554,6 +559,8 @@ pub enum MetadataReply {
     SnapshotHolds(HoldReply),
     /// The outcome of a request about a restore.
     Restore(Result<RestoreReply, FsError>),
+    /// Like `WholeTable`, in a cluster whose feature level allows compressed blocks.
+    TableWithCompression(Box<WholeTable>),
 }
 
 impl MetadataRequest {

@@ -15,6 +15,7 @@ pub mod catalog;
 pub mod certificates;
 pub mod chunk;
 pub mod chunk_control;
+pub mod classes;
 pub mod defrag;
 pub mod errors;
 pub mod folder_replicas;

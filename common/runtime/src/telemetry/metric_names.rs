@@ -114,6 +114,7 @@ metrics! {
     CHUNK_REWRITTEN_BYTES = "cairn_chunk_rewritten_bytes_total", Counter, Bytes, "Bytes of live records copied out of mostly unused segments to reclaim space.";
     CHUNK_LIVE_BYTES = "cairn_chunk_live_bytes", Gauge, Bytes, "Bytes of the records of stored blocks, by disk.";
     CHUNK_DEAD_BYTES = "cairn_chunk_dead_bytes", Gauge, Bytes, "Unused bytes in segments that are not reclaimed yet, by disk.";
+    CHUNK_SAVED_BYTES = "cairn_chunk_compression_saved_bytes", Gauge, Bytes, "Space that compression saves, by disk.";
     CHUNK_BLOCKS = "cairn_chunk_blocks", Gauge, Count, "Stored blocks, by disk.";
     CHUNK_DISK_FREE_BYTES = "cairn_chunk_disk_free_bytes", Gauge, Bytes, "Free space, by disk.";
     CHUNK_DISK_FAILED = "cairn_chunk_disk_failed", Gauge, Count, "1 if the disk has failed and is not open, otherwise 0, by disk.";
@@ -134,6 +135,8 @@ metrics! {
     MOUNT_DISK_CACHE_DROPPED_WRITES = "cairn_mount_disk_cache_dropped_writes_total", Counter, Count, "Fetched ranges that were not cached because the disk was too slow, full or failing.";
     MOUNT_DISK_CACHE_CORRUPT_FILES = "cairn_mount_disk_cache_corrupt_files_total", Counter, Count, "Files of the disk cache that failed verification and were removed.";
     MOUNT_DISK_CACHE_SUSPENDED = "cairn_mount_disk_cache_suspended", Gauge, Count, "1 while the disk cache is out of use because its disk fails or hangs.";
+    MOUNT_DEGRADED_READS = "cairn_mount_degraded_reads_total", Counter, Count, "Reads that were decoded from parity, because a data shard was unavailable.";
+    MOUNT_CODED_BLOCKS = "cairn_mount_coded_blocks_total", Counter, Count, "Full blocks for coded directories, by how they were stored (shards, replicas).";
     MOUNT_FAILOVERS = "cairn_mount_failovers_total", Counter, Count, "Requests retried on another server, by kind (metadata, chunk).";
     MOUNT_VERIFICATION_FAILURES = "cairn_mount_verification_failures_total", Counter, Count, "Responses whose data did not match the block hash, so that the client tried another replica.";
     MOUNT_OPEN_FILES = "cairn_mount_open_files", Gauge, Count, "Files that applications have open.";
@@ -157,6 +160,7 @@ metrics! {
     BLOCKS_DEAD_BYTES = "cairn_blocks_dead_bytes", Gauge, Bytes, "Space that deleted blocks still occupy on all disks.";
     REPAIR_QUEUE_BLOCKS = "cairn_repair_queue_blocks", Gauge, Count, "Blocks known to have too few replicas.";
     REPAIR_COPIED_BLOCKS = "cairn_repair_copied_blocks_total", Counter, Count, "Blocks copied to restore replicas.";
+    REPAIR_REBUILT_SHARDS = "cairn_repair_rebuilt_shards_total", Counter, Count, "Shards that were computed from the other shards of their block.";
     REPAIR_FAILURES = "cairn_repair_failures_total", Counter, Count, "Attempts to copy a block that failed and will be retried.";
 
     S3_REQUESTS = "cairn_s3_requests_total", Counter, Count, "Responses of the S3 gateway, by operation and HTTP status.";

@@ -24,6 +24,7 @@ impl DefragProgress {
         let (extents, blocks) = match item {
             DefragItem::Range { .. } => (recipe.moves.len() as u64, 0),
             DefragItem::Block(_) => (0, 1),
+            DefragItem::SmallBlocks { .. } => (0, recipe.moves.len() as u64),
         };
         metrics::counter!(names::DEFRAG_MERGED_EXTENTS).increment(extents);
         metrics::counter!(names::DEFRAG_RELOCATED_BLOCKS).increment(blocks);

@@ -126,7 +126,7 @@ fn load_batches(context: &Context, leader: &Leader) -> Result<(), ServiceError> 
     for generation in batches.to_load(now) {
         let blocks = condemned::blocks_of_batch(&*view, generation).map_err(broken)?;
         let owners = |block| table.row_of(&block).map(|row| row.write_set()).unwrap_or_default();
-        batches.load(generation, blocks.into_iter().map(|block| (block, owners(block))));
+        batches.load(generation, blocks.into_iter().flat_map(BlockId::parts).map(|name| (name, owners(name))));
     }
     Ok(())
 }

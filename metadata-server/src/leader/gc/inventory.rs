@@ -182,7 +182,7 @@ async fn condemn(
     if orphans.is_empty() {
         return Ok(());
     }
-    let blocks = orphans.keys().copied().collect();
+    let blocks = Vec::from_iter(orphans.keys().map(|name| name.whole()).collect::<BTreeSet<_>>());
     let Some(generation) = collector::record_condemned(&context.propose(Action::CondemnBlocks { blocks }).await?)
     else {
         return Ok(());
@@ -201,7 +201,7 @@ fn strays(
 ) -> Result<BTreeMap<DiskId, Vec<BlockId>>, StorageError> {
     let condemned: BTreeSet<BlockId> = condemned::blocks_of_batch(view, generation)?.into_iter().collect();
     let mut strays: BTreeMap<DiskId, Vec<BlockId>> = BTreeMap::new();
-    for (block, disks) in orphans.into_iter().filter(|(block, _)| condemned.contains(block)) {
+    for (block, disks) in orphans.into_iter().filter(|(block, _)| condemned.contains(&block.whole())) {
         disks.into_iter().for_each(|disk| strays.entry(disk).or_default().push(block));
     }
     Ok(strays)

@@ -12,7 +12,7 @@ use cairn_proto::protocol::availability::Availability;
 use cairn_proto::tunables::tunables;
 
 use super::redundancy::Observation;
-use super::tally::DiskView;
+use super::tally::{DiskView, cost_of};
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
 use crate::namespace::missing;
@@ -54,31 +54,39 @@ fn assess(
         owners: owners.into_iter().collect(),
         ..Availability::default()
     };
+    let rows = |partition: PartitionId| partition.parts().map(|part| table.row(part));
     let counts = |partition: PartitionId| {
-        let row = table.row(partition);
-        stopped.is_none_or(|stopped| stopped.iter().any(|disk| row.owns(*disk)))
+        stopped.is_none_or(|stopped| rows(partition).any(|row| stopped.iter().any(|disk| row.owns(*disk))))
     };
-    for (partition, row) in table.partitions().filter(|(partition, _)| counts(*partition)) {
+    let partitions = table.rows.len() as u32;
+    let all = table.block_pools().flat_map(|pool| pool.partitions(partitions)).map(PartitionId);
+    for partition in all.filter(|partition| counts(*partition)) {
         let copies = disk_view.copies(partition, &[]);
         found.fewest_copies = found.fewest_copies.min(u8::try_from(copies).unwrap_or(u8::MAX));
         found.partitions += 1;
         // If a directory's own pool cannot accept a write, the write goes to the default pool. Writes therefore fail
         // only if the default pool is unavailable.
-        let waits = partition.pool() == table.pool && !row.is_quorum(|disk| disk_view.present.contains(&disk));
+        let is_present = |disk| disk_view.present.contains(&disk);
+        let waits = partition.pool() == table.pool && !table.row(partition).is_quorum(is_present);
         found.unwritable_partitions += u64::from(waits);
-        found.moving_partitions += u64::from(!row.next.is_empty());
+        found.moving_partitions += u64::from(rows(partition).any(|row| !row.next.is_empty()));
     }
-    let partitions = table.rows.len() as u32;
+    let mut result = Ok(());
     for pool in table.pools().filter(|_| partitions > 0) {
-        let quorum = usize::from(table.replicas_of(pool)) / 2 + 1;
-        missing::in_partitions(view, pool.partitions(partitions), partitions, &mut |block, lacking| {
-            let partition = block.partition(partitions);
-            let is_short = counts(partition) && disk_view.copies(partition, lacking) < quorum;
-            found.short_blocks += u64::from(is_short);
-            limit = limit.saturating_sub(lacking.len());
+        let quorum = usize::from(table.replicas_of(pool.whole())) / 2 + 1;
+        missing::in_partitions(view, pool.partitions(partitions), partitions, &mut |name, lacking| {
+            match disk_view.of_queued(view, name, lacking) {
+                Ok(Some((block, copies))) => {
+                    found.short_blocks += u64::from(copies < quorum && counts(block.partition(partitions)))
+                }
+                Ok(None) => {}
+                Err(error) => result = Err(error),
+            }
+            limit = limit.saturating_sub(cost_of(name, lacking));
             if limit > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
     }
+    result?;
     Ok(found)
 }
 

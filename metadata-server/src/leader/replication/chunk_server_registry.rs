@@ -131,7 +131,8 @@ impl ChunkServerRegistry {
             let known = state.servers.remove(&record.node);
             changed |= known.as_ref().is_none_or(|known| {
                 let (old, new) = (&known.record, &record);
-                (&old.disks, &old.failure_domain, &old.weights) != (&new.disks, &new.failure_domain, &new.weights)
+                (&old.disks, &old.failure_domain, &old.weights, &old.labels)
+                    != (&new.disks, &new.failure_domain, &new.weights, &new.labels)
             });
             let server = match known {
                 Some(known) => Server { record, ..known },
@@ -381,6 +382,7 @@ impl ChunkServerRegistry {
                 failure_domain: server.record.failure_domain.clone(),
                 weight: server.record.weight(disk, capacity),
                 gains: server.reports_as_working(disk, timeout, now),
+                label: server.record.labels.get(&disk).copied(),
             });
             let disks: Vec<_> = disks.filter(|disk| disk.gains || is_in_table(disk.disk)).collect();
             if !disks.is_empty() {
@@ -422,6 +424,7 @@ mod tests {
             failure_domain: name.into(),
             disks: vec![(DiskId(node * 10), DiskUuid(1), 1000)],
             weights: BTreeMap::new(),
+            labels: BTreeMap::new(),
         }
     }
 

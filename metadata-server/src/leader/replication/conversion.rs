@@ -1,31 +1,23 @@
-//! Moves each file's blocks to the pool that has the replication factor of the file's directory. The disks that own a
+//! Moves each file's blocks to the first pool of the storage class of the file's directory. The disks that own a
 //! block in the new pool copy the data from the disks in the old pool. When all new owners have the data, a command
 //! makes the extents reference the new block, and the old block is garbage-collected as usual. The queue of files is
 //! replicated, so a new leader continues where the previous leader stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cairn_net::transport::ask;
 use cairn_proto::block::BlockId;
-use cairn_proto::extent::{BlockReference, ExtentContent};
-use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId};
-use cairn_proto::partition_table::PartitionTable;
+use cairn_proto::extent::ExtentContent;
+use cairn_proto::ids::InodeId;
 use cairn_proto::protocol::ServiceError;
-use cairn_proto::protocol::chunk::{ChunkRequest, PutOutcome};
 use cairn_proto::tunables::tunables;
-use cairn_proto::typed;
-use futures::StreamExt;
-use futures::future::try_join_all;
 
-use crate::leader::context::{Context, broken, read_state};
+use super::copies::{Copies, Source, Wanted};
+use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
-use crate::namespace::command::{Action, ConvertedBlocks};
+use crate::namespace::command::Action;
 use crate::namespace::folder_pools;
-use crate::namespace::{cluster, condemned};
 use crate::storage::{ReadView, StorageError};
 
 /// The pause between two steps.
@@ -34,10 +26,6 @@ const STEP_INTERVAL: Duration = Duration::from_millis(20);
 const FILES_PER_STEP: usize = 256;
 /// The approximate maximum number of bytes that one step copies.
 const STEP_BYTES: u64 = 128 << 20;
-/// The maximum number of blocks that are copied concurrently.
-const MAX_CONCURRENT_BLOCKS: usize = 8;
-/// The timeout of a request to a new owner, which may have to try several sources.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Converts the queued files.
 pub(crate) struct Conversion;
@@ -92,8 +80,7 @@ fn metadata_actions(view: &dyn ReadView) -> Result<Vec<Action>, StorageError> {
 #[derive(Default)]
 struct Step {
     files: Vec<InodeId>,
-    /// The blocks to create, each with its source block and the files that need it.
-    blocks: BTreeMap<BlockId, (BlockReference, Vec<InodeId>)>,
+    blocks: Wanted,
 }
 
 impl Step {
@@ -104,10 +91,10 @@ impl Step {
             let Some(misplaced) = folder_pools::misplaced(view, file, &mut left)? else { continue };
             for extent in misplaced.extents {
                 let ExtentContent::Block(source) = extent.content else { continue };
-                let (_, files) =
+                let Source { files, .. } =
                     step.blocks.entry(BlockId { pool: misplaced.pool, ..source.block }).or_insert_with(|| {
                         bytes += u64::from(source.block_length);
-                        (source, Vec::new())
+                        Source { pool: source.block.pool, block_bytes: source.block_length, files: Vec::new() }
                     });
                 files.push(file);
                 if bytes >= STEP_BYTES {
@@ -124,77 +111,8 @@ impl Step {
 
 /// Executes a step. If a block could not be stored, returns the reason.
 async fn convert(context: &Context, leader: &Leader, step: Step) -> Result<Option<String>, ServiceError> {
-    let table = context.partition_table()?;
-    let generation = condemned::watermark(&*context.group.view()).map_err(broken)?.generation;
-    let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
-    let owners = &NewOwners { context, table: &table, live, generation };
-    let storing = futures::stream::iter(step.blocks).map(|(block, (source, files))| async move {
-        (block, source.block_length, files, owners.store(block, source.block.pool).await)
-    });
-    let (mut blocks, mut converted, mut waits_for) = (BTreeSet::new(), BTreeSet::new(), None);
-    for (block, bytes, files, outcome) in storing.buffer_unordered(MAX_CONCURRENT_BLOCKS).collect::<Vec<_>>().await {
-        match outcome {
-            Ok(()) => {
-                blocks.insert(block);
-                converted.extend(files);
-                leader.conversion.bytes.fetch_add(bytes.into(), Ordering::Relaxed);
-            }
-            Err(reason) => waits_for = Some(reason),
-        }
-    }
-    let stored = ConvertedBlocks { blocks: blocks.clone(), table: table.epoch, generation };
-    context.propose(Action::ConvertFiles { files: step.files, stored }).await?;
-    // Any new block that no file references after this step is deleted.
-    leader.collection.discard(blocks.into_iter().collect());
-    // The leases on the converted files are recalled, so that clients drop their cached references to the old blocks.
-    // Without the recall, a client would find the new blocks only after its reads of the old blocks had failed.
-    let view = context.group.view();
-    converted.retain(|file| matches!(cluster::exclusive_holder(&*view, *file), Ok(None)));
-    leader.leases.with(|leases| leases.recall_shared(&converted, context.clock.monotonic()));
+    let copies = Copies::store(context, leader, step.blocks).await?;
+    let waits_for = copies.waits_for.clone();
+    copies.commit(context, leader, |stored| Action::ConvertFiles { files: step.files, stored }).await?;
     Ok(waits_for)
-}
-
-/// Stores the blocks of a step on their new owners.
-struct NewOwners<'s> {
-    context: &'s Context,
-    table: &'s PartitionTable,
-    live: BTreeSet<DiskId>,
-    generation: Generation,
-}
-
-impl NewOwners<'_> {
-    /// Makes every owner of a block copy the block from the pool `from`. All owners must succeed. If only a write
-    /// quorum were required, the conversion could replace the existing replicas with fewer replicas.
-    async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
-        let replicas = self.table.replicas_of(block.pool);
-        let row = self.table.row_of(&block).ok_or_else(|| {
-            format!("no disks are assigned for {replicas} replicas until that many chunk servers are up")
-        })?;
-        if row.current.len() < replicas.min(self.table.replicas_of(from)).into() {
-            return Err(format!("there are too few disks for {replicas} replicas; add a chunk server"));
-        }
-        let mut owners = Vec::new();
-        for disk in row.write_set() {
-            let at = self.table.disks.get(&disk).ok_or_else(|| format!("disk {disk} is not in the partition table"))?;
-            if !self.live.contains(&disk) {
-                return Err(format!(
-                    "{} is down; start it, or see `cairnctl status` for when other servers will replace it",
-                    at.name
-                ));
-            }
-            let message =
-                typed!(ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from });
-            owners.push(async move {
-                match ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, &message).await {
-                    Ok(stored) => match stored[..] {
-                        [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
-                        [(PutOutcome::NoSpace, _)] => Err(format!("{} is full; delete files or add disks", at.name)),
-                        _ => Err(format!("{} did not store {block}: {stored:?}", at.name)),
-                    },
-                    Err(error) => Err(format!("{} did not store {block}: {error}", at.name)),
-                }
-            });
-        }
-        try_join_all(owners).await.map(drop)
-    }
 }

@@ -11,4 +11,6 @@ pub(crate) struct ConversionProgress {
     pub(crate) bytes: AtomicU64,
     /// The reason why a block could not be stored during the last pass through the queue.
     pub(crate) waits_for: Mutex<Option<String>>,
+    /// The same for the queue of waiting blocks.
+    pub(crate) blocks_wait_for: Mutex<Option<String>>,
 }

@@ -43,7 +43,7 @@ pub(crate) async fn set_weight(
     let table = context.partition_table()?;
     if percent == 0 {
         let drained = disks.iter().flatten().copied().collect();
-        check_others(leader, table.most_replicas(), &placement_disks(context, leader)?, &servers, &drained)
+        check_others(leader, table.most_servers(), &placement_disks(context, leader)?, &servers, &drained)
             .map_err(invalid)?;
     }
     for (of, disks) in of.into_iter().zip(disks) {
@@ -190,13 +190,13 @@ fn check_others(
     if !may_drain(&then, replicas) {
         let left = others.iter().map(|disk| disk.node).collect::<BTreeSet<_>>().len();
         let directories = if replicas > leader.cluster.replicas {
-            ", or lower the replication factor with `cairnctl replicas`"
+            ", or choose a smaller class with `cairnctl class set` or `cairnctl replicas`"
         } else {
             ""
         };
         return Err(format!(
-            "only {left} other chunk servers would accept data, but each of the {replicas} replicas of a block needs \
-             its own server; add a chunk server first, or start a server that is down{directories}"
+            "only {left} other chunk servers would accept data, but each of the {replicas} replicas or shards of a \
+             block needs its own server; add a chunk server first, or start a server that is down{directories}"
         ));
     }
     let space = leader.collection.space();
@@ -224,7 +224,7 @@ fn check_others(
 
 /// Returns the reason why data cannot currently move away from drained disks, if there is one.
 fn waits_for(context: &Context, leader: &Leader, table: &PartitionTable) -> Result<Option<String>, ServiceError> {
-    if !may_drain(&placement_disks(context, leader)?, table.most_replicas()) {
+    if !may_drain(&placement_disks(context, leader)?, table.most_servers()) {
         let reason = "too few other chunk servers remain to store all replicas; add a chunk server, or start a server \
              that is down";
         return Ok(Some(reason.to_owned()));

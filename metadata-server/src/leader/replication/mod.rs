@@ -2,9 +2,11 @@
 
 pub(crate) mod availability;
 pub(crate) mod backfill;
+pub(crate) mod block_conversion;
 pub(crate) mod chunk_server_registry;
 pub(crate) mod conversion;
 pub(crate) mod conversion_progress;
+mod copies;
 pub(crate) mod drain;
 pub(crate) mod early_repair;
 pub(crate) mod placement;

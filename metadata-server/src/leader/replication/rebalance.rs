@@ -17,7 +17,7 @@ use crate::leader::leadership::Leader;
 use crate::leader::options::ServiceTimings;
 use crate::namespace::command::{Action, Outcome};
 use crate::namespace::folder_pools;
-use crate::placement::{PlacementDisk, Plan, fit, plan};
+use crate::placement::{PlacementDisk, Plan, fit, plan, plan_shards, weighted_for};
 
 /// The maximum number of partition table rows in one proposal. The limit keeps a proposal well below `MAX_ENTRY_BYTES`.
 const ROWS_PER_PROPOSAL: usize = 8192;
@@ -43,7 +43,7 @@ impl Rebalance {
         leader.second_group.check()?;
         let now = context.clock.monotonic();
         let pools = folder_pools::pools(&*context.group.view()).map_err(broken)?;
-        if pools.iter().any(|pool| table.rows_of(*pool).is_empty()) {
+        if pools.iter().any(|pool| !table.contains(*pool)) {
             self.placed = None;
         }
         let Some(disks) = self.disks_to_place(&leader.chunk_servers, &table, partitions, &context.options.timings, now)
@@ -126,23 +126,36 @@ pub(super) fn plan_pools(
     table: &PartitionTable,
     folder_pools: &[PoolId],
 ) -> Plan {
-    let mut wanted = Vec::new();
+    let (mut wanted, mut is_part) = (Vec::new(), false);
     // The small per-directory pools are planned first, because they would otherwise wait for all moves of the default
     // pool.
     for pool in folder_pools.iter().copied().chain([PoolId::DEFAULT]) {
-        let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
-        let changes = plan(disks, numbers.len() as u32, table.replicas_of(pool), rows);
-        // A new pool is added to the table only if each of its partitions gets as many owners as the replication factor
-        // requires. With fewer owners, a write quorum would be less than a majority of the replication factor. Until
-        // the pool is in the table, clients use the default pool.
-        let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
-        if pool != PoolId::DEFAULT && rows.is_empty() && changes.iter().any(|(_, row)| is_short(row)) {
-            continue;
-        }
-        wanted.extend(changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row)));
+        let plan = plan_pool(disks, partitions, table, pool);
+        wanted.extend(plan.changes);
+        is_part |= plan.is_part;
     }
     let present = disks.iter().map(|disk| disk.disk).collect();
-    fit(table, wanted, &present, table.capacity_for_owners(table.disks.len()))
+    let fitting = fit(table, wanted, &present, table.capacity_for_owners(table.disks.len()));
+    Plan { is_part: is_part || fitting.is_part, ..fitting }
+}
+
+/// Returns the changes for one pool, regardless of the space in the table.
+fn plan_pool(disks: &[PlacementDisk], partitions: u32, table: &PartitionTable, pool: PoolId) -> Plan {
+    let disks = weighted_for(disks, pool.label(), pool.width(table.replicas));
+    if pool.code().is_some() {
+        return plan_shards(&disks, partitions, pool, table);
+    }
+    let (numbers, rows) = (pool.partitions(partitions), table.rows_of(pool));
+    let changes = plan(&disks, numbers.len() as u32, table.replicas_of(pool), rows);
+    // A new pool is added to the table only if each of its partitions gets as many owners as the replication factor
+    // requires. With fewer owners, a write quorum would be less than a majority of the replication factor. Until the
+    // pool is in the table, clients use the default pool.
+    let is_short = |row: &PartitionRow| row.current.len() < table.replicas_of(pool).into();
+    if pool != PoolId::DEFAULT && rows.is_empty() && changes.iter().any(|(_, row)| is_short(row)) {
+        return Plan::default();
+    }
+    let changes = changes.into_iter().map(|(index, row)| (PartitionId(numbers.start + index.0), row));
+    Plan { changes: changes.collect(), is_part: false }
 }
 
 /// Returns whether partitions still have to be removed from the disks in `gone`. A partition stays on these disks if
@@ -167,13 +180,12 @@ pub(crate) async fn are_leaving(
 /// Returns whether a table computed for `disks` would remove partitions from the disks in `gone`.
 pub(crate) fn leave(table: &PartitionTable, disks: &[PlacementDisk], gone: &BTreeSet<DiskId>) -> bool {
     let owned = |row: &PartitionRow| gone.iter().filter(|disk| row.owns(**disk)).count();
-    table.pools().any(|pool| {
-        let rows = table.rows_of(pool);
-        if rows.iter().all(|row| owned(row) == 0) {
+    table.block_pools().any(|pool| {
+        if pool.parts().flat_map(|part| table.rows_of(part)).all(|row| owned(row) == 0) {
             return false;
         }
-        let changes = plan(disks, rows.len() as u32, table.replicas_of(pool), rows);
-        changes.iter().any(|(index, row)| owned(row) < owned(&rows[index.0 as usize]))
+        let changes = plan_pool(disks, table.rows.len() as u32, table, pool).changes;
+        changes.iter().any(|(partition, row)| owned(row) < owned(table.row(*partition)))
     })
 }
 

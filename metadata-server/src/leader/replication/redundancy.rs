@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use super::chunk_server_registry::ChunkServerRegistry;
 use super::tally::{DiskView, Tally};
 use crate::leader::context::{Context, read_state};
-use crate::namespace::folder_pools;
+use crate::namespace::{folder_pools, waiting_blocks};
 
 /// The maximum time that a count waits for the next reports of all servers.
 const REPORTS_TIMEOUT: Duration = Duration::from_millis(700);
@@ -86,10 +86,11 @@ impl ReplicaCounter {
     ) -> Result<Count, ServiceError> {
         let Observation { is_complete: have_reported, disk_view } = self.observe(context, chunk_servers, since).await?;
         let (view, limit) = (context.group.view(), tunables().counted_per_request);
+        let now = waiting_blocks::seconds(context.group.clock().now());
         let (tally, is_converting) = read_state(move || {
             let mut tally = Tally::new(disk_view);
             tally.step(&*view, limit)?;
-            Ok((tally, folder_pools::is_converting(&*view)?))
+            Ok((tally, folder_pools::is_converting(&*view)? || !waiting_blocks::due(&*view, None, now, 1)?.is_empty()))
         })
         .await?;
         let mut background = self.background.lock();

@@ -8,18 +8,20 @@ use std::time::Duration;
 
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, RequestId};
+use cairn_proto::partition_table::PartitionTable;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk_control::RepairTask;
 use futures::future::join_all;
 
 use super::repair_tasks::RepairInputs;
 use super::replica_probe::{Probe, probe};
-use crate::leader::context::{Context, broken};
+use crate::leader::context::{Context, broken, read_state};
 use crate::leader::leadership::{Leader, Term};
 use crate::leader::workers::{Failure, Next, Worker};
 use crate::namespace::command::Action;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::{cluster, condemned, partition_blocks};
+use crate::storage::{ReadView, StorageError};
 
 /// The interval between two pages of a scan.
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,7 +45,10 @@ pub(crate) fn tasks(
     let table = context.partition_table()?;
     let (now, timings) = (context.clock.monotonic(), &context.options.timings);
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
-    let due = leader.repair.hand_out(disks, &RepairInputs { table: &table, live, retry: timings.repair_retry, now });
+    let due = leader.repair.hand_out(
+        disks,
+        &RepairInputs { table: &table, live, spare_shards: BTreeMap::new(), retry: timings.repair_retry, now },
+    );
     // When a block is deleted, its entries leave the repair queue without a report from a chunk server. A task whose
     // entry is no longer in the queue is therefore withdrawn here, because no server could finish the task.
     let (view, mut tasks, mut withdrawn) = (context.group.view(), Vec::with_capacity(due.len()), Vec::new());
@@ -210,12 +215,38 @@ async fn scan_page(context: &Context, leader: &Leader) -> Result<bool, ServiceEr
         page.truncate(whole);
     }
     let live = leader.chunk_servers.live_disks(timings.chunk_timeout, now);
-    let inputs = RepairInputs { table: &table, live, retry: timings.repair_retry, now };
+    let coded: BTreeSet<BlockId> =
+        page.iter().map(|(name, _)| name.whole()).filter(|block| block.pool.code().is_some()).collect();
+    let mut spare_shards = BTreeMap::new();
+    if !coded.is_empty() {
+        let (view, table, live) = (context.group.view(), table.clone(), live.clone());
+        spare_shards = read_state(move || count_spare_shards(&*view, &table, &live, coded)).await?;
+    }
+    let inputs = RepairInputs { table: &table, live, spare_shards, retry: timings.repair_retry, now };
     let obsolete = leader.repair.add(&page, at_end, &inputs, &leader.chunk_servers.working_disks());
     if !obsolete.is_empty() {
         drop_obsolete(context, leader, obsolete).await?;
     }
     Ok(at_end)
+}
+
+/// Returns, for those coded blocks whose live shards suffice, how many of these shards are spare.
+pub(crate) fn count_spare_shards(
+    view: &dyn ReadView,
+    table: &PartitionTable,
+    live: &BTreeSet<DiskId>,
+    blocks: BTreeSet<BlockId>,
+) -> Result<BTreeMap<BlockId, usize>, StorageError> {
+    let mut spare = BTreeMap::new();
+    for block in blocks {
+        let mut shards = 0;
+        for name in block.parts() {
+            let owner = table.row_of(&name).and_then(|row| row.current.first()).filter(|disk| live.contains(disk));
+            shards += usize::from(owner.map(|disk| condemned::wanted(view, &name, *disk)).transpose()? == Some(None));
+        }
+        spare.extend(block.pool.code().and_then(|code| Some((block, shards.checked_sub(code.data().into())?))));
+    }
+    Ok(spare)
 }
 
 /// Drops the repair queue entries for disks that do not own the block. The partition table is locked meanwhile.

@@ -45,7 +45,9 @@ struct State {
 /// The blocks to repair on one disk, each with the time at which its task was last sent.
 #[derive(Default)]
 struct DiskQueue {
-    /// The blocks that a live owner has.
+    /// The shards of the blocks that one more loss would destroy.
+    urgent: BTreeMap<BlockId, Option<Duration>>,
+    /// The other blocks that a live owner has, and the other shards that can be copied or rebuilt.
     blocks: BTreeMap<BlockId, Option<Duration>>,
     /// The blocks that no live owner has.
     sought: BTreeMap<BlockId, Option<Duration>>,
@@ -53,15 +55,18 @@ struct DiskQueue {
 
 impl DiskQueue {
     fn is_empty(&self) -> bool {
-        self.blocks.is_empty() && self.sought.is_empty()
+        self.urgent.is_empty() && self.blocks.is_empty() && self.sought.is_empty()
     }
 
-    fn add(&mut self, block: BlockId, has_source: bool) {
-        let (list, other, most) = match has_source {
-            true => (&mut self.blocks, &mut self.sought, ENTRIES_PER_DISK),
-            false => (&mut self.sought, &mut self.blocks, LOST_BLOCKS_PER_DISK),
+    fn add(&mut self, block: BlockId, has_source: bool, is_urgent: bool) {
+        let (list, others, most) = match (has_source, is_urgent) {
+            (true, true) => (&mut self.urgent, [&mut self.blocks, &mut self.sought], ENTRIES_PER_DISK),
+            (true, false) => (&mut self.blocks, [&mut self.urgent, &mut self.sought], ENTRIES_PER_DISK),
+            (false, _) => (&mut self.sought, [&mut self.urgent, &mut self.blocks], LOST_BLOCKS_PER_DISK),
         };
-        other.remove(&block);
+        for other in others {
+            other.remove(&block);
+        }
         if list.len() < most {
             list.entry(block).or_insert(None);
         }
@@ -72,6 +77,8 @@ impl DiskQueue {
 pub(crate) struct RepairInputs<'t> {
     pub(crate) table: &'t PartitionTable,
     pub(crate) live: BTreeSet<DiskId>,
+    /// For each coded block of the page that can be restored, the number of further shards that it may lose.
+    pub(crate) spare_shards: BTreeMap<BlockId, usize>,
     /// The time after which a task is sent again.
     pub(crate) retry: Duration,
     pub(crate) now: Duration,
@@ -97,7 +104,7 @@ impl RepairTasks {
         let mut tasks = Vec::new();
         for disk in disks {
             let Some(queued) = state.disks.get_mut(disk) else { continue };
-            let due = queued.blocks.iter_mut().filter(|(_, at)| is_due(at));
+            let due = queued.urgent.iter_mut().chain(&mut queued.blocks).filter(|(_, at)| is_due(at));
             for (block, at) in due.take(TASKS_PER_HEARTBEAT - tasks.len()) {
                 *at = Some(now);
                 let sources = sources(inputs.table, block, *disk, &inputs.live);
@@ -119,6 +126,7 @@ impl RepairTasks {
         let mut state = self.state.lock();
         for (block, disk) in repaired {
             if let Some(queued) = state.disks.get_mut(disk) {
+                queued.urgent.remove(block);
                 queued.blocks.remove(block);
                 queued.sought.remove(block);
             }
@@ -146,6 +154,7 @@ impl RepairTasks {
             let wanted = |block: &BlockId, disk: &DiskId| table.row_of(block).is_some_and(|row| row.owns(*disk));
             state.disks.retain(|disk, _| live.contains(disk));
             for (disk, queued) in &mut state.disks {
+                queued.urgent.retain(|block, _| wanted(block, disk));
                 queued.blocks.retain(|block, _| wanted(block, disk));
                 queued.sought.retain(|block, _| wanted(block, disk) && has_turn(block));
             }
@@ -155,7 +164,8 @@ impl RepairTasks {
             let block = entries[0].0;
             let Some(row) = table.row_of(&block) else { continue };
             let lacking: Vec<DiskId> = entries.iter().map(|(_, disk)| *disk).collect();
-            let has_source = holders(row, &lacking, working).any(|disk| live.contains(&disk));
+            let spare = inputs.spare_shards.get(&block.whole());
+            let has_source = spare.is_some() || holders(row, &lacking, working).any(|disk| live.contains(&disk));
             for disk in lacking {
                 if !row.owns(disk) {
                     obsolete.push((block, disk));
@@ -163,7 +173,7 @@ impl RepairTasks {
                 }
                 state.sought.0 += usize::from(!has_source);
                 if live.contains(&disk) && (has_source || has_turn(&block)) {
-                    state.disks.entry(disk).or_default().add(block, has_source);
+                    state.disks.entry(disk).or_default().add(block, has_source, spare == Some(&0));
                 }
             }
         }
@@ -194,10 +204,10 @@ fn other_disks(inputs: &RepairInputs<'_>, owners: &[DiskId], disk: DiskId) -> Ve
     others.iter().copied().cycle().skip(first).take(OTHERS_PER_TASK.min(others.len())).collect()
 }
 
-/// Returns the other owners of a block, live disks first.
+/// Returns the other owners of a block, live disks first. A shard is rebuilt rather than requested from a dead disk.
 fn sources(table: &PartitionTable, block: &BlockId, disk: DiskId, live: &BTreeSet<DiskId>) -> Vec<DiskId> {
     let mut sources = table.row_of(block).map(|row| row.write_set()).unwrap_or_default();
-    sources.retain(|source| *source != disk);
+    sources.retain(|source| *source != disk && (block.pool.shard().is_none() || live.contains(source)));
     sources.sort_by_key(|source| !live.contains(source));
     sources
 }
@@ -221,7 +231,8 @@ mod tests {
         let waiting = RepairTasks::default();
         let (disks, live) = (BTreeSet::from([DiskId(3)]), BTreeSet::from([DiskId(2), DiskId(3)]));
         let (retry, second) = (Duration::from_secs(5), Duration::from_secs(1));
-        let inputs = |now| RepairInputs { table: &table, live: live.clone(), retry, now };
+        let inputs =
+            |now| RepairInputs { table: &table, live: live.clone(), retry, now, spare_shards: BTreeMap::new() };
         let queue: Vec<_> = (0..300).map(|n| (block(n), DiskId(3))).collect();
         let working = BTreeSet::from([DiskId(1), DiskId(2), DiskId(3)]);
         assert!(waiting.add(&queue, true, &inputs(second), &working).is_empty());
@@ -247,7 +258,13 @@ mod tests {
         let waiting = RepairTasks::default();
         let (mut sought, mut asked) = (BTreeSet::new(), BTreeSet::new());
         for second in (10..4000).step_by(5) {
-            let inputs = RepairInputs { table: &table, live: disks.clone(), retry, now: Duration::from_secs(second) };
+            let inputs = RepairInputs {
+                table: &table,
+                live: disks.clone(),
+                retry,
+                now: Duration::from_secs(second),
+                spare_shards: BTreeMap::new(),
+            };
             assert_eq!(waiting.add(&queue, true, &inputs, &disks), [(block(6001), DiskId(9))], "nobody asks for it");
             let tasks = waiting.hand_out(&BTreeSet::from([DiskId(2)]), &inputs);
             assert_eq!((tasks[0].block, &tasks[0].sources), (block(6000), &vec![DiskId(1)]), "first what can be done");

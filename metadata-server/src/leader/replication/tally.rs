@@ -3,6 +3,8 @@
 //! damaged. If all owners of a partition are working, reading the repair queue is enough. If any owner is not working,
 //! every referenced block of the partition must be visited. The partitions with the fewest owners are visited first, so
 //! that the first step finds the blocks that are most at risk.
+//!
+//! A coded block counts as having the number of replicas that would tolerate as many further losses as its shards do.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::{ControlFlow, Range};
@@ -35,6 +37,9 @@ pub(crate) struct DiskView {
 impl DiskView {
     /// Returns the number of replicas of a block in the partition, given the disks that lack the block.
     pub(crate) fn copies(&self, partition: PartitionId, lacking: &[DiskId]) -> usize {
+        if let Some(code) = partition.pool().code() {
+            return code.copies(partition.parts().filter(|part| self.copies(*part, lacking) > 0).count());
+        }
         let row = self.table.row(partition);
         let has = |disk: &&DiskId| self.present.contains(disk) && !lacking.contains(disk);
         let new = row.next.iter().filter(|disk| !row.current.contains(disk));
@@ -42,11 +47,29 @@ impl DiskView {
         row.current.iter().filter(has).count() + filled
     }
 
+    /// Returns the block that entries of the repair queue are about, with its number of replicas. A coded block is
+    /// returned only for the first of its shards in the queue, so that it counts once.
+    pub(crate) fn of_queued(
+        &self,
+        view: &dyn ReadView,
+        name: BlockId,
+        lacking: &[DiskId],
+    ) -> Result<Option<(BlockId, usize)>, StorageError> {
+        let (block, count) = (name.whole(), self.table.rows.len() as u32);
+        let Some((code, position)) = name.pool.shard() else {
+            return Ok(Some((block, self.copies(block.partition(count), lacking))));
+        };
+        let lacking = missing::of_parts(view, block)?;
+        let is_first = lacking.iter().position(|disks| !disks.is_empty()) == Some(position.into());
+        let shards = block.partition(count).parts().zip(&lacking).filter(|(part, disks)| self.copies(*part, disks) > 0);
+        Ok(is_first.then(|| (block, code.copies(shards.count()))))
+    }
+
     /// Returns the ranges of partitions whose blocks must be visited. The partitions with the fewest replicas come
     /// first.
     fn runs(&self) -> VecDeque<Run> {
         let mut runs = Vec::new();
-        for pool in self.table.pools() {
+        for pool in self.table.block_pools() {
             let all = pool.partitions(self.table.rows.len() as u32);
             let mut by_copies = vec![Vec::new(); self.table.replicas_of(pool).into()];
             for partition in all.clone() {
@@ -68,6 +91,11 @@ impl DiskView {
         runs.sort_by_key(|run| run.copies);
         runs.into()
     }
+}
+
+/// Returns the number of records that [`DiskView::of_queued`] takes into account for these entries.
+pub(crate) fn cost_of(name: BlockId, lacking: &[DiskId]) -> usize {
+    name.pool.shard().map_or(lacking.len(), |(code, _)| code.width().into())
 }
 
 /// A range of partitions to scan. The scan counts only the blocks of partitions that have exactly `copies` working
@@ -131,9 +159,10 @@ impl Tally {
         }
         let found = blocks.iter().position(|blocks| *blocks > 0);
         let fewest = found.into_iter().chain(self.runs.front().map(|run| run.copies)).min();
+        let others: BTreeSet<u8> = table.block_pools().map(|pool| table.replicas_of(pool)).collect();
         Redundancy {
             replicas: table.replicas,
-            folder_replicas: table.pools().filter_map(PoolId::replicas).collect(),
+            folder_replicas: others.into_iter().filter(|copies| *copies != table.replicas).collect(),
             is_converting: false,
             fewest_copies: fewest.map_or(table.replicas, |copies| copies as u8),
             blocks_by_copies: blocks,
@@ -145,23 +174,25 @@ impl Tally {
     fn count_queue(&mut self, view: &dyn ReadView, mut limit: usize) -> Result<(), StorageError> {
         let Some(first) = self.next_queued.take() else { return Ok(()) };
         let (disk_view, table, mut without_copies) = (&self.disk_view, &self.disk_view.table, Vec::new());
-        missing::between(view, &first, &LAST_BLOCK, &mut |block, lacking| {
+        let mut result = Ok(());
+        missing::between(view, &first, &LAST_BLOCK, &mut |name, lacking| {
             if limit == 0 {
-                self.next_queued = Some(block);
+                self.next_queued = Some(name);
                 return ControlFlow::Break(());
             }
-            limit = limit.saturating_sub(lacking.len());
-            if table.row_of(&block).is_some() {
-                let copies = disk_view.copies(block.partition(table.rows.len() as u32), lacking);
-                if copies == 0 {
+            limit = limit.saturating_sub(cost_of(name, lacking));
+            match table.row_of(&name).map_or(Ok(None), |_| disk_view.of_queued(view, name, lacking)) {
+                Ok(Some((block, 0))) => {
                     limit = limit.saturating_sub(LOOKUP_COST);
                     without_copies.push(block);
-                } else if copies < table.replicas_of(block.pool).into() {
-                    self.blocks[copies] += 1;
                 }
+                Ok(Some((block, copies))) if copies < table.replicas_of(block.pool).into() => self.blocks[copies] += 1,
+                Ok(_) => {}
+                Err(error) => result = Err(error),
             }
             ControlFlow::Continue(())
         })?;
+        result?;
         for block in without_copies {
             // A block without replicas counts as lost only if a file references it.
             if !partition_blocks::users_of(view, &block, 1)?.is_empty() {
@@ -182,14 +213,18 @@ impl Tally {
             // The repair queue is sorted like `blocks`, so one scan finds the blocks that are queued. The scan stops
             // after `limit` queued blocks, including any that no file references.
             let (mut queued, mut end) = (BTreeSet::new(), *last);
-            missing::between(view, first, last, &mut |block, _| {
-                queued.insert(block);
-                if queued.len() < limit {
-                    return ControlFlow::Continue(());
-                }
-                end = block;
-                ControlFlow::Break(())
-            })?;
+            for (first, last) in first.parts().zip(last.parts()) {
+                let mut read = 0;
+                missing::between(view, &first, &last, &mut |name, _| {
+                    queued.insert(name.whole());
+                    read += 1;
+                    if read < limit {
+                        return ControlFlow::Continue(());
+                    }
+                    end = end.min(name.whole());
+                    ControlFlow::Break(())
+                })?;
+            }
             for partition in blocks.chunk_by(|a, b| a.partition(count) == b.partition(count)) {
                 if self.disk_view.copies(partition[0].partition(count), &[]) == run.copies {
                     for block in partition.iter().filter(|block| **block <= end && !queued.contains(block)) {
@@ -197,7 +232,7 @@ impl Tally {
                     }
                 }
             }
-            limit -= blocks.len().max(queued.len());
+            limit = limit.saturating_sub(blocks.len().max(queued.len()));
             if limit == 0 {
                 self.runs.push_front(Run { after: Some(end), ..run });
             }

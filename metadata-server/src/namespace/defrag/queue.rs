@@ -62,7 +62,7 @@ pub(crate) fn mark(time: Timestamp) -> u64 {
 
 pub(crate) fn key(item: &DefragItem) -> Vec<u8> {
     match item {
-        DefragItem::Range { file, from } => keys::defrag_range(*file, *from),
+        DefragItem::Range { file, from } | DefragItem::SmallBlocks { file, from } => keys::defrag_range(*file, *from),
         DefragItem::Block(block) => keys::defrag_block(block),
     }
 }

@@ -51,6 +51,7 @@ impl Recipe {
     pub fn of(view: &dyn ReadView, item: &DefragItem) -> Result<Option<Self>, StorageError> {
         let recipe = match item {
             DefragItem::Range { file, from } => Self::merge(view, *file, *from)?.map(|(recipe, _)| recipe),
+            DefragItem::SmallBlocks { file, from } => Self::gather(view, *file, *from)?,
             DefragItem::Block(block) => Some(Self::relocate(view, block, &references(view, block, None)?)?),
         };
         Ok(recipe.filter(|recipe| !recipe.pieces.is_empty()))
@@ -108,26 +109,51 @@ impl Recipe {
             extents.push(extent);
             ControlFlow::Continue(())
         })?;
-        let pool = match folder_pools::pools(view)?.is_empty() {
-            true => Some(PoolId::DEFAULT),
-            false => folder_pools::Target::of(view, file)?.map(|target| target.pool),
+        let pools = match folder_pools::pools(view)?.is_empty() {
+            true => Some([PoolId::DEFAULT; 2]),
+            false => folder_pools::Target::of(view, file)?.map(|target| [target.first, target.last]),
         };
-        let Some(pool) = pool else { return Ok(None) };
+        let Some(pools @ [pool, _]) = pools else { return Ok(None) };
         let mut recipe = Self { pool, pieces: Vec::new(), moves: Vec::new() };
         for extent in extents.iter().filter_map(|extent| extent.slice(from, end)) {
             match &extent.content {
                 ExtentContent::Unwritten => continue,
-                ExtentContent::Block(reference) if reference.block.pool != pool => return Ok(None),
+                ExtentContent::Block(reference) if !pools.contains(&reference.block.pool) => return Ok(None),
                 ExtentContent::Block(_) | ExtentContent::Inline(_) => {}
             }
-            let offset = recipe.length();
-            recipe.pieces.push(Extent { offset, ..extent.clone() });
-            recipe.moves.push(Move { file, extent, to: offset as u32 });
+            recipe.push(file, extent);
         }
         Ok(Some((recipe, end)))
     }
 
-    /// Gathers the parts of a block that these extents use. Bytes that several extents share stay shared.
+    fn push(&mut self, file: InodeId, extent: Extent) {
+        let offset = self.length();
+        self.pieces.push(Extent { offset, ..extent.clone() });
+        self.moves.push(Move { file, extent, to: offset as u32 });
+    }
+
+    /// Builds the recipe that gathers those whole extents of a merge whose blocks are too small to be coded. Returns
+    /// `None` unless the file's class will code the new block.
+    pub(super) fn gather(view: &dyn ReadView, file: InodeId, from: u64) -> Result<Option<Self>, StorageError> {
+        let target = folder_pools::Target::of(view, file)?.filter(|target| target.last.code().is_some());
+        let (Some(target), Some((merge, _))) = (target, Self::merge(view, file, from)?) else { return Ok(None) };
+        let mut recipe = Self { pool: merge.pool, pieces: Vec::new(), moves: Vec::new() };
+        for Move { extent, .. } in merge.moves {
+            let ExtentContent::Block(used) = extent.content else { continue };
+            let stored = read::latest::<StoredExtent>(view, &keys::extent(file, extent.offset))?;
+            if used.block.pool == target.first
+                && used.block_length < tunables().coded_min_bytes
+                && stored.is_some_and(|(_, stored)| stored.at(extent.offset) == extent)
+                && !is_in_history(view, &used.block)?
+            {
+                recipe.push(file, extent);
+            }
+        }
+        Ok(target.is_awaited(recipe.pool, recipe.length() as u32).then_some(recipe))
+    }
+
+    /// Gathers the parts of a block that these extents use. Bytes that several extents share stay shared. The parts of a
+    /// coded block become replicas.
     pub(super) fn relocate(view: &dyn ReadView, block: &BlockId, users: &[Position]) -> Result<Self, StorageError> {
         let mut extents: Vec<(InodeId, Extent, BlockReference)> = Vec::new();
         for (file, offset) in users {
@@ -140,7 +166,9 @@ impl Recipe {
             }
         }
         extents.sort_by_key(|(_, _, reference)| reference.block_offset);
-        let mut recipe = Self { pool: block.pool, pieces: Vec::new(), moves: Vec::new() };
+        let default = folder_pools::default_replicas(view)?;
+        let pool = if block.pool.code().is_some() { block.pool.replicated(default) } else { block.pool };
+        let mut recipe = Self { pool, pieces: Vec::new(), moves: Vec::new() };
         // The range of the old block that the last piece covers.
         let mut covered: Range<u64> = 0..0;
         for (file, extent, reference) in extents {

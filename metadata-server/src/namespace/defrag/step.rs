@@ -71,7 +71,9 @@ impl Step {
         for (item, mark) in &items {
             let finding = match *item {
                 _ if conditions.is_recent(*mark) => Finding::Later,
-                DefragItem::Range { file, from } => examiner.range(file, from)?,
+                DefragItem::Range { file, from } | DefragItem::SmallBlocks { file, from } => {
+                    examiner.range(file, from)?
+                }
                 DefragItem::Block(block) => examiner.block(block)?,
             };
             match finding {
@@ -125,7 +127,10 @@ impl Examiner<'_> {
             if is_fragmented(&recipe) && !self.is_mostly_shared(&recipe)? {
                 let coverage = Searches::for_next_command(self.view)?.coverage(self.view, file)?;
                 if let Some(snapshot) = recipe.shared_with(self.view, &coverage)? {
-                    return Ok(Finding::Shared { file, from: start, snapshot });
+                    return Ok(match Recipe::gather(self.view, file, from)? {
+                        Some(recipe) => Finding::Rewrite(DefragItem::SmallBlocks { file, from }, recipe),
+                        None => Finding::Shared { file, from: start, snapshot },
+                    });
                 }
                 return Ok(Finding::Rewrite(DefragItem::Range { file, from }, recipe));
             }

@@ -33,7 +33,7 @@ pub(super) fn check(view: &dyn ReadView, findings: &mut Findings) -> Result<(), 
         Ok(())
     })?;
     each::<Repair>(view, Table::Repair, &mut |mut key, _| {
-        let block = key.block()?;
+        let block = key.block()?.whole();
         let is_needed = read::plain::<Number>(view, &keys::condemned(&block))?.is_none()
             || read::any(view, keys::backrefs_of(&block))?
             || read::plain::<Marker>(view, &keys::unreferenced(&block))?.is_some();

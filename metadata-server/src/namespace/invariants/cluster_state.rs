@@ -74,7 +74,7 @@ fn check_rows(view: &dyn ReadView, findings: &mut Findings) -> Result<(), Storag
         let (pool, chunk) = (PoolId(key.u16()?), key.u32()?);
         key.end()?;
         let partitions = pool.partitions(partitions).len() as u32;
-        let exists = pool == PoolId::DEFAULT || folder_pools::pools(view)?.contains(&pool);
+        let exists = pool == PoolId::DEFAULT || folder_pools::pools(view)?.contains(&pool.whole());
         let expected = ROWS_PER_CHUNK.min(partitions.saturating_sub(chunk.saturating_mul(ROWS_PER_CHUNK)));
         findings.expect(exists && rows.0.len() == expected as usize, || {
             format!("partition chunk {chunk} of pool {pool} has {} rows instead of {expected}", rows.0.len())

@@ -404,6 +404,15 @@ pub(crate) fn conversions(of_directories: bool) -> (Vec<u8>, Vec<u8>) {
     prefix_range(key(Table::Conversion, VOLUME, &[&[u8::from(of_directories)]]))
 }
 
+pub(crate) fn waiting_block(due_s: u64, block: &BlockId, inode: InodeId) -> Vec<u8> {
+    let fields: [&[u8]; 4] = [&due_s.to_be_bytes(), &block.pool.0.to_be_bytes(), &block.hash.0, &inode.0.to_be_bytes()];
+    key(Table::WaitingBlock, VOLUME, &fields)
+}
+
+pub(crate) fn disk_label(disk: DiskId) -> Vec<u8> {
+    key(Table::DiskLabel, CLUSTER_WIDE, &[&disk.0.to_be_bytes()])
+}
+
 /// Returns whether a key belongs to a table.
 pub(crate) fn is_in(table: Table, key: &[u8]) -> bool {
     key.first() == Some(&(table as u8))

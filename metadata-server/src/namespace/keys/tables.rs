@@ -106,6 +106,8 @@ pub(crate) enum Table {
     Weight = 0x45,
     /// Cluster-wide: `{node u32}`: chunk servers that were removed permanently.
     RemovedChunkNode = 0x46,
+    /// Cluster-wide: `{disk u32}` → the label of the disk.
+    DiskLabel = 0x47,
     /// Cluster-wide: `{role u8}{name}` → the revoked certificates.
     Revoked = 0x50,
     /// Cluster-wide: `{name}` → what a client's certificate authorizes.
@@ -140,6 +142,8 @@ pub(crate) enum Table {
     Transfers = 0x88,
     /// `{snapshot u64}{inode}{offset}`: the file ranges whose defragmentation waits until the snapshot is deleted.
     DeferredDefrag = 0x89,
+    /// `{due u64}{pool u16}{hash}{inode}` → the length of the block and the pool that it waits to be converted to.
+    WaitingBlock = 0x8a,
     /// `{directory}`: the directories that have got an entry named `.cairn-uploads` from feature level 7 on.
     UploadHolder = 0xa0,
     /// `{directory}` → the settings of the directory's bucket.
@@ -148,7 +152,7 @@ pub(crate) enum Table {
 
 impl Table {
     /// Every table.
-    pub(crate) const ALL: [Self; 66] = [
+    pub(crate) const ALL: [Self; 68] = [
         Self::Cluster,
         Self::Counter,
         Self::Inode,
@@ -196,6 +200,7 @@ impl Table {
         Self::PartitionRows,
         Self::Weight,
         Self::RemovedChunkNode,
+        Self::DiskLabel,
         Self::Revoked,
         Self::Granted,
         Self::Token,
@@ -211,6 +216,7 @@ impl Table {
         Self::BucketByDirectory,
         Self::Transfers,
         Self::DeferredDefrag,
+        Self::WaitingBlock,
         Self::Hold,
         Self::HoldByHolder,
         Self::UploadHolder,
@@ -256,7 +262,7 @@ pub(crate) enum Counter {
     NewestBackup = 15,
     /// The number of blocks in `KeptBlock`.
     KeptBlocks = 16,
-    /// A bit set of the existing directory pools. Bit N represents the pool with replication factor N.
+    /// A bit set of the existing directory pools. `PoolId::directory_pools` gives the bit of each pool.
     FolderPools = 17,
     /// A flag that is 1 while the cluster admits an unrecorded key and records it on first use. This is needed for
     /// machines that joined before feature level 6.

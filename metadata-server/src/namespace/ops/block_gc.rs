@@ -6,7 +6,7 @@ use cairn_proto::ids::Generation;
 
 use super::repair;
 use crate::namespace::command::{DefragItem, Outcome};
-use crate::namespace::condemned::{recorded, watermark};
+use crate::namespace::condemned::watermark;
 use crate::namespace::defrag::queue;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter, KeyFields};
@@ -21,7 +21,9 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
     let (mut batch, mut count) = (None, 0);
     if state.features()?.has(Feature::BlockGc) {
         let mut watermark = watermark(state.view())?;
+        let has_shards = state.features()?.has(Feature::StorageClasses);
         for block in blocks {
+            let block = &if has_shards { block.whole() } else { *block };
             state.delete(keys::unreferenced(block));
             let is_referenced = read::any(state.view(), keys::backrefs_of(block))?;
             if is_referenced {
@@ -35,7 +37,7 @@ pub(crate) fn condemn(state: &mut State<'_, '_>, blocks: &[BlockId]) -> Result<O
             batch = Some(generation);
             state.put(keys::condemned(block), &Number(generation.0));
             state.put(keys::condemned_in(generation, block), &Marker);
-            repair::forget_block(state, block)?;
+            block.parts().try_for_each(|name| repair::forget_block(state, &name))?;
             count += 1;
         }
         if batch.is_some() {
@@ -60,7 +62,7 @@ pub(crate) fn close(state: &mut State<'_, '_>, generation: Generation) -> Result
         fields.end()?;
         // The block may have been marked for deletion again in a later generation. In that case, its record must be
         // kept.
-        if recorded(state.view(), &block)? == Some(generation) {
+        if read::plain(state.view(), &keys::condemned(&block))? == Some(Number(generation.0)) {
             state.delete(keys::condemned(&block));
         }
         state.delete(key);

@@ -16,10 +16,11 @@ use crate::block_gc::Verdict;
 use crate::namespace::condemned;
 use crate::namespace::defrag::queue;
 use crate::namespace::fault::Fault;
-use crate::namespace::feature_level::Feature;
+use crate::namespace::feature_level::{Feature, Features};
 use crate::namespace::file_map;
 use crate::namespace::read;
 use crate::namespace::state::State;
+use crate::namespace::waiting_blocks::Age;
 
 /// The fields of `Mutation::Commit`.
 pub(super) struct Commit<'m> {
@@ -38,7 +39,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     let id = commit.inode;
     let mut inode = read::file(state.view(), id)?;
     let base = if commit.append { inode.size } else { 0 };
-    let extents = placed(commit.extents, base, state.features()?.has(Feature::DirectoryPools))?;
+    let extents = placed(commit.extents, base, state.features()?)?;
     let mut size = inode.size.max(extents.last().map_or(0, Extent::end));
     if !commit.append {
         size = size.max(commit.minimum_size);
@@ -51,7 +52,7 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
     for extent in &extents {
         file_map::replace(state, id, &mut inode, extent)?;
     }
-    conversion::written(state, id, &extents)?;
+    conversion::written(state, id, &extents, Age::New)?;
     queue::written(state, id, inode.allocated, &extents)?;
     let mut owners = Owners::default();
     for new in commit.extents {
@@ -61,6 +62,10 @@ pub(super) fn commit(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<M
             return Err(FsError::PutAgain.into());
         }
         if let ExtentContent::Block(reference) = &new.extent.content {
+            // Shards have no write quorum.
+            if reference.block.pool.code().is_some() && !new.missed.is_empty() {
+                return Err(FsError::PutAgain.into());
+            }
             for disk in &new.missed {
                 owners.note_missing(state, &reference.block, *disk)?;
             }
@@ -117,7 +122,7 @@ fn check_generations(state: &mut State<'_, '_>, commit: &Commit<'_>) -> Result<(
 }
 
 /// Validates the extents and returns them with their final offsets in the file.
-fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>, FsError> {
+fn placed(new: &[NewExtent], base: u64, features: Features) -> Result<Vec<Extent>, FsError> {
     if new.len() > tunables().extents_per_message {
         return Err(FsError::Invalid);
     }
@@ -129,7 +134,7 @@ fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>
             if end > FILE_MAX_BYTES {
                 return Err(FsError::FileTooBig);
             }
-            if extent.length == 0 || offset < previous_end || !is_valid(extent, knows_pools) {
+            if extent.length == 0 || offset < previous_end || !is_valid(extent, features) {
                 return Err(FsError::Invalid);
             }
             previous_end = end;
@@ -139,11 +144,13 @@ fn placed(new: &[NewExtent], base: u64, knows_pools: bool) -> Result<Vec<Extent>
 }
 
 /// Returns whether the extent's content is valid and matches the extent's length.
-fn is_valid(extent: &Extent, knows_pools: bool) -> bool {
+fn is_valid(extent: &Extent, features: Features) -> bool {
     match &extent.content {
         ExtentContent::Inline(bytes) => bytes.len() as u64 == extent.length && bytes.len() <= tunables().inline_bytes,
         ExtentContent::Block(reference) => {
-            (reference.block.pool == PoolId::DEFAULT || (knows_pools && reference.block.pool.replicas().is_some()))
+            let pool = reference.block.pool;
+            let needed = if pool.needs_classes() { Feature::StorageClasses } else { Feature::DirectoryPools };
+            (pool == PoolId::DEFAULT || pool.is_directory_pool() && features.has(needed))
                 && reference.block_length as usize <= MAX_BLOCK_BYTES
                 && u64::from(reference.block_offset)
                     .checked_add(extent.length)

@@ -20,6 +20,7 @@ use crate::namespace::keys::{self, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Entry, Number, OrderedEntry};
 use crate::namespace::state::State;
+use crate::namespace::waiting_blocks::{self, Age};
 use crate::namespace::{condemned, file_map};
 use crate::storage::StorageError;
 
@@ -48,7 +49,7 @@ pub(super) fn queue_for_conversion(
     }
     match kind {
         NodeKind::File => queue(state, false, inode),
-        NodeKind::Directory if folder_pools::own_replicas(state.view(), inode)?.is_none() => queue(state, true, inode),
+        NodeKind::Directory if folder_pools::own_class(state.view(), inode)?.is_none() => queue(state, true, inode),
         _ => {}
     }
     Ok(())
@@ -63,7 +64,7 @@ pub(super) fn moved(state: &mut State<'_, '_>, entry: &Entry, from: InodeId, to:
     // While queued directories are being scanned, the inode is queued even if both directories have the same pool. The
     // scan could miss the entry, because the entry may have moved from the unscanned part to the part that is already
     // scanned.
-    if folder_pools::pool_of(view, from)? != folder_pools::pool_of(view, to)?
+    if folder_pools::class_of(view, from)? != folder_pools::class_of(view, to)?
         || read::any(view, keys::conversions(true))?
     {
         queue_for_conversion(state, entry.inode, entry.kind)?;
@@ -89,12 +90,18 @@ pub(super) fn have_too_few_replicas(
     }
     let default = state.cluster()?.map_or(0, |cluster| cluster.replicas);
     let Some(target) = Target::of(state.view(), id)? else { return Ok(false) };
-    let least = target.pool.replicas().map_or(default, |wanted| wanted.min(default));
-    Ok(extents.iter().filter_map(|extent| target.wrong_pool(extent)?.replicas()).any(|replicas| replicas < least))
+    let least = target.first.copies(default).min(default);
+    let is_short = |pool: PoolId| !target.accepts(pool) && pool.copies(default) < least;
+    Ok(extents.iter().any(|extent| matches!(extent.content, ExtentContent::Block(used) if is_short(used.block.pool))))
 }
 
-/// Queues a file if any of its new extents is in the wrong pool. The extents must be in ascending order.
-pub(super) fn written(state: &mut State<'_, '_>, id: InodeId, extents: &[Extent]) -> Result<(), StorageError> {
+/// Queues what must be converted among the new extents of a file. The extents must be in ascending order.
+pub(super) fn written(
+    state: &mut State<'_, '_>,
+    id: InodeId,
+    extents: &[Extent],
+    age: Age,
+) -> Result<(), StorageError> {
     let has_blocks = extents.iter().any(|extent| matches!(extent.content, ExtentContent::Block(_)));
     if !has_blocks || folder_pools::pools(state.view())?.is_empty() {
         return Ok(());
@@ -106,7 +113,7 @@ pub(super) fn written(state: &mut State<'_, '_>, id: InodeId, extents: &[Extent]
     {
         state.put(key, &Number(first.offset));
     }
-    Ok(())
+    waiting_blocks::add(state, (id, &target), extents, age)
 }
 
 /// Continues the scan of the queued directories by adding their next entries to the queue.
@@ -156,12 +163,14 @@ pub(crate) fn convert_files(
     let (mut left, mut owners) = (tunables().conversion_step, Owners::default());
     for id in files {
         let mut from = None;
-        if let Some(Misplaced { pool, extents, rest }) = folder_pools::misplaced(state.view(), *id, &mut left)? {
+        if let Some(Misplaced { pool, extents, awaited, rest }) = folder_pools::misplaced(state.view(), *id, &mut left)?
+        {
+            written(state, *id, &awaited, Age::OfFile)?;
             for extent in extents {
                 match in_pool(state, &mut owners, &extent, pool, stored)? {
                     Some(reference) => {
                         // Snapshots keep the protection that their data had when they were taken.
-                        match has_fewer_replicas(state, pool, &extent)? {
+                        match tolerates_less(state, pool, &extent)? {
                             true => file_map::rewrite(state, *id, &extent, reference)?,
                             false => file_map::refer_to(state, *id, &extent, reference)?,
                         }
@@ -178,15 +187,13 @@ pub(crate) fn convert_files(
     Ok(())
 }
 
-/// Returns whether `pool` has fewer replicas than the pool of an extent's block.
-fn has_fewer_replicas(state: &mut State<'_, '_>, pool: PoolId, extent: &Extent) -> Result<bool, StorageError> {
+/// Returns whether `pool` tolerates fewer failures than the pool of an extent's block.
+fn tolerates_less(state: &mut State<'_, '_>, pool: PoolId, extent: &Extent) -> Result<bool, StorageError> {
     let default = state.cluster()?.map_or(0, |cluster| cluster.replicas);
-    let replicas = |pool: PoolId| pool.replicas().unwrap_or(default);
-    Ok(matches!(extent.content, ExtentContent::Block(old) if replicas(pool) < replicas(old.block.pool)))
+    Ok(matches!(extent.content, ExtentContent::Block(old) if pool.copies(default) < old.block.pool.copies(default)))
 }
 
-/// Returns a reference to the copy of the extent's block in `pool`. Returns `None` if that copy is not stored, or if
-/// the copy fails the checks that apply to a block in a commit.
+/// Returns a reference to the copy of the extent's block in `pool`. Returns `None` unless that copy is usable.
 fn in_pool(
     state: &mut State<'_, '_>,
     owners: &mut Owners,
@@ -196,12 +203,21 @@ fn in_pool(
 ) -> Result<Option<BlockReference>, StorageError> {
     let ExtentContent::Block(reference) = extent.content else { return Ok(None) };
     let block = BlockId { pool, ..reference.block };
-    if !stored.blocks.contains(&block) || !owners.have_block(state, &block, stored.table)? {
-        return Ok(None);
+    Ok(is_usable(state, owners, &block, stored)?.then_some(BlockReference { block, ..reference }))
+}
+
+/// Returns whether a new block is stored, and passes the checks that apply to a block in a commit.
+pub(super) fn is_usable(
+    state: &mut State<'_, '_>,
+    owners: &mut Owners,
+    block: &BlockId,
+    stored: &ConvertedBlocks,
+) -> Result<bool, StorageError> {
+    if !stored.blocks.contains(block) || !owners.have_block(state, block, stored.table)? {
+        return Ok(false);
     }
-    let verdict =
-        condemned::check_reference(state.view(), &condemned::watermark(state.view())?, &block, stored.generation)?;
-    Ok((verdict == Verdict::Accept).then_some(BlockReference { block, ..reference }))
+    let watermark = condemned::watermark(state.view())?;
+    Ok(condemned::check_reference(state.view(), &watermark, block, stored.generation)? == Verdict::Accept)
 }
 
 fn save_progress(state: &mut State<'_, '_>, key: Vec<u8>, from: Option<u64>) {

@@ -1,6 +1,7 @@
 //! Makes extents reference the blocks that defragmentation has stored. A file's bytes, holes and inode stay the same, so
 //! these operations need no lease. Without [`Feature::Defragmentation`] they do nothing.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::InodeId;
 use cairn_proto::tunables::tunables;
 
+use super::conversion;
 use super::repair::Owners;
 use crate::block_gc::Verdict;
 use crate::namespace::command::{DefragItem, Defragmented, Rewrite};
@@ -19,7 +21,8 @@ use crate::namespace::keys::{self, KeyFields, Table, VOLUME};
 use crate::namespace::read::{self, Direction};
 use crate::namespace::records::{self, Marker, Number, Opaque, StoredExtent};
 use crate::namespace::state::State;
-use crate::namespace::{condemned, file_map};
+use crate::namespace::waiting_blocks::Age;
+use crate::namespace::{cluster, condemned, file_map};
 use crate::storage::StorageError;
 
 pub(crate) fn set_enabled(state: &mut State<'_, '_>, enabled: bool) -> Result<(), StorageError> {
@@ -97,16 +100,33 @@ pub(crate) fn defragment(state: &mut State<'_, '_>, step: &Defragmented) -> Resu
                 let coverage = state.coverage(*file)?;
                 if recipe.shared_with(state.view(), &coverage)?.is_none() {
                     merge(state, *file, &recipe.moves, whole)?;
+                } else {
+                    continue;
                 }
             }
-            DefragItem::Block(_) => {
+            DefragItem::Block(_) | DefragItem::SmallBlocks { .. } => {
                 for Move { file, extent, to } in &recipe.moves {
                     file_map::refer_to(state, *file, extent, BlockReference { block_offset: *to, ..whole })?;
                 }
             }
         }
+        if cluster::has_class_pools(state.view())? {
+            queue_for_class(state, &recipe.moves, whole)?;
+        }
     }
     Ok(())
+}
+
+/// Queues the new block for conversion, for each file whose class wants it in another pool.
+fn queue_for_class(state: &mut State<'_, '_>, moves: &[Move], whole: BlockReference) -> Result<(), StorageError> {
+    let mut files = BTreeMap::<InodeId, Vec<Extent>>::new();
+    for Move { file, extent, .. } in moves {
+        files.entry(*file).or_default().push(Extent { content: ExtentContent::Block(whole), ..*extent });
+    }
+    files.into_iter().try_for_each(|(file, mut extents)| {
+        extents.sort_by_key(|extent| extent.offset);
+        conversion::written(state, file, &extents, Age::OfFile)
+    })
 }
 
 /// Replaces each run of adjacent extents with one extent.

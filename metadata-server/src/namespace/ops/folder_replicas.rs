@@ -1,6 +1,8 @@
-//! Sets the replication factors of directories, and creates and removes the corresponding pools.
+//! Sets the storage classes of directories, and creates and removes the corresponding pools.
 
 use cairn_proto::ids::{InodeId, PoolId};
+use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::storage_class::StorageClass;
 
 use super::conversion;
 use crate::namespace::feature_level::Feature;
@@ -10,36 +12,57 @@ use crate::namespace::state::State;
 use crate::namespace::{folder_pools, read};
 use crate::storage::StorageError;
 
-/// Sets or clears a directory's own replication factor. Does nothing if the directory no longer exists.
+/// Does the same as [`set_class`] for a class that has only a replication factor.
 pub(crate) fn set_replicas(
     state: &mut State<'_, '_>,
     directory: InodeId,
     replicas: Option<u8>,
 ) -> Result<(), StorageError> {
+    match replicas.is_none_or(|replicas| (1..=MAX_REPLICAS).contains(&replicas)) {
+        true => set_class(state, directory, replicas.map(StorageClass::with_replicas)),
+        false => Ok(()),
+    }
+}
+
+/// Sets or clears a directory's own storage class. Does nothing if the directory no longer exists.
+pub(crate) fn set_class(
+    state: &mut State<'_, '_>,
+    directory: InodeId,
+    class: Option<StorageClass>,
+) -> Result<(), StorageError> {
     let is_directory = read::inode(state.view(), directory)?.is_some_and(|inode| inode.is_directory());
-    let is_possible = replicas.is_none_or(|replicas| PoolId::with_replicas(replicas).replicas().is_some());
-    if !is_directory || !is_possible || !state.features()?.has(Feature::DirectoryPools) {
+    let needs_classes = class.is_some_and(|class| class.pool.needs_classes());
+    let feature = if needs_classes { Feature::StorageClasses } else { Feature::DirectoryPools };
+    if !is_directory || !class.is_none_or(StorageClass::is_valid) || !state.features()?.has(feature) {
         return Ok(());
     }
-    let before = folder_pools::pool_of(state.view(), directory)?;
+    let before = folder_pools::class_of(state.view(), directory)?;
     forget(state, directory)?;
-    if let Some(replicas) = replicas {
-        state.put(keys::folder_replicas(directory), &Number(replicas.into()));
+    if let Some(class) = class {
+        state.put(keys::folder_replicas(directory), &Number(folder_pools::number_of(class)));
     }
-    let pool = folder_pools::pool_of(state.view(), directory)?;
-    if let Some(replicas) = pool.and_then(PoolId::replicas) {
+    let (class, default) =
+        (folder_pools::class_of(state.view(), directory)?, folder_pools::default_replicas(state.view())?);
+    let bits = class.map_or(0, |class| bit_of(class.first_pool(default)) | bit_of(class.last_pool(default)));
+    if bits != 0 {
         let pools = read::counter(state.view(), Counter::FolderPools, 0)?;
-        state.set_counter(Counter::FolderPools, pools | 1 << replicas);
+        state.set_counter(Counter::FolderPools, pools | bits);
     }
-    if pool != before {
+    // Setting a class again converts the waiting blocks that are as old as its delay.
+    if class != before || needs_classes {
         conversion::queue(state, true, directory);
     }
     Ok(())
 }
 
-/// Clears a directory's own replication factor, on request or because the directory is removed.
+/// Returns the bit that represents a directory pool in the set of pools, or 0 for any other pool.
+fn bit_of(pool: PoolId) -> u64 {
+    PoolId::directory_pools().find(|(_, other)| *other == pool).map_or(0, |(bit, _)| 1 << bit)
+}
+
+/// Clears a directory's own storage class, on request or because the directory is removed.
 pub(super) fn forget(state: &mut State<'_, '_>, directory: InodeId) -> Result<(), StorageError> {
-    if folder_pools::own_replicas(state.view(), directory)?.is_some() {
+    if folder_pools::own_class(state.view(), directory)?.is_some() {
         state.delete(keys::folder_replicas(directory));
         conversion::queue_orphans(state);
     }
@@ -49,13 +72,15 @@ pub(super) fn forget(state: &mut State<'_, '_>, directory: InodeId) -> Result<()
 /// Removes a directory pool from the partition table, unless it is in use. Later commits to that pool are rejected.
 pub(crate) fn remove_pool(state: &mut State<'_, '_>, pool: PoolId) -> Result<(), StorageError> {
     let pools = read::counter(state.view(), Counter::FolderPools, 0)?;
-    let bit = pool.replicas().map_or(0, |replicas| 1 << replicas);
+    let bit = bit_of(pool);
     if pools & bit == 0 || !folder_pools::is_unused(state.view(), pool)? {
         return Ok(());
     }
     state.set_counter(Counter::FolderPools, pools & !bit);
-    for key in read::keys_of(state.view(), keys::of_pool(Table::PartitionRows, pool))? {
-        state.delete(key);
+    for part in pool.parts() {
+        read::keys_of(state.view(), keys::of_pool(Table::PartitionRows, part))?
+            .into_iter()
+            .for_each(|key| state.delete(key));
     }
     state.next(Counter::TableEpoch, 0).map(drop)
 }

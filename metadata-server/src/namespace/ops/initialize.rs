@@ -86,6 +86,10 @@ pub(crate) fn raise_feature_level(state: &mut State<'_, '_>, level: u32) -> Resu
         if enables(Feature::StrictQuotas) {
             recount::begin(state)?;
         }
+        // The partition table tells clients and chunk servers that they may compress, so they must fetch it again.
+        if enables(Feature::StorageClasses) && crate::namespace::cluster::table_epoch(state.view())?.0 > 0 {
+            state.next(Counter::TableEpoch, 0)?;
+        }
         if enables(Feature::KeyRecords) {
             state.next(Counter::Revocations, 0)?;
             // The old feature level did not record the keys of machines that joined with a token. The cluster must

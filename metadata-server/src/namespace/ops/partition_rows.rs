@@ -49,8 +49,8 @@ pub(crate) fn install_rows(
 
 fn are_valid(view: &dyn ReadView, partitions: u32, rows: &[(PartitionId, PartitionRow)]) -> Result<bool, StorageError> {
     let mut known: BTreeMap<DiskId, bool> = BTreeMap::new();
-    let mut pools = folder_pools::pools(view)?;
-    pools.push(PoolId::DEFAULT);
+    let pools: Vec<PoolId> =
+        folder_pools::pools(view)?.into_iter().flat_map(PoolId::parts).chain([PoolId::DEFAULT]).collect();
     for (partition, row) in rows {
         if !pools.iter().any(|pool| pool.partitions(partitions).contains(&partition.0))
             || row.current.is_empty()

@@ -17,6 +17,7 @@ use crate::namespace::feature_level::Feature;
 use crate::namespace::records::{Inode, StoredExtent};
 use crate::namespace::snapshots::SnapshotView;
 use crate::namespace::state::State;
+use crate::namespace::waiting_blocks::Age;
 use crate::namespace::{file_map, keys, read};
 use crate::storage::ReadView;
 
@@ -156,7 +157,7 @@ fn paste(state: &mut State<'_, '_>, source: Source, to: Range, mut inode: Inode)
     for copy in &copies {
         file_map::insert(state, to.inode, &mut inode, copy)?;
     }
-    conversion::written(state, to.inode, &copies)?;
+    conversion::written(state, to.inode, &copies, Age::New)?;
     queue::written(state, to.inode, inode.allocated, &copies)?;
     inode.size = inode.size.max(end);
     changed(state, to, inode, end - to.offset)

@@ -40,9 +40,12 @@ impl Owners {
     /// because the client may have stored the block using a partition table from before the move. If a disk already has
     /// the block, the disk's server reports the replica as repaired.
     pub(super) fn note_moving(&mut self, state: &mut State<'_, '_>, block: &BlockId) -> Result<(), StorageError> {
-        let Some(OwnedRow { row, .. }) = self.row(state, block)? else { return Ok(()) };
-        let new: Vec<DiskId> = row.next.iter().filter(|disk| !row.current.contains(disk)).copied().collect();
-        new.into_iter().try_for_each(|disk| queue(state, block, disk))
+        for name in block.parts() {
+            let Some(OwnedRow { row, .. }) = self.row(state, &name)? else { continue };
+            let new: Vec<DiskId> = row.next.iter().filter(|disk| !row.current.contains(disk)).copied().collect();
+            new.into_iter().try_for_each(|disk| queue(state, &name, disk))?;
+        }
+        Ok(())
     }
 
     /// Returns whether a block is still on a write quorum of its owners. `table` is the epoch of the partition table
@@ -56,11 +59,16 @@ impl Owners {
         table: TableEpoch,
     ) -> Result<bool, StorageError> {
         let is_removed = |owned: &OwnedRow| block.pool != PoolId::DEFAULT && owned.row.current.is_empty();
-        Ok(self.row(state, block)?.is_none_or(|owned| owned.since <= table && !is_removed(owned)))
+        for name in block.parts() {
+            if self.row(state, &name)?.is_some_and(|owned| owned.since > table || is_removed(owned)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn row(&mut self, state: &mut State<'_, '_>, block: &BlockId) -> Result<Option<&OwnedRow>, StorageError> {
-        if block.pool != PoolId::DEFAULT && block.pool.replicas().is_none() {
+        if block.pool != PoolId::DEFAULT && !block.pool.whole().is_directory_pool() {
             return Ok(None);
         }
         let partitions = state.cluster()?.map_or(0, |cluster| cluster.partitions);
@@ -106,8 +114,8 @@ pub(crate) fn record_damage(state: &mut State<'_, '_>, damaged: &[(BlockId, Disk
         // No file references the block, but a commit that references it may still be in flight. The replica is
         // therefore queued anyway. The block is also recorded as unreferenced, so that garbage collection deletes the
         // block if no commit arrives.
-        if state.features()?.has(Feature::BlockGc) && !read::any(state.view(), keys::backrefs_of(block))? {
-            state.put(keys::unreferenced(block), &Marker);
+        if state.features()?.has(Feature::BlockGc) && !condemned::is_referenced(state.view(), block)? {
+            state.put(keys::unreferenced(&block.whole()), &Marker);
         }
     }
     Ok(())

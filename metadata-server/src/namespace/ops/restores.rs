@@ -113,8 +113,8 @@ fn add_settings(state: &mut State<'_, '_>, directory: InodeId, new: DirectorySet
     if own.schedule.is_none() && new.schedule.is_some() {
         snapshots::set_schedule(state, directory, new.schedule)?;
     }
-    if own.replicas.is_none() && new.replicas.is_some() {
-        folder_replicas::set_replicas(state, directory, new.replicas)?;
+    if own.class.is_none() && new.class.is_some() {
+        folder_replicas::set_class(state, directory, new.class)?;
     }
     Ok(())
 }

@@ -1,13 +1,14 @@
-//! Sets the placement weights of chunk servers and disks, and removes chunk servers.
+//! Sets the placement weights of chunk servers and disks and the labels of disks, and removes chunk servers.
 
-use cairn_proto::ids::{ChunkNodeId, TableEpoch};
+use cairn_proto::ids::{ChunkNodeId, DiskId, TableEpoch};
+use cairn_proto::pools::DiskLabel;
 use cairn_proto::protocol::weights::{FULL_WEIGHT, Weighed};
 
 use crate::namespace::command::Outcome;
 use crate::namespace::feature_level::Feature;
 use crate::namespace::keys::{self, Counter};
 use crate::namespace::read;
-use crate::namespace::records::{ChunkNode, Marker, Weight};
+use crate::namespace::records::{ChunkNode, Marker, Number, Weight};
 use crate::namespace::state::State;
 use crate::storage::StorageError;
 
@@ -32,6 +33,23 @@ pub(crate) fn set_weight(
     Ok(())
 }
 
+/// Sets or removes the label of disks.
+pub(crate) fn label_disks(
+    state: &mut State<'_, '_>,
+    disks: &[DiskId],
+    label: Option<DiskLabel>,
+) -> Result<(), StorageError> {
+    if state.features()?.has(Feature::StorageClasses) {
+        for key in disks.iter().map(|disk| keys::disk_label(*disk)) {
+            match label {
+                Some(label) => state.put(key, &Number(label as u64)),
+                None => state.delete(key),
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Removes a chunk server. The server's IDs remain reserved. Otherwise the server could rejoin under its old IDs, and
 /// the cluster would assume that the server still has its blocks. The removal also increases the epoch of the partition
 /// table. The new epoch invalidates table changes that were computed before the removal, because these changes may
@@ -49,6 +67,7 @@ pub(crate) fn remove_chunk_server(
     for node in nodes {
         if let Some(record) = read::plain::<ChunkNode>(state.view(), &keys::chunk_node(*node))? {
             record.disks.iter().for_each(|disk| state.delete(keys::weight(&Weighed::Disk(*disk))));
+            label_disks(state, &record.disks, None)?;
             state.put(keys::removed_chunk_node(*node), &Marker);
         }
     }

@@ -1,8 +1,9 @@
 //! The records of restores, and of the settings of removed directories.
 
-use cairn_proto::ids::InodeId;
+use cairn_proto::ids::{InodeId, PoolId};
 use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_proto::protocol::snapshots::Schedule;
+use cairn_proto::storage_class::StorageClass;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{Reader, Writer};
@@ -26,8 +27,8 @@ pub struct DirectorySettings {
     pub quota: Quota,
     /// The schedule of snapshots.
     pub schedule: Option<Schedule>,
-    /// The directory's own replication factor.
-    pub replicas: Option<u8>,
+    /// The directory's own storage class.
+    pub class: Option<StorageClass>,
     /// Whether the directory is a bucket.
     pub is_bucket: bool,
 }
@@ -51,7 +52,7 @@ impl Record for Restore {
 
 const BYTE_LIMIT: u8 = 1;
 const INODE_LIMIT: u8 = 2;
-const REPLICAS: u8 = 4;
+const CLASS: u8 = 4;
 const SCHEDULE: u8 = 8;
 const BUCKET: u8 = 16;
 
@@ -60,17 +61,21 @@ impl Versioned for DirectorySettings {}
 impl Record for DirectorySettings {
     const NAME: &'static str = "settings of a directory";
 
-    /// `{flags u8}`, followed by those of `{byte limit u64}{inode limit u64}{replicas u8}{schedule}` that are set.
+    /// `{flags u8}`, followed by those of `{byte limit u64}{inode limit u64}{pool u16}{after u32}{schedule}` that
+    /// are set.
     fn write(&self, out: &mut Writer) {
-        let Self { quota: Quota { bytes, inodes }, schedule, replicas, is_bucket } = *self;
+        let Self { quota: Quota { bytes, inodes }, schedule, class, is_bucket } = *self;
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.u8(flag(bytes.is_some(), BYTE_LIMIT)
             | flag(inodes.is_some(), INODE_LIMIT)
-            | flag(replicas.is_some(), REPLICAS)
+            | flag(class.is_some(), CLASS)
             | flag(schedule.is_some(), SCHEDULE)
             | flag(is_bucket, BUCKET));
         bytes.into_iter().chain(inodes).for_each(|limit| out.u64(limit));
-        replicas.into_iter().for_each(|replicas| out.u8(replicas));
+        if let Some(StorageClass { pool, after_s }) = class {
+            out.u16(pool.0);
+            out.u32(after_s);
+        }
         schedule.into_iter().for_each(|schedule| schedule.write(out));
     }
 
@@ -80,8 +85,9 @@ impl Record for DirectorySettings {
         let has = |flag: u8| flags & flag != 0;
         let bytes = if has(BYTE_LIMIT) { Some(input.u64()?) } else { None };
         let inodes = if has(INODE_LIMIT) { Some(input.u64()?) } else { None };
-        let replicas = if has(REPLICAS) { Some(input.u8()?) } else { None };
+        let class =
+            if has(CLASS) { Some(StorageClass { pool: PoolId(input.u16()?), after_s: input.u32()? }) } else { None };
         let schedule = if has(SCHEDULE) { Some(Schedule::read(1, input)?) } else { None };
-        Some(Self { quota: Quota { bytes, inodes }, schedule, replicas, is_bucket: has(BUCKET) })
+        Some(Self { quota: Quota { bytes, inodes }, schedule, class, is_bucket: has(BUCKET) })
     }
 }

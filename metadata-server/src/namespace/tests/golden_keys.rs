@@ -47,6 +47,11 @@ fn keys_are_what_they_were() {
     assert_golden(&keys::conversion(true, inode), "27 00000001 01 0102030405060708");
     assert_golden(&keys::defrag_range(inode, 4096), "2d 00000001 01 0102030405060708 0000000000001000");
     assert_golden(&keys::defrag_block(&block), &format!("2d 00000001 02 0a0b {hash}"));
+    assert_golden(
+        &keys::waiting_block(9, &block, inode),
+        &format!("8a 00000001 0000000000000009 0a0b {hash} 0102030405060708"),
+    );
+    assert_golden(&keys::disk_label(DiskId(5)), "47 00000000 00000005");
     assert_golden(&keys::defrag_scan(), "2d 00000001 03");
     assert_golden(&keys::defrag_disabled(), "2d 00000001 04");
     assert_golden(&keys::inode(inode), "10 00000001 0102030405060708");

@@ -10,6 +10,7 @@ mod block_gc;
 mod builders;
 mod catalog;
 mod claims;
+mod classes;
 mod cluster_state;
 mod defrag;
 mod exactly_once;

@@ -5,6 +5,7 @@ use cairn_proto::protocol::FsError;
 use cairn_proto::protocol::metadata::NewNode;
 use cairn_proto::protocol::quotas::{Quota, Usage};
 use cairn_proto::protocol::snapshots::Schedule;
+use cairn_proto::storage_class::StorageClass;
 use cairn_proto::tunables::Tunables;
 
 use super::builders::{ROOT, allocation, creation, move_to, remove_directory};
@@ -115,7 +116,12 @@ fn the_last_settings_of_a_removed_directory_stay_as_long_as_a_snapshot_shows_it(
     limit(&mut files, original, QUOTA);
     files.machine.act(Action::SetSnapshotSchedule { directory: original, schedule: Some(SCHEDULE) });
     files.machine.act(Action::SetReplicas { folder: original, replicas: Some(2) });
-    let settings = DirectorySettings { quota: QUOTA, schedule: Some(SCHEDULE), replicas: Some(2), is_bucket: false };
+    let settings = DirectorySettings {
+        quota: QUOTA,
+        schedule: Some(SCHEDULE),
+        class: Some(StorageClass::with_replicas(2)),
+        is_bucket: false,
+    };
     let last =
         |files: &Files, granted| restores::last_settings(&files.machine.base, granted, snapshot, original).unwrap();
     files.mutate(move_to(top, "original", beside));
@@ -156,11 +162,16 @@ fn the_records_of_restores_keep_their_bytes() {
     let bytes = records::encode(&restore);
     assert_golden(&bytes, "01 0000000000000002 0000000000000003 0000000000000004 0000000000000005");
     assert_eq!(records::decode::<Restore>(&bytes).unwrap(), restore);
-    let all = DirectorySettings { quota: QUOTA, schedule: Some(SCHEDULE), replicas: Some(2), is_bucket: true };
+    let all = DirectorySettings {
+        quota: QUOTA,
+        schedule: Some(SCHEDULE),
+        class: Some(StorageClass::with_replicas(2)),
+        is_bucket: true,
+    };
     let schedule = "000000000000003c 00000001 00000002 00000003 00000004 00000005";
     for (settings, golden) in [
         (DirectorySettings::default(), "01 00"),
-        (all, &format!("01 1f 0000000000000006 0000000000000007 02 {schedule}")),
+        (all, &format!("01 1f 0000000000000006 0000000000000007 0102 00000000 {schedule}")),
     ] {
         let bytes = records::encode(&settings);
         assert_golden(&bytes, golden);

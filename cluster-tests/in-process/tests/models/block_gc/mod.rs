@@ -10,6 +10,8 @@
 //! owners' confirmation matters only for space, not for safety. Replicas become corrupt and are repaired. The partition
 //! moves to other disks and back, and a former owner deletes its replica.
 //!
+//! If the block is coded with 2+1, each owner has one shard, and the write quorum consists of all owners.
+//!
 //! These properties must always hold:
 //! - *durable*: a referenced block is intact on a write quorum of its owners, where a replica that became corrupt after
 //!   it was counted still counts.
@@ -59,6 +61,10 @@ enum Without {
     Base,
     /// A writer discards its confirmations when the owners change.
     ForgetOwners,
+    /// A coded block is committed only when all its shards are durable.
+    AllShards,
+    /// The commit of a coded block states the oldest generation among its shards.
+    OldestShard,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +82,14 @@ struct Collection {
     moves: u8,
     /// The number of owners that run an old version without generations.
     old: usize,
+    /// Whether the block is coded.
+    is_coded: bool,
+}
+
+impl Collection {
+    fn quorum(&self) -> usize {
+        if self.is_coded { OWNERS } else { OWNERS / 2 + 1 }
+    }
 }
 
 impl Model for Collection {
@@ -102,9 +116,9 @@ impl Model for Collection {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = vec![
-            Property::always("durable", |_, block: &Block| {
+            Property::always("durable", |model: &Self, block: &Block| {
                 let counts = |disk: &&Disk| disk.role.is_current && (disk.is_whole() || disk.is_excused);
-                !block.is_referenced() || block.disks.iter().filter(counts).count() > OWNERS / 2
+                !block.is_referenced() || block.disks.iter().filter(counts).count() >= model.quorum()
             }),
             Property::always("accounted", |_, block: &Block| {
                 let is_filled = block.rebalance == Move::Queued;
@@ -137,8 +151,17 @@ impl Model for Collection {
     }
 }
 
-const WHOLE: Collection =
-    Collection { without: Without::Nothing, writers: 1, condemned: 1, others: 0, rot: 0, moves: 0, old: 0 };
+const WHOLE: Collection = Collection {
+    without: Without::Nothing,
+    writers: 1,
+    condemned: 1,
+    others: 0,
+    rot: 0,
+    moves: 0,
+    old: 0,
+    is_coded: false,
+};
+const CODED: Collection = Collection { is_coded: true, ..WHOLE };
 
 #[test]
 fn collection_loses_nothing() {
@@ -149,7 +172,11 @@ fn collection_loses_nothing() {
         Collection { rot: 1, ..WHOLE },
         Collection { moves: 1, ..WHOLE },
         Collection { old: 1, ..WHOLE },
+        Collection { condemned: 2, others: 1, ..CODED },
+        Collection { rot: 1, ..CODED },
+        Collection { moves: 1, ..CODED },
         // The release tier combines them.
+        Collection { writers: 2, rot: 1, ..CODED },
         Collection { writers: 2, rot: 1, ..WHOLE },
         Collection { condemned: 2, others: 1, rot: 1, ..WHOLE },
         Collection { rot: 1, moves: 1, ..WHOLE },
@@ -161,7 +188,7 @@ fn collection_loses_nothing() {
         Collection { writers: 2, condemned: 2, old: 1, ..WHOLE },
         Collection { condemned: 2, moves: 2, ..WHOLE },
     ];
-    for model in models.iter().take(size("CAIRN_GC_MODELS", (5, 9, models.len()))) {
+    for model in models.iter().take(size("CAIRN_GC_MODELS", (8, 13, models.len()))) {
         check::holds(&format!("{model:?}"), *model);
     }
 }
@@ -178,6 +205,8 @@ fn each_rule_of_collection_is_needed() {
         (Without::Quarantine, rotten, "durable"),
         (Without::Missed, WHOLE, "accounted"),
         (Without::CopyIsOld, WHOLE, "no revival by repair"),
+        (Without::AllShards, CODED, "durable"),
+        (Without::OldestShard, CODED, "durable"),
         // These need larger models, which the default tier leaves out.
         (Without::NamedDelete, two, "durable"),
         (Without::AgeOfReplica, two, "durable"),
@@ -186,7 +215,7 @@ fn each_rule_of_collection_is_needed() {
         (Without::Base, Collection { old: 1, ..two }, "durable"),
         (Without::ForgetOwners, Collection { moves: 2, ..WHOLE }, "durable"),
     ];
-    for &(without, model, property) in rules.iter().take(size("CAIRN_GC_RULES", (7, rules.len(), rules.len()))) {
+    for &(without, model, property) in rules.iter().take(size("CAIRN_GC_RULES", (9, rules.len(), rules.len()))) {
         check::breaks(&format!("{without:?}"), Collection { without, ..model }, property);
     }
 }

@@ -155,12 +155,12 @@ impl Block {
         self.writers.contains(&Writer::Referring)
     }
 
-    /// Returns whether `has` holds for a majority of the owners and, during a move, of the next owners.
-    pub(super) fn is_quorum(&self, has: impl Fn(&Disk) -> bool) -> bool {
+    /// Returns whether `has` holds for `quorum` of the owners and, during a move, of the next owners.
+    pub(super) fn is_quorum(&self, quorum: usize, has: impl Fn(&Disk) -> bool) -> bool {
         let count = |is_owner: fn(&Disk) -> bool| self.disks.iter().filter(|disk| is_owner(disk) && has(disk)).count();
-        let is_majority = |count: usize| count > OWNERS / 2;
-        is_majority(count(|disk| disk.role.is_current))
-            && (self.rebalance == Move::None || is_majority(count(|disk| disk.role.is_next)))
+        let suffices = |count: usize| count >= quorum;
+        suffices(count(|disk| disk.role.is_current))
+            && (self.rebalance == Move::None || suffices(count(|disk| disk.role.is_next)))
     }
 
     /// Returns the generation below which replicas may be deleted, or may have been deleted already.

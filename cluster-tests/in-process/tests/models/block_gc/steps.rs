@@ -63,7 +63,7 @@ pub(super) fn possible(model: &Collection, block: &Block, steps: &mut Vec<Step>)
     for (writer, doing) in block.writers[..model.writers].iter().enumerate() {
         match doing {
             Writer::Idle => steps.push(Step::Begin { writer }),
-            Writer::Putting(put) => putting(block, writer, *put, steps),
+            Writer::Putting(put) => putting(model, block, writer, *put, steps),
             Writer::Referring => steps.push(Step::Remove { writer }),
             Writer::Removed => {}
         }
@@ -94,7 +94,7 @@ pub(super) fn possible(model: &Collection, block: &Block, steps: &mut Vec<Step>)
     moving(model, block, steps);
 }
 
-fn putting(block: &Block, writer: usize, put: Put, steps: &mut Vec<Step>) {
+fn putting(model: &Collection, block: &Block, writer: usize, put: Put, steps: &mut Vec<Step>) {
     if put.table < block.table {
         steps.push(Step::Refresh { writer });
     }
@@ -104,7 +104,8 @@ fn putting(block: &Block, writer: usize, put: Put, steps: &mut Vec<Step>) {
             steps.extend([false, true].map(|raise| Step::Ask { writer, disk: number, raise }));
         }
     }
-    if block.is_quorum(|disk| disk.counted[writer].is_some()) {
+    let quorum = model.quorum() - usize::from(model.without == Without::AllShards);
+    if block.is_quorum(quorum, |disk| disk.counted[writer].is_some()) {
         steps.extend([Step::Commit { writer }, Step::CommitBlindly { writer }]);
     }
 }
@@ -137,7 +138,7 @@ fn moving(model: &Collection, block: &Block, steps: &mut Vec<Step>) {
                 steps.extend(owners.map(|(leaves, _)| Step::BeginMove { leaves }));
             }
             let has_copy = |(_, disk): &(usize, &Disk)| !disk.role.owns() && disk.replica.is_some() && !disk.is_old;
-            if block.is_quorum(Disk::is_whole) {
+            if block.is_quorum(model.quorum(), Disk::is_whole) {
                 let copies = block.disks.iter().enumerate().filter(has_copy);
                 steps.extend(copies.map(|(disk, _)| Step::DropCopy { disk }));
             }
@@ -267,7 +268,8 @@ fn commit(model: &Collection, block: &mut Block, writer: usize, is_blind: bool) 
         return begin(block, writer, sent.at_least);
     }
     let owners = block.disks.iter().filter(|disk| disk.role.owns());
-    let oldest = owners.filter_map(|disk| disk.counted[writer]).min().unwrap_or_default();
+    let counted = owners.filter_map(|disk| disk.counted[writer]);
+    let oldest = if model.without == Without::OldestShard { counted.max() } else { counted.min() }.unwrap_or_default();
     let put = if is_blind { Generation(0) } else { oldest };
     let (mut watermark, mut condemned) = (block.watermark, block.condemned);
     match model.without {

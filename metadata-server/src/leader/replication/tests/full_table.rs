@@ -20,6 +20,7 @@ pub(super) fn cluster(servers: u32) -> (Vec<PlacementDisk>, PartitionTable) {
         failure_domain: (number % servers).to_string(),
         weight: 1,
         gains: true,
+        label: None,
     };
     let disks: Vec<PlacementDisk> = (0..servers * 12).map(disk).collect();
     let row = |row: usize| PartitionRow {
@@ -34,6 +35,7 @@ pub(super) fn cluster(servers: u32) -> (Vec<PlacementDisk>, PartitionTable) {
         rows: (0..PARTITIONS as usize).map(row).collect(),
         disks: disks.iter().map(|disk| (disk.disk, location(disk.node))).collect(),
         folder_pools: Default::default(),
+        allows_compression: false,
     };
     (disks, table)
 }

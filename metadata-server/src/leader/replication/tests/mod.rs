@@ -32,6 +32,7 @@ mod drained;
 mod early_repair;
 mod full_table;
 mod large_count;
+mod shards;
 
 const PARTITIONS: u32 = 16;
 const REPLICAS: u8 = 3;
@@ -219,7 +220,13 @@ impl World {
         let own = self.leader.chunk_servers.disks_of(self.machines[index].node);
         let table = self.table();
         let live = self.leader.chunk_servers.live_disks(self.timings.chunk_timeout, self.now);
-        let inputs = RepairInputs { table: &table, live, retry: self.timings.repair_retry, now: self.now };
+        let inputs = RepairInputs {
+            table: &table,
+            live,
+            retry: self.timings.repair_retry,
+            now: self.now,
+            spare_shards: Default::default(),
+        };
         for task in self.leader.repair.hand_out(&own, &inputs) {
             self.repair(&table, task);
         }
@@ -292,7 +299,13 @@ impl World {
         self.fill();
         let table = self.table();
         let live = self.leader.chunk_servers.live_disks(self.timings.chunk_timeout, self.now);
-        let inputs = RepairInputs { table: &table, live, retry: self.timings.repair_retry, now: self.now };
+        let inputs = RepairInputs {
+            table: &table,
+            live,
+            retry: self.timings.repair_retry,
+            now: self.now,
+            spare_shards: Default::default(),
+        };
         let queue = cluster::repair_queue(&self.state.base, None, usize::MAX).unwrap();
         let working = self.leader.chunk_servers.working_disks();
         let obsolete = self.leader.repair.add(&queue, true, &inputs, &working);

@@ -1,0 +1,166 @@
+//! `cairnctl class …` and `cairnctl disk label`: sets the storage class of directories, and the labels of disks.
+
+use std::path::PathBuf;
+
+use cairn_proto::ids::{DiskId, PoolId};
+use cairn_proto::limits::MAX_REPLICAS;
+use cairn_proto::pools::{Code, DiskLabel};
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::storage_class::StorageClass;
+use cairn_proto::typed;
+use cairn_runtime::help_text::examples;
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::class_list::ClassesView;
+use super::replicas::{ONE_REPLICA, send_change, wait_for_conversion};
+use crate::admin::path_bytes;
+use crate::error::ControlError;
+use crate::output;
+use crate::snapshots::interval;
+use crate::target::{Listing, Target};
+
+/// `cairnctl class …`
+#[derive(Subcommand)]
+pub(crate) enum ClassCommand {
+    /// Set the storage class for the files in a directory and its subdirectories.
+    ///
+    /// The cluster converts existing files in the background.
+    #[command(after_help = examples(&[
+        ("Survive two failures in 1.5 times the space", "cairnctl class set /data 4+2"),
+        ("Keep three replicas on SSDs", "cairnctl class set /db 3 --disks ssd"),
+        ("Code data on hard disks when it is a week old", "cairnctl class set /archive 8+3 --disks hdd --after 7d"),
+    ]))]
+    Set {
+        #[command(flatten)]
+        directory: DirectoryArguments,
+        /// A number of replicas, or one of the erasure codes 2+1, 4+2 and 8+3. Each replica or shard needs its own
+        /// chunk server.
+        #[arg(value_parser = parse_pool)]
+        class: PoolId,
+        /// Use the disks that have this label.
+        #[arg(long, value_name = "LABEL", default_value = "none")]
+        disks: Label,
+        /// Keep data as replicas on the disks without a label for this long, such as 12h or 7d. This needs an erasure
+        /// code or a label.
+        #[arg(long, value_name = "INTERVAL", value_parser = parse_delay)]
+        after: Option<u32>,
+    },
+    /// Make a directory inherit the storage class of its parent again.
+    #[command(after_help = examples(&[("Remove the class of a directory", "cairnctl class unset /data")]))]
+    Unset(DirectoryArguments),
+    /// List the directories that have their own storage class, the failures that they tolerate, and the disk labels.
+    #[command(after_help = examples(&[("Show all classes", "cairnctl class list")]))]
+    List(Listing),
+}
+
+/// The directory whose class is changed.
+#[derive(Args)]
+pub(crate) struct DirectoryArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The directory, given as a path from the root of the Cairn file system.
+    path: PathBuf,
+    /// Wait until all existing data that is due has been converted. If you press Ctrl-C, the command exits but the
+    /// cluster continues to convert the data.
+    #[arg(long)]
+    wait: bool,
+}
+
+/// `cairnctl disk label`
+#[derive(Args)]
+pub(crate) struct LabelArguments {
+    #[command(flatten)]
+    target: Target,
+    /// The disk IDs, as shown by `cairnctl status --json`.
+    #[arg(required = true, value_name = "DISK")]
+    disks: Vec<u32>,
+    /// The label.
+    label: Label,
+}
+
+/// A disk label, or the lack of one.
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Label {
+    None,
+    Hdd,
+    Ssd,
+}
+
+impl Label {
+    fn stored(self) -> Option<DiskLabel> {
+        DiskLabel::CHOICES[self as usize]
+    }
+}
+
+fn parse_pool(text: &str) -> Result<PoolId, String> {
+    let replicas = text.parse().ok().filter(|replicas| (1..=MAX_REPLICAS).contains(replicas));
+    let code = Code::ALL.into_iter().find(|code| code.to_string() == text);
+    let pool = code.map(PoolId::with_code).or(replicas.map(PoolId::with_replicas));
+    pool.ok_or_else(|| format!("expected a number of replicas from 1 to {MAX_REPLICAS}, or 2+1, 4+2 or 8+3"))
+}
+
+fn parse_delay(text: &str) -> Result<u32, String> {
+    u32::try_from(interval::parse(text)?).map_err(|_| "the delay must be shorter than 136 years".to_owned())
+}
+
+/// Runs a `class` command.
+pub(crate) async fn run(command: &ClassCommand) -> Result<(), ControlError> {
+    match command {
+        ClassCommand::Set { directory, class, disks, after } => {
+            let class = StorageClass { pool: class.with_label(disks.stored()), after_s: after.unwrap_or(0) };
+            change(directory, Some(class)).await
+        }
+        ClassCommand::Unset(directory) => change(directory, None).await,
+        ClassCommand::List(Listing { target, json }) => {
+            output::show(&ClassesView::fetch(&target.client()?).await?, *json);
+            Ok(())
+        }
+    }
+}
+
+async fn change(directory: &DirectoryArguments, class: Option<StorageClass>) -> Result<(), ControlError> {
+    let (client, path) = (directory.target.client()?, path_bytes(&directory.path));
+    send_change(&client, "change the storage class", &typed!(AdminRequest::SetClass { path, class })).await?;
+    if class.is_some_and(|class| class.pool.replicas() == Some(1)) {
+        output::line(ONE_REPLICA);
+    }
+    if directory.wait {
+        wait_for_conversion(&client).await?;
+    }
+    let view = ClassesView::fetch(&client).await?;
+    output::show(&view, false);
+    if view.has_backups {
+        output::line(
+            "metadata backups retain the blocks that the conversion replaces, so the used space grows until they \
+             expire; take a new backup afterwards, and remove the older ones with `cairnctl meta forget`",
+        );
+    }
+    Ok(())
+}
+
+/// Sets or removes the label of disks.
+pub(crate) async fn label(arguments: &LabelArguments) -> Result<(), ControlError> {
+    let (client, label) = (arguments.target.client()?, arguments.label.stored());
+    let disks = arguments.disks.iter().copied().map(DiskId).collect();
+    client.request("label the disks", &typed!(AdminRequest::LabelDisks { disks, label })).await?;
+    output::show(&ClassesView::fetch(&client).await?, false);
+    output::line("data moves to the right disks in the background; follow it with `cairnctl status`");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_supported_classes_and_delays_are_accepted() {
+        assert_eq!(["1", "8", "4+2"].map(|text| parse_pool(text).unwrap().0), [0x101, 0x108, 0x114]);
+        assert!(["0", "9", "3+2", "4+", ""].iter().all(|text| parse_pool(text).is_err()));
+        assert_eq!(parse_delay("4294967295s"), Ok(u32::MAX));
+        assert!(parse_delay("4294967296s").is_err());
+        assert_eq!(
+            [Label::None, Label::Hdd, Label::Ssd].map(|label| DiskLabel::word(label.stored())),
+            ["none", "hdd", "ssd"]
+        );
+    }
+}

@@ -1,0 +1,148 @@
+//! Shows the storage classes and the disk labels, as text and as JSON. The JSON field names are a stable interface:
+//! fields may be added, but are never renamed.
+
+use std::fmt;
+
+use cairn_admin::cluster_report::{bytes, counted};
+use cairn_proto::pools::DiskLabel;
+use cairn_proto::printable::Printable;
+use cairn_proto::protocol::admin::AdminRequest;
+use cairn_proto::protocol::classes::{ClassReport, LabelReport};
+use cairn_proto::protocol::folder_replicas::ReplicasReport;
+use cairn_proto::storage_class::StorageClass;
+use cairn_proto::typed;
+use serde::Serialize;
+
+use crate::admin::AdminClient;
+use crate::error::ControlError;
+use crate::output;
+use crate::snapshots::interval;
+
+#[derive(Serialize)]
+pub(super) struct ClassesView {
+    /// The class of the files that are not below any of the directories.
+    default: ClassView,
+    directories: Vec<ClassView>,
+    labels: Vec<LabelView>,
+    /// At least this many files and directories remain to be converted now.
+    pending: u64,
+    waits_for: Option<String>,
+    /// Whether `waiting_bytes` is exact. If not, it is a lower bound.
+    counted: bool,
+    pub(super) has_backups: bool,
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct ClassView {
+    directory: Option<String>,
+    class: String,
+    disks: &'static str,
+    after_s: u32,
+    /// How many more chunk servers may fail, or null until disks are assigned to the class.
+    tolerated_servers: Option<u8>,
+    /// The same for failure domains.
+    tolerated_domains: Option<u8>,
+    /// The data that is still replicated and will be converted, in all directories with this class and label.
+    waiting_bytes: u64,
+}
+
+#[derive(Serialize)]
+struct LabelView {
+    label: &'static str,
+    disks: Vec<u32>,
+    servers: u32,
+    capacity_bytes: u64,
+    free_bytes: u64,
+}
+
+impl ClassesView {
+    pub(super) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
+        let what = "list the storage classes";
+        let classes = client.request(what, &typed!(AdminRequest::Classes)).await?;
+        Ok(Self::of(&classes, client.request(what, &typed!(AdminRequest::Replicas)).await?))
+    }
+
+    fn of(report: &ClassReport, ReplicasReport { pending, waits_for, .. }: ReplicasReport) -> Self {
+        let mut warnings = Vec::new();
+        let mut view = |directory, class: StorageClass| {
+            let pool = report.pools.iter().find(|known| known.pool == class.last_pool(report.default));
+            let (tolerated, label) = (pool.and_then(|pool| pool.tolerated), class.pool.label());
+            let servers = report.labels.iter().find(|known| known.label == label).map_or(0, |known| known.servers);
+            let (needed, disks) = (class.pool.width(report.default), DiskLabel::word(label));
+            let warning = format!(
+                "the class {class} needs {needed} chunk servers that have a disk with the label {disks}, but {servers} \
+                 are up, so disks with other labels are used too"
+            );
+            if servers < needed.into()
+                && report.labels.iter().any(|other| other.label != label && other.servers > 0)
+                && !warnings.contains(&warning)
+            {
+                warnings.push(warning);
+            }
+            ClassView {
+                directory,
+                class: class.to_string(),
+                disks,
+                after_s: class.after_s,
+                tolerated_servers: tolerated.map(|(servers, _)| servers),
+                tolerated_domains: tolerated.map(|(_, domains)| domains),
+                waiting_bytes: pool.map_or(0, |pool| pool.waiting_bytes),
+            }
+        };
+        let directories =
+            report.directories.iter().map(|(path, class)| view(Some(output::directory_text(path)), *class));
+        let directories = directories.collect();
+        let default = view(None, StorageClass::with_replicas(report.default));
+        let labels = report.labels.iter().map(LabelView::of).collect();
+        let (counted, has_backups) = (report.is_complete, report.has_backups);
+        Self { default, directories, labels, pending, waits_for, counted, has_backups, warnings }
+    }
+}
+
+impl LabelView {
+    fn of(report: &LabelReport) -> Self {
+        let LabelReport { label, servers, capacity_bytes, free_bytes, .. } = *report;
+        let disks = report.disks.iter().map(|disk| disk.0).collect();
+        Self { label: DiskLabel::word(label), disks, servers, capacity_bytes, free_bytes }
+    }
+}
+
+impl fmt::Display for ClassesView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "CLASS  DISKS  AFTER  MAY FAIL               WAITING      DIRECTORY")?;
+        for view in self.directories.iter().chain([&self.default]) {
+            let after = if view.after_s == 0 { "-".to_owned() } else { interval::text(view.after_s.into()) };
+            let tolerated = match view.tolerated_servers.zip(view.tolerated_domains) {
+                Some((servers, domains)) => {
+                    format!("{}, {}", counted(servers.into(), "server"), counted(domains.into(), "domain"))
+                }
+                None => "(being placed)".to_owned(),
+            };
+            let waiting = format!("{}{}", if self.counted { "" } else { ">" }, bytes(view.waiting_bytes));
+            let directory = Printable(view.directory.as_deref().unwrap_or("(all other files)"));
+            writeln!(
+                f,
+                "{:<5}  {:<5}  {after:<5}  {tolerated:<21}  {waiting:<11}  {directory}",
+                view.class, view.disks
+            )?;
+        }
+        for LabelView { label, disks, servers, capacity_bytes, free_bytes } in
+            self.labels.iter().filter(|_| self.labels.len() > 1)
+        {
+            let (disks, servers) = (counted(disks.len() as u64, "disk"), counted((*servers).into(), "server"));
+            writeln!(
+                f,
+                "label {label}: {disks} on {servers}, {} of {} free",
+                bytes(*free_bytes),
+                bytes(*capacity_bytes)
+            )?;
+        }
+        if self.pending > 0 {
+            let pending = output::quantity(self.pending, "file or directory remains", "files and directories remain");
+            writeln!(f, "conversion in progress: {pending}, plus the contents of any such directory")?;
+        }
+        self.waits_for.iter().try_for_each(|reason| writeln!(f, "part of the conversion is waiting: {reason}"))?;
+        self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))
+    }
+}

@@ -1,12 +1,13 @@
 """Sets up Cairn as in the section "Manual setup" of docs/deploy.md, with default settings."""
 
 import json
+import math
 import os
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from .site import Site
+from .site import SERVERS, Site
 from .system import output_of
 
 METADATA_PORT = 7001
@@ -15,10 +16,17 @@ CHUNK_PORT = 7101
 
 @dataclass
 class Cairn:
-    """The build of Cairn whose programs are in one directory."""
+    """The build of Cairn whose programs are in one directory. With an erasure code, each host has several chunk servers."""
 
     name: str
     programs: Path
+    code: str | None = None
+    mount_flags: tuple[str, ...] = ()
+
+    def chunk_ports(self) -> range:
+        """Returns the ports of the chunk servers on each host."""
+        shards = sum(map(int, self.code.split("+"))) if self.code else 1
+        return range(CHUNK_PORT, CHUNK_PORT + math.ceil(shards / SERVERS))
 
     def describe(self) -> str:
         for program in ("cairnctl", "cairn-meta", "cairn-chunk", "cairn-mount"):
@@ -28,7 +36,8 @@ class Cairn:
                     "Run `cargo build --release`, and name the directory of the programs, such as target/release."
                 )
         version = output_of(self.programs / "cairn-mount", "--version").removeprefix("cairn-mount ")
-        return f"{version}, a metadata server on each server host, encrypted and authenticated"
+        coded = f", the class {self.code} on {len(self.chunk_ports())} chunk servers per host" if self.code else ""
+        return f"{version}, a metadata server on each server host, encrypted and authenticated{coded}"
 
     def start(self, site: Site) -> None:
         pki, first, cairnctl = site.directory / "pki", site.servers[0], self.programs / "cairnctl"
@@ -39,22 +48,29 @@ class Cairn:
             config = configure(site, name, data=site.directory / name, listen=f"{host.address}:{METADATA_PORT}")
             host.namespace.run(program, "format", config, "--members", pki / "members.toml")
             site.start(host, name, program, config)
-        for host in site.servers:
-            name = f"{host.name}-chunk"
+        chunk_servers = [(host, port) for host in site.servers for port in self.chunk_ports()]
+        for host, port in chunk_servers:
+            name = f"{host.name}-chunk{port}"
             first.namespace.run(cairnctl, "cluster", "issue", "--dir", pki, "--role=chunk", "--name", name)
-            config = configure(site, name, data=site.directory / name, listen=f"{host.address}:{CHUNK_PORT}")
+            config = configure(site, name, data=site.directory / name, listen=f"{host.address}:{port}")
             site.start(host, name, self.programs / "cairn-chunk", config)
 
         def is_ready() -> bool:
             status = site.output(first, cairnctl, "status", "--json", "--config", pki / "admin.toml")
-            return all(f"{host.address}:{CHUNK_PORT}" in status for host in site.servers)
+            return all(f"{host.address}:{port}" in status for host, port in chunk_servers)
+
+        def is_coded() -> bool:
+            listed = site.output(first, cairnctl, "class", "set", "/", str(self.code), "--config", pki / "admin.toml")
+            return "server" in listed and "being placed" not in listed
 
         site.wait_until("Cairn's servers", is_ready)
+        if self.code:
+            site.wait_until(f"the class {self.code}", is_coded)
         # Older releases ignore the variable, but would refuse the setting.
         environment = ("env", f"CAIRN_RECOVERY_DIR={site.directory}/recovery")
         for host in site.clients:
             first.namespace.run(cairnctl, "cluster", "issue", "--dir", pki, "--role=mount", "--name", host.name)
-            client = (*environment, self.programs / "cairn-mount", configure(site, host.name))
+            client = (*environment, self.programs / "cairn-mount", configure(site, host.name), *self.mount_flags)
             site.mounts.append(site.mount(host, host.name, *client))
 
 

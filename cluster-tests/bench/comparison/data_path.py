@@ -1,9 +1,11 @@
 """The workloads for large files and synced writes, and the CPU time that the whole machine spends on them."""
 
+import io
 import json
 import os
 import subprocess
 import sys
+import tarfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -44,6 +46,24 @@ def fio(directory: Path, direction: str, *options: str) -> Result:
     if "--bs=1m" in options:
         return Result(total["bw_bytes"] / 1e6, busy / total["io_bytes"] * 1e9, "MB/s", "CPU s per GB")
     return Result(total["iops"], busy / total["total_ios"] * 1e3)
+
+
+def write_source_archive(directory: Path, size: int) -> Result:
+    """Writes and syncs a tar file of the Rust sources that Cargo has downloaded, up to about `size` bytes."""
+    sources = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo")) / "registry" / "src"
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as tar:
+        for path in sorted(sources.rglob("*.rs")):
+            if archive.tell() < size:
+                tar.add(path)
+    data, start, before = archive.getbuffer(), time.monotonic(), busy_seconds()
+    with (directory / "source.tar").open("wb") as file:
+        for offset in range(0, len(data), 1 << 20):
+            file.write(data[offset : offset + (1 << 20)])
+        file.flush()
+        os.fsync(file.fileno())
+    seconds, busy = time.monotonic() - start, busy_seconds() - before
+    return Result(len(data) / seconds / 1e6, busy / len(data) * 1e9, "MB/s", "CPU s per GB")
 
 
 def append(directory: Path) -> Result:

@@ -56,6 +56,12 @@ def limited_write(site: Site) -> Figures:
     }
 
 
+def source_write(site: Site) -> Figures:
+    directory = sharing.new_directory(site.mounts, "source")[0]
+    result = in_worker(partial(data_path.write_source_archive, directory, FILE_MIB << 20))
+    return {"write of a tar file of source code, MB/s": result.rate}
+
+
 def synced_append(site: Site) -> Figures:
     result = in_worker(partial(data_path.append, sharing.new_directory(site.mounts, "burst")[0]))
     return {"synced appends after a burst of creates, per second": result.rate}
@@ -78,6 +84,7 @@ ROWS: dict[str, Callable[[Site], Figures]] = {
     "write": write,
     "read": read,
     "limited-write": limited_write,
+    "source-write": source_write,
     "shared-create": partial(shared, "create", "create files in one directory"),
     "shared-append": partial(shared, "append", "append to one file"),
     "shared-counter": partial(shared, "flock", "increment a counter under flock"),

@@ -215,3 +215,18 @@ fn text_is_stored_compressed_unless_the_mount_declines_and_survives_a_restart() 
     let remote = OwnMount::with_flags(&cluster, "remote", &["--local-files=false"]);
     assert!(fs::read(remote.point().join("small")).expect("read") == text("small"));
 }
+
+#[test]
+fn a_code_that_lacks_a_server_does_not_block_the_repair_of_replicas() {
+    let cluster = DevCluster::with_shape(Shape { meta: 1, chunk: 3, replicas: 2, ..Shape::STANDARD });
+    fs::create_dir(cluster.mount(1).join("data")).expect("mkdir");
+    set_class(&cluster, "/data", &["2+1"]);
+    cluster.kill9("chunk1");
+    let repair = || cluster.try_json(&["status"]).map_or(Value::Null, |status| status["repair"].clone());
+    wait_until("one absent server", BOUND, || {
+        let repair = repair();
+        repair["absent"].as_array().is_some_and(|absent| absent.len() == 1)
+            && (&repair["missing_servers"], &repair["missing_disks"]) == (&json!(0), &json!(1))
+    });
+    cluster.administer(&["repair"]);
+}

@@ -14,7 +14,7 @@ use super::command::WaitingBlock;
 use super::folder_pools::{self, Target};
 use super::keys::{self, KeyFields, Table, VOLUME};
 use super::read::{self, Direction};
-use super::records::{self, Number, StoredExtent};
+use super::records::{Number, StoredExtent};
 use super::state::State;
 use crate::storage::{ReadView, StorageError};
 
@@ -89,20 +89,20 @@ pub(super) fn add(
     Ok(())
 }
 
-/// Visits the entries that follow `after` and are due by `until_s`, each with its length and its pool.
+/// Visits the entries that follow `after` and are due by `until_s`.
 fn visit(
     view: &dyn ReadView,
     (after, until_s): (Option<WaitingBlock>, u64),
-    visitor: &mut dyn FnMut(WaitingBlock, (u32, PoolId)) -> Result<ControlFlow<()>, StorageError>,
+    visitor: &mut dyn FnMut(WaitingBlock) -> Result<ControlFlow<()>, StorageError>,
 ) -> Result<(), StorageError> {
     let from = after.map_or(keys::table_range(Table::WaitingBlock, VOLUME).0, |after| keys::end_of(&key(&after)));
     let last = BlockId { pool: PoolId(u16::MAX), hash: BlockHash([u8::MAX; 32]) };
     let to = keys::waiting_block(until_s, &last, InodeId(u64::MAX)).max(from.clone());
-    read::scan(view, (from, to), Direction::Forward, &mut |key, value| {
+    read::scan(view, (from, to), Direction::Forward, &mut |key, _| {
         let mut fields = KeyFields::of(key);
         let entry = WaitingBlock { due_s: fields.u64()?, block: fields.block()?, inode: InodeId(fields.u64()?) };
         fields.end()?;
-        visitor(entry, split(records::decode(value)?))
+        visitor(entry)
     })
 }
 
@@ -114,7 +114,7 @@ pub fn due(
     limit: usize,
 ) -> Result<Vec<WaitingBlock>, StorageError> {
     let mut entries = Vec::new();
-    visit(view, (after, until_s), &mut |entry, _| {
+    visit(view, (after, until_s), &mut |entry| {
         entries.push(entry);
         Ok(if entries.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
@@ -124,11 +124,14 @@ pub fn due(
 /// Returns the size of the blocks that wait for each pool, and whether the first `limit` entries were all there are.
 pub fn bytes_by_pool(view: &dyn ReadView, mut limit: usize) -> Result<(BTreeMap<PoolId, u64>, bool), StorageError> {
     let (mut bytes, mut counted, mut is_complete) = (BTreeMap::new(), BTreeSet::new(), true);
-    visit(view, (None, u64::MAX), &mut |entry, (length, pool)| {
+    visit(view, (None, u64::MAX), &mut |entry| {
         is_complete = limit > 0;
         limit = limit.saturating_sub(1);
-        if is_complete && read::any(view, references_of(&entry))? && counted.insert((entry.block, pool)) {
-            *bytes.entry(pool).or_default() += u64::from(length);
+        if is_complete
+            && let Some(Conversion { to, block_bytes, .. }) = conversion(view, &entry, 1)?
+            && counted.insert(to)
+        {
+            *bytes.entry(to.pool).or_default() += u64::from(block_bytes);
         }
         Ok(if is_complete { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;

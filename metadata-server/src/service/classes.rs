@@ -13,7 +13,7 @@ use cairn_proto::protocol::classes::{ClassReport, Compression, LabelReport, Pool
 use cairn_proto::typed;
 use futures::future::join_all;
 
-use super::folder_replicas::{COUNTED_MAX, paths_with_classes};
+use super::folder_replicas::paths_with_classes;
 use crate::errors::invalid;
 use crate::leader::context::{Context, read_state};
 use crate::leader::leadership::Leader;
@@ -23,6 +23,8 @@ use crate::namespace::feature_level::Feature;
 use crate::namespace::{backups, cluster, waiting_blocks};
 use crate::placement::PlacementDisk;
 
+/// The maximum number of waiting blocks that a report examines. Each takes about ten lookups.
+const COUNTED_MAX: usize = 20_000;
 /// The time that a chunk server has to report what compression saves. `cairnctl status` waits for it.
 const COMPRESSION_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -35,7 +37,7 @@ pub(super) async fn label_disks(
 ) -> Result<(), ServiceError> {
     context.require(Feature::StorageClasses)?;
     if let Some(disk) = disks.iter().find(|disk| leader.chunk_servers.address_of(**disk).is_none()) {
-        return Err(invalid(format!("no chunk server has disk {disk}; `cairnctl status` lists the disks")));
+        return Err(invalid(format!("no chunk server has disk {disk}; `cairnctl status --json` lists the disks")));
     }
     context.group.propose(request, Action::LabelDisks { disks, label }).await?;
     leader.reload_chunk_servers(context)

@@ -22,7 +22,7 @@ use crate::namespace::{ancestry, folder_pools, waiting_blocks};
 use crate::storage::{ReadView, StorageError};
 
 /// The maximum number of queued files, and of queued directories, that a report counts.
-pub(super) const COUNTED_MAX: usize = 100_000;
+const COUNTED_MAX: usize = 100_000;
 
 /// Sets the replication factor of a directory, or removes its class.
 pub(super) async fn set_replicas(
@@ -49,7 +49,7 @@ pub(super) async fn set(
     let (new_kind, default) = (class.filter(|class| class.pool.needs_classes()), leader.cluster.replicas);
     context.require(new_kind.map_or(Feature::DirectoryPools, |_| Feature::StorageClasses))?;
     if !class.is_none_or(StorageClass::is_valid) {
-        return Err(invalid("there is no such storage class; a delay needs an erasure code or a disk label"));
+        return Err(invalid("the storage class is not valid: a delay needs an erasure code or a disk label"));
     }
     let folders = folder_pools::directories_with_classes(&*context.group.view()).map_err(broken)?;
     if class.is_some() && folders.iter().filter(|(other, _)| *other != folder).count() >= MAX_FOLDERS {

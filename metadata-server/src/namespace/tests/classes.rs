@@ -217,13 +217,16 @@ fn old_versions_follow_their_blocks_and_backups_keep_the_replicas() {
 
 #[test]
 fn snapshots_keep_their_replicas_if_the_code_tolerates_less() {
-    let mut files = Files::with(PoolId::with_replicas(3), 0);
+    let mut files = Files::with(coded(0), 0);
     let file = files.create("file");
     files.write(file, 0, DEFAULT, LARGE);
     let snapshot = files.snapshot("before");
-    files.set(coded(0), 0);
     files.convert(0);
     assert_eq!((files.live(file), files.past(snapshot, file)), (vec![coded(0)], vec![DEFAULT]));
+    // The entry of the write is not due yet, but nothing waits for it any more.
+    assert_eq!(waiting_blocks::bytes_by_pool(&files.machine.base, 9).unwrap(), ([].into(), true));
+    files.convert(3600);
+    assert_eq!(files.past(snapshot, file), [DEFAULT]);
     assert!(waiting_blocks::due(&files.machine.base, None, u64::MAX, 1).unwrap().is_empty());
 }
 

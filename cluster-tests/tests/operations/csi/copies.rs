@@ -204,24 +204,24 @@ fn a_volume_and_its_clone_are_built_in_the_directory_that_has_their_class() {
         client.create(CreateVolumeRequest { parameters, ..CsiClient::volume_request(name, 0, source) })
     };
     client.create_volume("plain", 0, None).expect("a volume");
-    for directory in ["coded", "plain", "..", "a/b", ""] {
+    for directory in ["classed", "plain", "..", "a/b", ""] {
         assert_eq!(code(create("one", directory, None)), Code::InvalidArgument, "{directory}");
     }
-    fs::create_dir(volumes.join("coded")).expect("mkdir");
-    driver.cluster.administer(&["class", "set", "/k8s/volumes/coded", "2+1"]);
-    let one = create("one", "coded", None).expect("a volume");
-    assert_eq!(create("one", "coded", None).expect("the same volume"), one);
-    fs::write(volumes.join("coded/one/file"), "data").expect("write");
-    create("two", "coded", Some(Source::Volume(one.volume_id.clone()))).expect("a clone");
+    fs::create_dir(volumes.join("classed")).expect("mkdir");
+    driver.cluster.administer(&["class", "set", "/k8s/volumes/classed", "1"]);
+    let one = create("one", "classed", None).expect("a volume");
+    assert_eq!(create("one", "classed", None).expect("the same volume"), one);
+    fs::write(volumes.join("classed/one/file"), "data").expect("write");
+    create("two", "classed", Some(Source::Volume(one.volume_id.clone()))).expect("a clone");
     client.delete_volume(&one.volume_id).expect("a deletion");
-    assert_eq!(fs::read_to_string(volumes.join("coded/two/file")).expect("read"), "data");
+    assert_eq!(fs::read_to_string(volumes.join("classed/two/file")).expect("read"), "data");
 
     // These are the remains of an interrupted creation.
-    let remains = format!(".creating-{:016x}{:016x}", fs::metadata(volumes.join("coded")).expect("stat").ino(), 1);
-    [volumes.join("coded"), volumes.clone()]
+    let remains = format!(".creating-{:016x}{:016x}", fs::metadata(volumes.join("classed")).expect("stat").ino(), 1);
+    [volumes.join("classed"), volumes.clone()]
         .iter()
         .for_each(|parent| fs::create_dir(parent.join(&remains)).expect("mkdir"));
-    create("three", "coded", None).expect("a volume");
-    driver.wait_for_volumes(&["coded", "plain"]);
-    assert_eq!(names(&volumes.join("coded")), ["three", "two"]);
+    create("three", "classed", None).expect("a volume");
+    driver.wait_for_volumes(&["classed", "plain"]);
+    assert_eq!(names(&volumes.join("classed")), ["three", "two"]);
 }

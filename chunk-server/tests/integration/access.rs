@@ -63,8 +63,13 @@ fn requests(server: &Running, data: &Bytes) -> Vec<(&'static str, ChunkRequest)>
         ("attach", ChunkRequest::AttachLocal(LocalConnection { challenge: 0, origin: 0, for_files: false })),
         ("compose", ChunkRequest::Compose { table, pool: PoolId::DEFAULT, pieces: Vec::new(), at_least }),
         ("put-in-memory", ChunkRequest::Stage { table, block: put.clone(), takers: vec![disk] }),
-        ("store-staged", ChunkRequest::StoreStaged { table, block: put, at_least, from: disk }),
+        ("store-staged", ChunkRequest::StoreStaged { table, block: put.clone(), at_least, from: disk }),
         ("get-staged", ChunkRequest::GetStaged { block, taker: disk }),
+        ("get-shard", ChunkRequest::GetShard(GetRange { block, disk, offset: 0, length: 1 })),
+        ("put-shard", ChunkRequest::PutShard { table, shard: put, at_least }),
+        ("encode", ChunkRequest::Encode { table, block, at_least, from: PoolId::DEFAULT }),
+        ("check-parity", ChunkRequest::CheckParity { table, shard: block, disk, repair: false }),
+        ("compression", ChunkRequest::Compression),
     ];
     // The first byte is the number of the variant. All zeros decode as any variant's fields.
     let numbers: Vec<u8> = all.iter().map(|(_, request)| codec::encode(request).unwrap()[0]).collect();
@@ -80,18 +85,22 @@ fn is_forbidden<T>(answer: &Result<T, TransportError>) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_role_and_grant_may_send_only_its_own_requests() {
-    const WRITER: &str = "get put put-newer put-in-memory store-staged fetch has held attach";
+    const WRITER: &str = "get get-shard put put-newer put-in-memory store-staged fetch has held attach";
     let (cluster, server) = Cluster::with_server().await;
     install(&server.gate, [grants(), vec![AccessEntry::ChunkServer("registered".into())]].concat());
     let peers = [
         (Role::Mount, "all", WRITER),
         (Role::Mount, "folder", WRITER),
         (Role::Mount, "users", WRITER),
-        (Role::Mount, "read-only", "get attach"),
+        (Role::Mount, "read-only", "get get-shard attach"),
         (Role::Mount, "removed", ""),
-        (Role::Chunk, "registered", "get get-staged has held list"),
+        (Role::Chunk, "registered", "get get-shard get-staged put-shard has held list"),
         (Role::Chunk, "unregistered", ""),
-        (Role::Metadata, "meta2", "identify describe held collect inventory convert fetch compose"),
+        (
+            Role::Metadata,
+            "meta2",
+            "identify describe held collect inventory convert fetch compose encode check-parity compression",
+        ),
         (Role::Admin, "admin", ""),
     ];
     let checks = peers.into_iter().zip(1..).map(async |((role, name, expected), seed)| {

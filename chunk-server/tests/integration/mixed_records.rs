@@ -51,8 +51,9 @@ async fn records_survive_the_deletion_of_their_neighbors_a_rewrite_and_the_loss_
         let store = open_in_memory(&disk, &index, options);
         let (mut kept, records): (Vec<_>, Vec<_>) = (0..150).map(|_| random_record(rng)).unzip();
         assert!(store.put(records).await.iter().all(|outcome| *outcome == PutOutcome::Durable));
-        let (length, saved) = (disk.length(), store.saved_bytes());
-        assert_eq!(store.usage().live_bytes, length);
+        let (length, saved) = (store.usage().live_bytes, store.saved_bytes());
+        // The active segment is longer than its records.
+        assert!((length..length + options.segment_bytes).contains(&disk.length()), "seed {seed}");
 
         let gone: Vec<BlockId> = kept.extract_if(.., |_| rng.random_bool(0.7)).map(|(name, _)| name).collect();
         store.delete(&gone, Generation(2)).unwrap();

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use cairn_cluster_tests::harness::{DevCluster, Shape, wait_until};
+use cairn_cluster_tests::harness::{DevCluster, OwnMount, Shape, wait_until};
 use rustix::fs::{XattrFlags, getxattr, listxattr, removexattr, setxattr};
 use rustix::io::Errno;
 
@@ -85,7 +85,9 @@ fn holders(cluster: &DevCluster, offset: u64) -> BTreeSet<SocketAddr> {
 fn the_reported_servers_are_those_whose_disks_have_the_bytes() {
     let cluster = DevCluster::with_shape(machines::SHAPE);
     cluster.switch_defragmentation_off();
-    let top = cluster.mount(1).join("top");
+    // `holders` searches the segment files for the text.
+    let writer = OwnMount::with_flags(&cluster, "writer", &["--nocompress"]);
+    let top = writer.point().join("top");
     fs::create_dir(&top).expect("mkdir");
     let (path, hole) = (top.join("file"), 9 * MIB..20 * MIB);
     let file = File::create(&path).expect("create");

@@ -41,7 +41,7 @@ pub(crate) enum ClassCommand {
         #[arg(long, value_name = "LABEL", default_value = "none")]
         disks: Label,
         /// Keep data as replicas on the disks without a label for this long, such as 12h or 7d. This needs an erasure
-        /// code or a label.
+        /// code or a label [default: no delay]
         #[arg(long, value_name = "INTERVAL", value_parser = parse_delay)]
         after: Option<u32>,
     },

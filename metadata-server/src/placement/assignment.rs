@@ -164,6 +164,7 @@ impl Assignment {
 }
 
 /// Returns the weight of a candidate in a tier, or None if its load is too high for that tier.
+#[inline]
 fn weight(candidate: &Candidate, load: u32, tier: Tier) -> Option<f64> {
     let load = f64::from(load);
     let weight = match tier {
@@ -175,6 +176,7 @@ fn weight(candidate: &Candidate, load: u32, tier: Tier) -> Option<f64> {
 }
 
 /// Returns the index with the highest score. If several indexes have that score, returns the first.
+#[inline]
 fn best(scored: impl Iterator<Item = (usize, f64)>) -> Option<usize> {
     scored
         .fold(None, |best: Option<(usize, f64)>, next| match best {

@@ -3,6 +3,7 @@
 //! computes the same table.
 
 /// Mixes 64 bits (the finalizer of SplitMix64, Steele, Lea & Flood, 2014).
+#[inline]
 pub(super) fn mix(mut value: u64) -> u64 {
     value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -22,6 +23,7 @@ pub(super) fn number_seed(kind: u64, number: u32) -> u64 {
 
 /// Returns an exponentially distributed number for a row and a candidate. If the candidate with the greatest `weight /
 /// exponential` is chosen, each candidate wins with a probability proportional to its weight.
+#[inline]
 pub(super) fn exponential(row: u32, seed: u64) -> f64 {
     let bits = mix(seed ^ mix(u64::from(row))) >> 11;
     // (bits + 0.5) / 2^53 lies strictly between 0 and 1, so the logarithm is finite and not zero.

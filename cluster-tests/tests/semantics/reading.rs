@@ -97,6 +97,27 @@ fn fstat_shows_sendfile_and_splice_the_end_of_a_growing_file() {
     }
 }
 
+/// The reader reclaims its leases from the new leader, which recalls them again when it commits the buffered writes.
+#[test]
+fn a_read_that_waits_for_an_election_sees_that_another_client_has_extended_the_file() {
+    let cluster = DevCluster::with_shape(Shape::STANDARD);
+    let mounts = [cluster.mount(1), cluster.add_mount()];
+    for round in 0..2 {
+        let shared = |number| shared_file([&mounts[0], &mounts[1]], &format!("{round}-{number}"));
+        let (files, leader) = (Vec::from_iter((0..16).map(shared)), cluster.leader());
+        for (_, writer) in &files {
+            writer.write_all_at(&[7; PAGE], PAGE as u64).expect("write");
+        }
+        cluster.kill9(&leader);
+        std::thread::scope(|scope| {
+            for (reader, _) in &files {
+                scope.spawn(move || assert!(with_read(reader, PAGE as u64) == [7; PAGE]));
+            }
+        });
+        cluster.up();
+    }
+}
+
 #[test]
 fn a_page_fault_fetches_no_more_than_the_read_ahead_of_the_kernel() {
     const SAMPLES: usize = 8;

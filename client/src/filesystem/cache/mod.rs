@@ -350,8 +350,10 @@ impl MetadataCache {
         if cached.names {
             self.shared.kernel().invalidate_names(inode).await;
         }
-        let has_pages = self.shared.files.get(inode).is_some_and(|file| file.is_open());
-        if has_pages || exclusive {
+        // A needless notification does harm. A read may be waiting for the file's size, and the kernel would discard the
+        // reply and use its old size.
+        let is_open = self.shared.files.get(inode).is_some_and(|file| file.is_open());
+        if exclusive || (is_open && self.pages.may_have_pages(inode)) {
             self.pages.recall_pages(inode, exclusive).await;
         } else {
             self.invalidate_attributes(inode, cached).await;

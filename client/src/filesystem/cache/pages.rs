@@ -278,11 +278,18 @@ impl PageCache {
     }
 
     fn record_fill(&self, inode: InodeId, stale_since: impl FnOnce() -> Option<Instant>) {
-        if !self.covers_pages(inode) {
+        // A recall that still finds the entry invalidates no pages, so the lease must outlast the entry's removal.
+        let is_covered =
+            self.covers_pages(inode) && (self.recalled.lock().remove(&inode).is_none() || self.covers_pages(inode));
+        if !is_covered {
             self.record_unleased(inode, stale_since());
-        } else {
-            self.recalled.lock().remove(&inode);
         }
+    }
+
+    /// Returns whether the kernel may have any pages of an open file. It has none if a recall has dropped them, and no
+    /// request has filled a page since.
+    pub(crate) fn may_have_pages(&self, inode: InodeId) -> bool {
+        self.may_have_leased_pages(inode) || self.has_unleased_pages(inode) || self.has_inherited(inode)
     }
 
     /// Returns whether the kernel may have pages of a file that were filled under a lease.

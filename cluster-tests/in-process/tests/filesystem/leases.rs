@@ -459,6 +459,15 @@ async fn the_kernel_forgets_before_another_mount_changes_what_it_was_told() {
     a.release(second);
     truncate(&b, inode, 1).await;
     assert!(take().contains(&("pages", inode)), "an open file may have pages");
+    // A notification would make the kernel discard the size for which a read is waiting.
+    for (size, is_read) in [(2, false), (3, true), (4, false)] {
+        a.attributes(RequestId::random(), inode).await.unwrap();
+        if is_read {
+            a.reads_into_pages(inode);
+        }
+        truncate(&b, inode, size).await;
+        assert_eq!(take(), Vec::from_iter(is_read.then_some(("pages", inode))), "at the size {size}");
+    }
     a.release(handle);
 }
 

@@ -50,13 +50,11 @@ pub fn mount(adapter: FuseAdapter, path: &Path, is_transferable: bool) -> io::Re
     let settings = filesystem.settings();
     // The kernel caches nothing until requests are served.
     filesystem.set_kernel(adapter.kernel.clone());
-    let mut mounted = serve(adapter, &path, |adapter| {
+    serve(adapter, &path, |adapter| {
         let config = mount_call::config(settings, is_transferable);
-        mount_call::mount(adapter, &path, settings, config).map_err(mount_point::explained)
-    })?;
-    mounted.device = mount_table::at(&path)?.map(|entry| entry.device);
-    mounted.set_read_ahead();
-    Ok(mounted)
+        let session = mount_call::mount(adapter, &path, settings, config).map_err(mount_point::explained)?;
+        Ok((session, mount_table::at(&path)?.map(|entry| entry.device)))
+    })
 }
 
 /// Starts serving the existing mount at a canonical path, which has this connection and this device number.
@@ -69,17 +67,15 @@ pub(super) fn adopt(
 ) -> io::Result<Mounted> {
     let config = mount_call::config(adapter.core().settings(), true);
     adapter.kernel.adopted();
-    let mounted = serve(adapter, path, |adapter| adoption::adopt(adapter, connection, agreement, config))?;
-    let mounted = Mounted { device, is_adopted: true, ..mounted };
-    mounted.set_read_ahead();
-    Ok(mounted)
+    let connect = |adapter| Ok((adoption::adopt(adapter, connection, agreement, config)?, device));
+    Ok(Mounted { is_adopted: true, ..serve(adapter, path, connect)? })
 }
 
-/// Starts serving the session that `connect` creates.
+/// Starts serving the session that `connect` creates. `connect` also returns the device number of the mount.
 fn serve(
     adapter: FuseAdapter,
     path: &Path,
-    connect: impl FnOnce(Guarded) -> io::Result<Session<Guarded>>,
+    connect: impl FnOnce(Guarded) -> io::Result<(Session<Guarded>, Option<String>)>,
 ) -> io::Result<Mounted> {
     let (serving, snapshots) = (adapter.serving.clone(), adapter.snapshots.clone());
     let (kernel, ended) = (adapter.kernel.clone(), adapter.ended.clone());
@@ -88,7 +84,11 @@ fn serve(
     let (runtime, mut tasks) = (adapter.runtime.clone(), tokio::task::JoinSet::new());
     let adapter = Guarded::new(adapter);
     let traffic = Traffic { readers: adapter.readers(), in_flight, lock_queue };
-    let session = connect(adapter)?;
+    let (session, device) = connect(adapter)?;
+    // A file keeps the read-ahead with which it was opened, so this must precede the first response.
+    if let Some(device) = &device {
+        set_read_ahead(device, serving.core().settings().kernel_read_ahead_kib);
+    }
     let connection = session.as_fd().try_clone_to_owned()?;
     // Requests are served only after `spawn` below.
     kernel.mounted(Notifier::new(&session)?, path.to_owned());
@@ -104,7 +104,7 @@ fn serve(
         ended,
         traffic,
         path,
-        device: None,
+        device,
         is_adopted: false,
         serving,
         connection,
@@ -114,19 +114,17 @@ fn serve(
     })
 }
 
-impl Mounted {
-    /// Sets the kernel's read-ahead unless it is right already. Only root may do that.
-    fn set_read_ahead(&self) {
-        let Some(device) = self.device() else { return };
-        let path = format!("/sys/class/bdi/{device}/read_ahead_kb");
-        let wanted = self.serving.core().settings().kernel_read_ahead_kib.to_string();
-        if !std::fs::read_to_string(&path).is_ok_and(|present| present.trim() == wanted)
-            && let Err(error) = std::fs::write(&path, wanted)
-        {
-            tracing::warn!(%error, path, "cannot set the kernel's read-ahead; the kernel's default applies");
-        }
+/// Sets the kernel's read-ahead unless it is right already. Only root may do that.
+fn set_read_ahead(device: &str, kib: u32) {
+    let (path, wanted) = (format!("/sys/class/bdi/{device}/read_ahead_kb"), kib.to_string());
+    if !std::fs::read_to_string(&path).is_ok_and(|present| present.trim() == wanted)
+        && let Err(error) = std::fs::write(&path, wanted)
+    {
+        tracing::warn!(%error, path, "cannot set the kernel's read-ahead; the kernel's default applies");
     }
+}
 
+impl Mounted {
     /// Returns the device number as `MAJOR:MINOR`, unless the file system was unmounted immediately.
     pub fn device(&self) -> Option<&str> {
         self.device.as_deref()

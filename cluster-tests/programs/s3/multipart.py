@@ -374,7 +374,9 @@ class Expiry(UploadTest):
             self.assertLess(time.time() - self.directory.stat().st_mtime, 60)
             time.sleep(0.2)
         self.assertEqual(self.uploads(), [("busy", busy["UploadId"])])
+        # A recursive listing would fail if a directory were removed during it.
         wait_until(
             "the end of the uploads",
-            lambda: list(self.directory.rglob("*")) == [self.directory / "limited"],
+            lambda: os.listdir(self.directory) == ["limited"]
+            and not os.listdir(self.directory / "limited"),
         )

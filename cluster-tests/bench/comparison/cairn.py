@@ -63,9 +63,14 @@ class Cairn:
             listed = site.output(first, cairnctl, "class", "set", "/", str(self.code), "--config", pki / "admin.toml")
             return "server" in listed and "being placed" not in listed
 
+        def is_placed() -> bool:
+            status = site.output(first, cairnctl, "status", "--json", "--config", pki / "admin.toml")
+            return '"moving_partitions": 0,' in status
+
         site.wait_until("Cairn's servers", is_ready)
         if self.code:
             site.wait_until(f"the class {self.code}", is_coded)
+        site.wait_until("the placement of the partitions", is_placed)
         # Older releases ignore the variable, but would refuse the setting.
         environment = ("env", f"CAIRN_RECOVERY_DIR={site.directory}/recovery")
         for host in site.clients:

@@ -174,7 +174,8 @@ enum Command {
     /// Check that every block that a file references is present on the disks. The cluster stays in use during the
     /// check.
     ///
-    /// The exit code is 4 if anything is missing or damaged.
+    /// The check does not read the blocks, so it reports only the damage that a read or a scrub has found. The exit
+    /// code is 4 if anything is missing or damaged.
     #[command(after_help = examples(&[
         ("Check all disks", "cairnctl fsck"),
         ("Check all disks, and repair what is found", "cairnctl fsck --repair"),

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use super::requests::{failure, no_response, repeat, unpack};
+use super::requests::{failure, is_from_leader, no_response, repeat, unpack};
 use crate::compat;
 use crate::error::ControlError;
 
@@ -221,10 +221,7 @@ impl AdminClient {
             };
             let has_time = started.elapsed() + ELECTION_RETRY_DELAY < ELECTION_TIMEOUT.min(timeout);
             match &error {
-                TransportError::Refused {
-                    error: ServiceError::Invalid { .. } | ServiceError::Forbidden { .. },
-                    ..
-                } => {
+                TransportError::Refused { error: reason, .. } if is_from_leader(message, reason) => {
                     refused = Some(failure(address, what, error.clone()));
                 }
                 _ if error.is_not_leader() && refused.is_none() && has_time => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cairn_net::membership::Round;
 use cairn_net::transport::TransportError;
+use cairn_proto::protocol::admin::AdminRequest;
 use cairn_proto::protocol::{Request, ServiceError, Typed};
 use tokio::time::Instant;
 
@@ -44,6 +45,15 @@ pub(super) fn unpack<Q: Request, T>(
     reply: Q::Reply,
 ) -> Result<T, ControlError> {
     request.expected.of(reply).map_err(|_| ControlError::UnexpectedResponse { what })
+}
+
+/// Returns whether a refusal is the leader's response to a request, and not a sign of trouble in the metadata group.
+pub(super) fn is_from_leader(request: &AdminRequest, refusal: &ServiceError) -> bool {
+    let needs_chunk_server = matches!(request, AdminRequest::Check { .. } | AdminRequest::CheckParity { .. });
+    match refusal {
+        ServiceError::Unavailable { .. } => needs_chunk_server,
+        other => matches!(other, ServiceError::Invalid { .. } | ServiceError::Forbidden { .. }),
+    }
 }
 
 /// Returns the error for a request that has failed at one server.

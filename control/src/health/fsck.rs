@@ -160,8 +160,8 @@ impl fmt::Display for Findings {
         if self.lost_blocks > 0 {
             writeln!(
                 f,
-                "{} LOST: no working disk has a replica. Bring the missing disks back online, or restore these files \
-                 from a backup",
+                "{} LOST: the working disks have no replica, or too few shards. Bring the missing disks back online, or \
+                 restore these files from a backup",
                 output::quantity(self.lost_blocks, "block is", "blocks are")
             )?;
         }
@@ -182,6 +182,11 @@ impl fmt::Display for Findings {
                 f,
                 "the leader could not count all blocks, so more may be lost: wait until `cairnctl status` shows that \
                  every block has all replicas, then run this check again"
+            ),
+            (false, _) if self.disks.iter().any(|disk| disk.problem.is_some()) => writeln!(
+                f,
+                "some disks could not be checked: start their chunk servers if `cairnctl status` shows that they are \
+                 down, then run this check again"
             ),
             (false, true) => {
                 writeln!(f, "repair is in progress: follow it with `cairnctl status`, then run this check again")
@@ -369,7 +374,9 @@ mod tests {
             let begun = Instant::now();
             check_disks(&client(Duration::ZERO), &mut Progress::new(), &mut disks, false, false).await;
             assert_eq!(begun.elapsed().as_secs(), seconds);
-            assert!(disks.remove(3).problem.is_some());
+            let text = Findings { counted: true, disks: vec![disks.remove(3)], ..Findings::default() }.to_string();
+            assert!(text.contains("the server is down") && text.contains("start their chunk servers"), "{text}");
+            assert!(!text.contains("metadata server") && !text.contains("--repair"), "{text}");
             assert!(disks.iter().all(|disk| disk.is_intact() && disk.blocks == 2 * u64::from(disk.disk)), "{disks:?}");
         }
     }

@@ -13,7 +13,7 @@ use cairn_proto::storage_class::StorageClass;
 use cairn_proto::typed;
 use serde::Serialize;
 
-use crate::admin::AdminClient;
+use crate::admin::{AdminClient, STATUS_TIMEOUT};
 use crate::error::ControlError;
 use crate::output;
 use crate::snapshots::interval;
@@ -59,20 +59,28 @@ struct LabelView {
 impl ClassesView {
     pub(super) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
         let what = "list the storage classes";
-        let classes = client.request(what, &typed!(AdminRequest::Classes)).await?;
-        Ok(Self::of(&classes, client.request(what, &typed!(AdminRequest::Replicas)).await?))
+        let (leader, status) = client.status(STATUS_TIMEOUT).await?;
+        let classes = client.request_at(leader, what, &typed!(AdminRequest::Classes)).await?;
+        let replicas = client.request_at(leader, what, &typed!(AdminRequest::Replicas)).await?;
+        Ok(Self::of(&classes, replicas, status.under_replicated_blocks))
     }
 
-    fn of(report: &ClassReport, ReplicasReport { pending, waits_for, .. }: ReplicasReport) -> Self {
+    fn of(report: &ClassReport, ReplicasReport { pending, waits_for, .. }: ReplicasReport, degraded: u64) -> Self {
         let mut warnings = Vec::new();
+        if degraded > 0 {
+            warnings.push(format!(
+                "{} replicas or shards, so fewer servers may fail than shown; `cairnctl status` shows the repair",
+                output::quantity(degraded, "block lacks", "blocks lack")
+            ));
+        }
         let mut view = |directory, class: StorageClass| {
             let pool = report.pools.iter().find(|known| known.pool == class.last_pool(report.default));
             let (tolerated, label) = (pool.and_then(|pool| pool.tolerated), class.pool.label());
             let servers = report.labels.iter().find(|known| known.label == label).map_or(0, |known| known.servers);
             let (needed, disks) = (class.pool.width(report.default), DiskLabel::word(label));
             let warning = format!(
-                "the class {class} needs {needed} chunk servers that have a disk with the label {disks}, but {servers} \
-                 are up, so disks with other labels are used too"
+                "the class {class} needs {needed} chunk servers that have a disk with the label {disks}, but has \
+                 only {servers}, so disks with other labels are used too"
             );
             if servers < needed.into()
                 && report.labels.iter().any(|other| other.label != label && other.servers > 0)
@@ -141,8 +149,40 @@ impl fmt::Display for ClassesView {
         if self.pending > 0 {
             let pending = output::quantity(self.pending, "file or directory remains", "files and directories remain");
             writeln!(f, "conversion in progress: {pending}, plus the contents of any such directory")?;
+            writeln!(
+                f,
+                "data that is not converted yet still has its former class, and tolerates as many failures as before"
+            )?;
         }
         self.waits_for.iter().try_for_each(|reason| writeln!(f, "part of the conversion is waiting: {reason}"))?;
         self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::ids::PoolId;
+    use cairn_proto::protocol::classes::PoolReport;
+
+    use super::*;
+
+    fn shown(is_complete: bool, degraded: u64) -> String {
+        let pools = vec![PoolReport { pool: PoolId::DEFAULT, tolerated: Some((2, 1)), waiting_bytes: 2048 }];
+        let (directories, labels) = (Vec::new(), Vec::new());
+        let report = ClassReport { default: 3, directories, pools, labels, is_complete, has_backups: false };
+        let replicas =
+            ReplicasReport { default: 3, folders: Vec::new(), pending: 0, converted_bytes: 0, waits_for: None };
+        ClassesView::of(&report, replicas, degraded).to_string()
+    }
+
+    #[test]
+    fn an_incomplete_count_is_shown_as_a_lower_bound() {
+        assert!(shown(true, 0).contains(" 2.0 KiB") && shown(false, 0).contains(" >2.0 KiB"));
+    }
+
+    #[test]
+    fn the_tolerated_failures_do_not_hold_for_blocks_that_await_repair() {
+        assert!(shown(true, 0).contains("2 servers, 1 domain") && !shown(true, 0).contains("warning"));
+        assert!(shown(true, 1).contains("warning: 1 block lacks replicas or shards, so fewer servers may fail"));
     }
 }

@@ -32,6 +32,11 @@ impl SnapshotsView {
         let (retained_records, retained_bytes) = (history.records, history.data_bytes);
         Self { count: snapshots, directories, schedules, retained_records, retained_bytes, releasing: is_releasing }
     }
+
+    /// Returns whether snapshots retain data that the live files no longer have.
+    pub(crate) fn has_history(&self) -> bool {
+        self.retained_bytes > 0
+    }
 }
 
 /// Writes nothing for a cluster that does not use snapshots.

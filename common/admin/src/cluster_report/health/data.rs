@@ -20,7 +20,11 @@ pub(super) fn add_lost(report: &Report, findings: &mut Vec<Finding>) {
         let files = files.collect::<Vec<_>>().join(", ");
         let named = if files.is_empty() { String::new() } else { format!(" (some of them: {files})") };
         let lost = counted_with(with(0), "block", HAS);
-        let text = format!("{lost} no replica on a working disk: the affected files cannot be read{named}.");
+        let versions = match report.snapshots.is_some_and(|snapshots| snapshots.has_history()) {
+            true => ", or their versions in snapshots,",
+            false => "",
+        };
+        let text = format!("{lost} no replica on a working disk: the affected files{versions} cannot be read{named}.");
         let action = "start the servers and mount the disks that held them; the cluster then finds the blocks \
                       automatically. If they are permanently lost, restore the files from a backup, or delete them";
         findings.push(Finding::new("lost-blocks", Severity::Affected, Vec::new(), text, action));

@@ -151,8 +151,12 @@ pub(super) fn add_disks(report: &Report, findings: &mut Vec<Finding>) {
     if damaged > 0 {
         let subjects = names(report, "chunk", |node| node.disks.iter().any(|disk| disk.damaged_blocks > 0));
         let text = format!("{damaged} replicas on {} are damaged.", some_of(&subjects));
-        let action = "no action is needed: they are being repaired from intact replicas. Replace a disk on which this \
-             happens again";
+        let has_lost = report.copies.as_ref().and_then(|copies| copies.blocks_by_copies.first()) > Some(&0);
+        let repair = match has_lost {
+            true => "those of lost blocks cannot be repaired, and the others are repaired automatically",
+            false => "no action is needed: they are being repaired from intact replicas",
+        };
+        let action = format!("{repair}. Replace a disk on which this happens again");
         findings.push(Finding::new("damaged-copies", Severity::Degraded, subjects, text, action));
     }
     let opening = names(report, "chunk", advice::is_opening);

@@ -3,7 +3,9 @@
 use super::*;
 use crate::cluster_report::quotas::{QuotasView, UsageView};
 use crate::cluster_report::repair::RepairView;
+use crate::cluster_report::snapshots::SnapshotsView;
 use cairn_proto::protocol::repair::{AbsentServer, RepairOutlook};
+use cairn_proto::protocol::snapshots::SnapshotSummary;
 
 /// A cluster in which chunk2 is down and 374 blocks lack a copy.
 fn degraded(absent: &[(&str, u64)], missing_servers: u32, missing_disks: u32) -> Report {
@@ -153,4 +155,18 @@ fn full_quotas_are_notices_that_name_the_fullest_directories() {
     assert_says(&report, "quota-full", &["1 quota is full", ": /d1.", "cairnctl quota set"], &["/d2"]);
     assert_says(&report, "quota-nearly-full", &["4 quotas are at least 90% used: /d2, /d3, /d4 and 1 more."], &["/d1"]);
     assert_eq!(assess(&report).state, "ok");
+}
+
+#[test]
+fn a_lost_block_is_not_being_repaired_and_may_belong_to_a_snapshot() {
+    let mut report = well();
+    report.nodes[5].disks[0].damaged_blocks = 2;
+    assert_says(&report, "damaged-copies", &["no action is needed"], &["cannot"]);
+    report.copies = Some(copies(&[1, 0, 0]));
+    assert_says(&report, "damaged-copies", &["cannot be repaired"], &["no action is needed"]);
+    assert_says(&report, "lost-blocks", &["the affected files cannot be read"], &[]);
+    let mut summary = SnapshotSummary::default();
+    summary.history.data_bytes = 1;
+    report.snapshots = Some(SnapshotsView::of(summary));
+    assert_says(&report, "lost-blocks", &["or their versions in snapshots"], &[]);
 }

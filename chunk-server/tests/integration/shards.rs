@@ -5,6 +5,7 @@ use cairn_proto::block::BlockId;
 use cairn_proto::block_tree::{self, BlockTree};
 use cairn_proto::compression::{Encoding, encode};
 use cairn_proto::erasure::Shard;
+use cairn_proto::extent::{BlockReference, Extent, ExtentContent};
 use cairn_proto::ids::{Generation, PoolId, TableEpoch};
 use cairn_proto::pools::Code;
 use cairn_proto::protocol::chunk::{ChunkReply, ChunkRequest, GetRange, GotRange, PutBlock, PutOutcome};
@@ -147,6 +148,30 @@ async fn wrong_parity_is_never_used_and_is_replaced_by_a_check_a_repair_or_a_con
             cluster.command(&servers[2], check(false)).await.unwrap(),
             ChunkReply::ParityChecked { is_wrong: false }
         );
+    }
+    for server in servers {
+        server.server.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_composes_from_shards_only_if_the_extent_states_the_true_length() {
+    let ((cluster, servers), plain) = (start().await, data(1));
+    let (block, names, shards) = shards_of(&plain);
+    for position in 1..3 {
+        assert!(put_shard(&cluster, &servers[position], names[position], &shards[position]).await);
+    }
+    let length = plain.len() as u32;
+    for block_length in [length - GROUP, length - 1, length, length + 1, 2 * length] {
+        let content = ExtentContent::Block(BlockReference { block, block_offset: 90_000, block_length });
+        let pieces = vec![Extent { offset: 0, length: 30_000, content }];
+        let compose = ChunkRequest::Compose { table: TABLE, pool: PoolId::DEFAULT, pieces, at_least: Generation(0) };
+        match cluster.command(&servers[0], compose).await {
+            Ok(ChunkReply::Composed { block, .. }) => {
+                assert_eq!((block_length, block), (length, name_of(&plain.slice(90_000..120_000))));
+            }
+            other => assert!(block_length != length && format!("{other:?}").contains("an extent says"), "{other:?}"),
+        }
     }
     for server in servers {
         server.server.stop().await;

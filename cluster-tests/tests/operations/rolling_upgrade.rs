@@ -9,7 +9,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use cairn_cluster_tests::harness::{
-    PauseMeter, drop_cached_pages, is_alive, names, program, released_programs, run, wait_for, wait_until, write_synced,
+    PauseMeter, Running, drop_cached_pages, is_alive, names, program, released_programs, run, wait_for, wait_until,
+    write_synced,
 };
 use serde_json::Value;
 
@@ -70,11 +71,15 @@ impl Upgraded {
         if name != "mount1" {
             wait_for(&format!("that {name} may be stopped"), BOUND, may_stop);
         }
+        self.stop(name);
+        self.now(&["dev", "up"]);
+    }
+
+    fn stop(&self, name: &str) {
         let pid = fs::read_to_string(self.path("cluster/run").join(format!("{name}.pid"))).expect("a pid file");
         let pid: i32 = pid.trim().parse().expect("a number");
         assert!(Command::new("kill").arg(pid.to_string()).status().expect("kill").success());
         wait_until(&format!("the end of {name}"), BOUND, || !is_alive(pid));
-        self.now(&["dev", "up"]);
     }
 
     /// Waits until `status` shows that a server runs a release.
@@ -208,4 +213,30 @@ fn a_cluster_is_updated_from_0_3_0_while_it_is_used() {
         .command(&cluster.old.join("cairnctl"), &["dev", "mount", "--mount", late.to_str().expect("UTF-8")])
         .output();
     assert!(!mounted.expect("cairnctl starts").status.success(), "an old client has mounted a cluster with shards");
+}
+
+#[test]
+fn a_chunk_server_of_0_3_0_and_an_erasure_code_exclude_each_other() {
+    let (cluster, coded) = (Upgraded::start("0.3.0"), ["class", "set", "--wait", "/", "2+1"]);
+    METADATA.iter().chain(&CHUNK[..2]).chain(&["mount1"]).for_each(|name| cluster.update(name));
+    cluster.now(&["feature-level", "--raise"]);
+    cluster.wait_for_release("chunk3", "0.3.0");
+    let text = "a line\n".repeat(1_000_000);
+    write_synced(cluster.path("mount1/text"), &text);
+    let refused = cluster.call(&coded);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("chunk3 runs release 0.3.0"), "{refused:?}");
+    cluster.update("chunk3");
+    cluster.wait_for_release("chunk3", env!("CARGO_PKG_VERSION"));
+    cluster.now(&coded);
+
+    // The old server gets an empty disk, because it cannot open one that has shards.
+    cluster.stop("chunk3");
+    fs::remove_dir_all(cluster.path("cluster/chunk3")).expect("wipe it");
+    let log = cluster.path("old-chunk3.log");
+    let mut old = Command::new(cluster.old.join("cairn-chunk"));
+    old.arg("--config").arg(cluster.path("cluster/config/chunk3.toml"));
+    let _old = Running(old.stderr(fs::File::create(&log).expect("a log")).spawn().expect("cairn-chunk starts"));
+    wait_until("the refusal", BOUND, || fs::read_to_string(&log).expect("read").contains("uses storage classes"));
+    drop_cached_pages(&cluster.path("mount1/text"));
+    assert!(fs::read(cluster.path("mount1/text")).expect("read") == text.as_bytes());
 }

@@ -83,11 +83,11 @@ fn check_disks(context: &Context, leader: &Leader, class: StorageClass) -> Resul
         let (word, part) = (DiskLabel::word(label), class.pool.code().map_or("replica", |_| "shard"));
         return Err(invalid(match label {
             None => format!(
-                "only {servers} chunk servers accept data, but each {part} needs its own server, so the class {class} \
-                 needs {needed}; add chunk servers first"
+                "each {part} needs its own chunk server, so this class needs {needed} servers that accept data, but the \
+                 cluster has {servers}; add chunk servers first"
             ),
             Some(_) => format!(
-                "only {servers} chunk servers have a disk with the label {word}, but the class {class} needs {needed}; \
+                "this class needs {needed} chunk servers with a disk labelled {word}, but the cluster has {servers}; \
                  label more disks with `cairnctl disk label` first"
             ),
         }));

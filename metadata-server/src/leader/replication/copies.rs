@@ -8,11 +8,12 @@ use cairn_net::transport::ask;
 use cairn_proto::block::BlockId;
 use cairn_proto::ids::{DiskId, Generation, InodeId, PoolId};
 use cairn_proto::partition_table::{DiskLocation, PartitionTable};
+use cairn_proto::pools::Code;
 use cairn_proto::protocol::ServiceError;
 use cairn_proto::protocol::chunk::{ChunkRequest, PutOutcome};
 use cairn_proto::typed;
 use futures::StreamExt;
-use futures::future::try_join_all;
+use futures::future::join_all;
 
 use crate::leader::context::{Context, broken};
 use crate::leader::leadership::Leader;
@@ -23,6 +24,9 @@ use crate::namespace::{cluster, condemned};
 const BLOCKS_PER_SERVER: usize = 2;
 /// The timeout of a request to a chunk server, which may have to try several sources.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A conversion that takes more space leaves this percentage of each disk free, for applications and for undoing it.
+const KEPT_FREE_PERCENT: u64 = 5;
 
 /// The blocks to create.
 pub(super) type Wanted = BTreeMap<BlockId, Source>;
@@ -54,9 +58,11 @@ impl Copies {
         let table = context.partition_table()?;
         let generation = condemned::watermark(&*context.group.view()).map_err(broken)?.generation;
         let live = leader.chunk_servers.live_disks(context.options.timings.chunk_timeout, context.clock.monotonic());
-        let owners = &NewOwners { context, table: &table, live, generation };
+        let reports = leader.chunk_servers.servers().into_iter().flat_map(|server| server.reports);
+        let crowded = reports.filter(|disk| is_crowded(disk.free_bytes, disk.capacity_bytes)).map(|disk| disk.disk);
+        let owners = &NewOwners { context, table: &table, live, crowded: crowded.collect(), generation };
         let storing = futures::stream::iter(wanted)
-            .map(|(block, source)| async move { (block, owners.store(block, source.pool).await, source) });
+            .map(|(block, source)| async move { (block, owners.store(leader, block, source.pool).await, source) });
         let stored = ConvertedBlocks { blocks: BTreeSet::new(), table: table.epoch, generation };
         let mut copies = Self { stored, files: BTreeSet::new(), waits_for: None };
         for (block, outcome, source) in storing.buffer_unordered(concurrency(leader)).collect::<Vec<_>>().await {
@@ -91,34 +97,74 @@ impl Copies {
     }
 }
 
+fn is_crowded(free_bytes: u64, capacity_bytes: u64) -> bool {
+    free_bytes < capacity_bytes / 100 * KEPT_FREE_PERCENT
+}
+
+/// Returns whether a block takes more space on the disks of its new pool than it frees there.
+fn takes_space(from: PoolId, to: PoolId, default: u8) -> bool {
+    let (width, data) =
+        (|pool: PoolId| u32::from(pool.width(default)), |pool: PoolId| pool.code().map_or(1, Code::data));
+    from.label() != to.label() || width(to) * u32::from(data(from)) > width(from) * u32::from(data(to))
+}
+
 /// Stores blocks on their new owners.
 struct NewOwners<'s> {
     context: &'s Context,
     table: &'s PartitionTable,
     live: BTreeSet<DiskId>,
+    /// The disks that have less than `KEPT_FREE_PERCENT` free.
+    crowded: BTreeSet<DiskId>,
     generation: Generation,
 }
 
 impl NewOwners<'_> {
     /// Makes every owner of a block copy the block from the pool `from`. All owners must succeed. If only a write
-    /// quorum were required, the conversion could replace the existing replicas with fewer replicas.
-    async fn store(&self, block: BlockId, from: PoolId) -> Result<(), String> {
-        if block.pool.code().is_some() {
-            return self.encode(block, from).await;
+    /// quorum were required, the conversion could replace the existing replicas with fewer replicas. After a failure,
+    /// what the other owners have stored is deleted.
+    async fn store(&self, leader: &Leader, block: BlockId, from: PoolId) -> Result<(), String> {
+        let owners = self.ready_owners(block, from)?;
+        let stored = match block.pool.code() {
+            Some(_) => self.encode(block, from, owners[0].1).await,
+            None => self.replicate(block, from, owners).await,
+        };
+        stored.inspect_err(|_| leader.collection.discard(vec![block]))
+    }
+
+    /// Returns the owners of a block, of which there is at least one, or the reason why the block must wait.
+    fn ready_owners(&self, block: BlockId, from: PoolId) -> Result<Vec<(DiskId, &DiskLocation)>, String> {
+        let (table, is_coded) = (self.table, block.pool.code().is_some());
+        let (width, parts) = (block.pool.width(table.replicas), if is_coded { "shards" } else { "replicas" });
+        let owners = table.owners(block).map(|(_, disk)| Ok((disk, self.live_location(disk)?)));
+        let owners = owners.collect::<Result<Vec<_>, String>>()?;
+        if owners.is_empty() {
+            return Err(format!("no disks are assigned for {width} {parts} until that many chunk servers are up"));
         }
-        let replicas = self.table.replicas_of(block.pool);
-        let row = self.table.row_of(&block).ok_or_else(|| {
-            format!("no disks are assigned for {replicas} replicas until that many chunk servers are up")
-        })?;
-        if row.current.len() < replicas.min(self.table.replicas_of(from)).into() {
-            return Err(format!("there are too few disks for {replicas} replicas; add a chunk server"));
+        let least = usize::from(width.min(table.replicas_of(from)));
+        if !is_coded && table.row_of(&block).is_none_or(|row| row.current.len() < least) {
+            return Err(format!("there are too few disks for {width} replicas; add a chunk server"));
         }
-        let mut owners = Vec::new();
-        for disk in row.write_set() {
-            let at = self.live_location(disk)?;
+        match owners.iter().find(|(disk, _)| self.crowded.contains(disk)) {
+            Some((_, at)) if takes_space(from, block.pool, table.replicas) => Err(format!(
+                "a disk of {} has less than {KEPT_FREE_PERCENT}% free; delete files, add disks, or choose a class that \
+                 takes less space",
+                at.name
+            )),
+            _ => Ok(owners),
+        }
+    }
+
+    async fn replicate(
+        &self,
+        block: BlockId,
+        from: PoolId,
+        owners: Vec<(DiskId, &DiskLocation)>,
+    ) -> Result<(), String> {
+        let mut copies = Vec::new();
+        for (disk, at) in owners {
             let message =
                 typed!(ChunkRequest::Convert { table: self.table.epoch, block, disk, at_least: self.generation, from });
-            owners.push(async move {
+            copies.push(async move {
                 match ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, &message).await {
                     Ok(stored) => match stored[..] {
                         [(PutOutcome::Durable, generation)] if generation >= self.generation => Ok(()),
@@ -129,20 +175,14 @@ impl NewOwners<'_> {
                 }
             });
         }
-        try_join_all(owners).await.map(drop)
+        join_all(copies).await.into_iter().collect()
     }
 
     /// Makes one server compute and store all shards of a block. A server that has the data is preferred.
-    async fn encode(&self, block: BlockId, from: PoolId) -> Result<(), String> {
-        let owners =
-            self.table.owners(block).map(|(_, disk)| self.live_location(disk)).collect::<Result<Vec<_>, _>>()?;
+    async fn encode(&self, block: BlockId, from: PoolId, owner: &DiskLocation) -> Result<(), String> {
         let sources = self.table.owners(BlockId { pool: from, ..block });
         let sources: Vec<_> = sources.filter_map(|(_, disk)| self.live_location(disk).ok()).collect();
-        let Some(owner) = owners.first() else {
-            let width = block.pool.width(self.table.replicas);
-            return Err(format!("no disks are assigned for {width} shards until that many chunk servers are up"));
-        };
-        let at = sources.get(usize::from(block.hash.0[31]) % sources.len().max(1)).unwrap_or(owner);
+        let at = sources.get(usize::from(block.hash.0[31]) % sources.len().max(1)).unwrap_or(&owner);
         let message = typed!(ChunkRequest::Encode { table: self.table.epoch, block, at_least: self.generation, from });
         let encoded = ask(&*self.context.transport, at.address, REQUEST_TIMEOUT, &message).await;
         encoded.map_err(|error| format!("{} did not convert {block}: {error}", at.name))
@@ -157,5 +197,24 @@ impl NewOwners<'_> {
                 at.name
             )),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_proto::pools::DiskLabel;
+
+    use super::*;
+
+    #[test]
+    fn only_conversions_that_take_space_stop_at_five_percent() {
+        assert!(is_crowded(499, 10_000) && !is_crowded(500, 10_000));
+        let [two_one, four_two, eight_three] = Code::ALL.map(PoolId::with_code);
+        let ascending = [PoolId::with_replicas(1), eight_three, four_two, PoolId::with_replicas(2), PoolId::DEFAULT];
+        for pair in ascending.windows(2) {
+            assert!(takes_space(pair[0], pair[1], 3) && !takes_space(pair[1], pair[0], 3), "{pair:?}");
+        }
+        assert!(!takes_space(two_one, four_two, 3));
+        assert!(takes_space(PoolId::DEFAULT, eight_three.with_label(Some(DiskLabel::Hdd)), 3));
     }
 }

@@ -82,6 +82,7 @@ impl FuseAdapter {
             }
             return reply.send(self.kernel.attribute_ttl(attributes.inode, ttl, begun), &attributes);
         }
+        let in_progress = for_read.unwrap_or_else(|| self.kernel.overdue_pages.begin_request(inode(ino)).0);
         let (serving, caller) = (self.serving.clone(), caller(request));
         let (pid, is_root, ttls) = (request.pid(), ino == INodeNo::ROOT, self.cache_ttls());
         let (kernel, guard) = (self.kernel.clone(), is_root.then(|| self.unmount_guard.clone()));
@@ -110,7 +111,7 @@ impl FuseAdapter {
                 Ok(attributes) => reply.send(ttls.attributes(&attributes), &attributes),
                 Err(errno) => reply.refuse(errno),
             }
-            drop(for_read);
+            drop(in_progress);
         });
     }
 

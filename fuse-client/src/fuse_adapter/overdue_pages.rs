@@ -3,7 +3,9 @@
 //!
 //! An invalidation makes the kernel discard the attributes for which a read is waiting, including their instruction to
 //! drop the pages. No invalidation therefore starts during such a request, and a request that arrives during an
-//! invalidation is answered only afterwards.
+//! invalidation is answered only afterwards. The size that `fstat` fetches for a following `sendfile` would be
+//! discarded too. The client sees a request only after the kernel has prepared it, so it also leaves a file alone while
+//! such requests keep arriving. Their replies make the kernel drop the pages of a changed file.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use tokio::sync::watch;
 /// The interval at which the client looks for overdue pages.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The files with an invalidation of overdue pages, or with a request for the attributes that a read needs.
+/// The files that have had an invalidation of overdue pages, or a request for attributes, since the last check.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OverduePages(Arc<Mutex<HashMap<InodeId, Activity>>>);
 
@@ -37,17 +39,17 @@ pub(super) struct InProgress {
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        let mut files = self.files.0.lock();
-        match files.get_mut(&self.inode) {
+        match self.files.0.lock().get_mut(&self.inode) {
             Some(activity) if activity.count > 1 => activity.count -= 1,
-            _ => _ = files.remove(&self.inode),
+            Some(activity) => *activity = Activity::default(),
+            None => {}
         }
     }
 }
 
 impl OverduePages {
-    /// Begins a request for the attributes that a read needs. If the result has a channel, the reply must wait until
-    /// that channel is closed.
+    /// Begins a request for attributes. If the result has a channel, the reply to a read must wait until that channel
+    /// is closed.
     pub(super) fn begin_request(&self, inode: InodeId) -> (InProgress, Option<watch::Receiver<()>>) {
         let mut files = self.0.lock();
         let activity = files.entry(inode).or_default();
@@ -55,7 +57,12 @@ impl OverduePages {
         (InProgress { files: self.clone(), inode }, activity.invalidation.clone())
     }
 
-    /// Begins an invalidation, unless a request or another invalidation is in progress.
+    /// Forgets the requests and invalidations that have ended.
+    fn end_check(&self) {
+        self.0.lock().retain(|_, activity| activity.count > 0);
+    }
+
+    /// Begins an invalidation, unless a request or another invalidation has been in progress since the last check.
     fn begin_invalidation(&self, inode: InodeId) -> Option<(InProgress, watch::Sender<()>)> {
         let mut files = self.0.lock();
         if files.contains_key(&inode) {
@@ -69,6 +76,7 @@ impl OverduePages {
     /// Runs for as long as the mount is served. Nothing is invalidated while `is_allowed` returns false.
     pub(super) async fn run(self, serving: Arc<Serving>, is_allowed: impl Fn() -> bool) {
         loop {
+            self.end_check();
             tokio::time::sleep(CHECK_INTERVAL).await;
             if !is_allowed() {
                 continue;
@@ -96,7 +104,10 @@ mod tests {
         let (request, wait) = files.begin_request(FILE);
         assert!(wait.is_none() && files.begin_invalidation(FILE).is_none());
         assert!(files.begin_invalidation(InodeId(8)).is_some());
+        files.end_check();
         drop(request);
+        assert!(files.begin_invalidation(FILE).is_none(), "the next request may be on its way");
+        files.end_check();
 
         let invalidation = files.begin_invalidation(FILE).unwrap();
         let (request, wait) = files.begin_request(FILE);
@@ -105,6 +116,7 @@ mod tests {
         drop(invalidation);
         assert!(wait.has_changed().is_err() && files.begin_invalidation(FILE).is_none());
         drop(request);
+        files.end_check();
         assert!(files.0.lock().is_empty());
     }
 }

@@ -55,8 +55,11 @@ class Cairn:
             config = configure(site, name, data=site.directory / name, listen=f"{host.address}:{port}")
             site.start(host, name, self.programs / "cairn-chunk", config)
 
+        def read_status() -> str:
+            return site.output(first, cairnctl, "status", "--json", "--config", pki / "admin.toml")
+
         def is_ready() -> bool:
-            status = site.output(first, cairnctl, "status", "--json", "--config", pki / "admin.toml")
+            status = read_status()
             return all(f"{host.address}:{port}" in status for host, port in chunk_servers)
 
         def is_coded() -> bool:
@@ -64,8 +67,7 @@ class Cairn:
             return "server" in listed and "being placed" not in listed
 
         def is_placed() -> bool:
-            status = site.output(first, cairnctl, "status", "--json", "--config", pki / "admin.toml")
-            return '"moving_partitions": 0,' in status
+            return '"moving_partitions": 0,' in read_status()
 
         site.wait_until("Cairn's servers", is_ready)
         if self.code:

@@ -59,9 +59,9 @@ struct LabelView {
 impl ClassesView {
     pub(super) async fn fetch(client: &AdminClient) -> Result<Self, ControlError> {
         let what = "list the storage classes";
-        let (leader, status) = client.status(STATUS_TIMEOUT).await?;
-        let classes = client.request_at(leader, what, &typed!(AdminRequest::Classes)).await?;
-        let replicas = client.request_at(leader, what, &typed!(AdminRequest::Replicas)).await?;
+        let (_, status) = client.status(STATUS_TIMEOUT).await?;
+        let classes = client.request(what, &typed!(AdminRequest::Classes)).await?;
+        let replicas = client.request(what, &typed!(AdminRequest::Replicas)).await?;
         Ok(Self::of(&classes, replicas, status.under_replicated_blocks))
     }
 
